@@ -8,6 +8,7 @@ it needs `map` or a generator function. A function within a function refers to i
 garbage that only a search finds, with all that it has seen: what each command needs is a `partial`.
 A `StopIteration` that is raised in a generator ends it there without a word. Where a function sets an
 attribute to None and reads it again, it must be None still, whatever was called or awaited meanwhile.
+In a `match`, `as` after a sequence pattern binds nothing.
 """
 
 import ast

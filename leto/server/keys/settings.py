@@ -57,8 +57,9 @@ class SharedSettings:
 
     def config(self, connection: ClientConnection, request: Request) -> None:
         """Serve CONFIG."""
-        match request[1].upper(), request[2:]:
-            case b"SET", (_, _, *_) as words:
+        words = request[2:]
+        match request[1].upper(), words:
+            case b"SET", (_, _, *_):
                 self._set(connection, words)
             case _:
                 connection.reply(config(self._status, request))
