@@ -135,6 +135,8 @@ _HERE: Final = files("leto_sim.view")
 
 def render_page(document: Mapping[str, Json]) -> str:
     data = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
+    # Bytes of clients that are not UTF-8 are lone surrogates here. JSON has escapes for these.
+    data = data.encode("utf-8", "backslashreplace").decode()
     parts = {
         "@@STYLE@@": _read("common.css") + _read("page.css"),
         "@@PROGRAM@@": "\n".join(_read("program", f"{part}.js") for part in PROGRAM),
