@@ -71,7 +71,7 @@ def test_apply_never_raises(requests, events):
     told = machine.tell_events(parse_classes(events)) or machine
 
     for stamp_ms, (place, request) in enumerate(requests, 2):
-        assert encode_reply(whole(told.apply((*place, *request), stamp_ms)), RESP3)
+        assert encode_reply(whole(told.begin((*place, *request), stamp_ms)), RESP3)
     words = transaction({}, [(*place, *request) for place, request in requests])
     machine.apply((DATABASE, b"0", TRANSACTION, *words), 1_000)
 
