@@ -51,7 +51,15 @@ from leto_adapters.option_values import (
     settings_from,
     watchdog_s,
 )
-from leto_adapters.options import FLAGS, HELP, Options, parse_flags, read_options, usage
+from leto_adapters.options import (
+    FLAGS,
+    HELP,
+    Options,
+    parse_flags,
+    read_options,
+    unknown_variables,
+    usage,
+)
 from leto_adapters.renewal import ReadSecrets, Renewal
 from leto_adapters.resources import raise_file_limit
 from leto_adapters.runtime import Listeners, Runtime, process_use
@@ -120,6 +128,9 @@ def run_node(
         held.enter_context(closing(LogThread(*log)))
         if log[0] != "text":  # programs read that
             write(Log(LogLevel.INFO, "process begins", _described(settings, directory)))
+        for name, hint in unknown_variables(os.environ).items():
+            fields = (("name", name), ("remedy", hint))
+            write(Log(LogLevel.WARNING, "unknown environment variable is ignored", fields))
         runner = held.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
         serving = _serve(settings, directory, listeners, pages, tls, read_secrets)
         return runner.run(_watched(serving, watchdog_s, log[0]) if watchdog_s else serving)
@@ -325,6 +336,8 @@ def _show(options: Options) -> int:
     That is done before a node is installed, too: it may have no name yet, nor its secrets.
     """
     _tell(options.as_file())
+    for name, hint in unknown_variables(os.environ).items():
+        print(f"leto: {name} is not a setting and is ignored: {hint}", file=sys.stderr)
     unknown = {"requirepass": "", "secret": "", "id": options.values["id"] or "any"}
     known = attrs.evolve(options, values={**options.values, **unknown})
     try:

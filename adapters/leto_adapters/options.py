@@ -27,6 +27,10 @@ VARIABLE_PREFIX: Final = "LETO_"
 FLAG: Final = "flag"
 DEFAULT: Final = "default"
 
+# Kubernetes sets these variables in every pod, for each service whose name begins with "leto".
+_OF_KUBERNETES: Final = re.compile(
+    r"\w+_(SERVICE_HOST=|SERVICE_PORT\w*=|PORT_\d+_\w+=|PORT=(tcp|udp|sctp)://)"
+)
 
 MeaningT = TypeVar("MeaningT")
 
@@ -187,6 +191,19 @@ def read_options(arguments: Sequence[str], environment: Mapping[str, str]) -> Op
     )
 
 
+def unknown_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """The variables `LETO_...` that are not settings, each with a hint for the operator."""
+    known = {flag.variable for flag in FLAGS}
+    variables = {_letters(flag.name): flag.variable for flag in FLAGS}
+    return {
+        name: _hint(name[len(VARIABLE_PREFIX) :], variables)
+        for name, value in sorted(environment.items())
+        if name.upper().startswith(VARIABLE_PREFIX)
+        and name not in known
+        and not _OF_KUBERNETES.match(f"{name}={value}")
+    }
+
+
 def parse_flags(arguments: Sequence[str]) -> Mapping[str, str]:
     """Read flags as Go does: `-id x`, `-id=x`, `--id x`, `--id=x`; the last one counts.
 
@@ -287,10 +304,14 @@ def _flag_meant(key: str, path: Path) -> str:
     names = {_letters(flag.name): flag.name for flag in FLAGS if flag.name != "config"}
     name = names.get(_letters(key))
     if name is None:
-        near = difflib.get_close_matches(_letters(key), names, n=1)
-        hint = f"did you mean {names[near[0]]}?" if near else "leto -h names all"
-        raise WrongOption(f"-config {path}: there is no setting {key!r}: {hint}")
+        raise WrongOption(f"-config {path}: there is no setting {key!r}: {_hint(key, names)}")
     return name
+
+
+def _hint(wrong: str, names: Mapping[str, str]) -> str:
+    """Suggest the name that is closest to a wrong one; the keys of `names` are their `_letters`."""
+    near = difflib.get_close_matches(_letters(wrong), names, n=1)
+    return f"did you mean {names[near[0]]}?" if near else "leto -h names all"
 
 
 def _letters(name: str) -> str:

@@ -272,6 +272,18 @@ def test_banner_says_who_where_and_what_to_try(run_stand_in, tmp_path, free_port
     ] == capsys.readouterr().out.splitlines()
 
 
+@pytest.mark.parametrize("flags", [(), ("-show-settings",)])
+def test_a_misspelt_variable_is_named_without_its_value(run_stand_in, monkeypatch, capsys, flags):
+    monkeypatch.setenv("LETO_REQUIRE_PASS", "sesame")
+
+    assert 0 == run_stand_in(StandIn, *flags)
+
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "LETO_REQUIRE_PASS" in line
+    assert "did you mean LETO_REQUIREPASS?" in line
+    assert "sesame" not in line
+
+
 def test_with_json_every_line_is_some(run_stand_in, capsys):
     class Broken(StandIn):
         def handle(self, fact, _now, _unix_ms):

@@ -3,7 +3,7 @@
 import pytest
 
 from leto_adapters.option_values import WrongOption
-from leto_adapters.options import read_file, read_options
+from leto_adapters.options import read_file, read_options, unknown_variables
 
 SETTINGS = """
 id = "id1"
@@ -64,6 +64,24 @@ def test_flags_count_before_variables_before_the_file(saved):
     assert ["flag", "LETO_LISTEN", str(path), "default"] == [
         options.sources[name] for name in ("id", "listen", "raftbind", "join")
     ]
+
+
+def test_unknown_variables_get_a_hint_unless_kubernetes_sets_them():
+    harmless = {
+        "PATH": "/bin",
+        "LETO_LEADER_WAIT": "1s",
+        "LETO_SERVICE_HOST": "10.0.0.1",
+        "LETO_SERVICE_PORT_CLIENTS": "5379",
+        "LETO_NODES_PORT": "tcp://10.0.0.1:5379",
+        "LETO_PORT_5379_TCP_ADDR": "10.0.0.1",
+    }
+    wrong = {"LETO_ADVERTIZE": "a", "leto_join": "b", "LETO_PORT": "5379"}
+
+    assert {
+        "LETO_ADVERTIZE": "did you mean LETO_ADVERTISE?",
+        "leto_join": "did you mean LETO_JOIN?",
+        "LETO_PORT": "leto -h names all",
+    } == unknown_variables(harmless | wrong)
 
 
 def test_shown_settings_are_a_file_that_means_the_same(saved):
