@@ -218,8 +218,12 @@ function _G.pcall(...)
   return caught(pcall(...))
 end
 
+-- Lua calls the handler where the error was raised. Inside `count`, Lua counts no steps.
 function _G.xpcall(body, handle)
-  return xpcall(body, function(raised) return handle(plain(raised)) end)
+  return xpcall(body, function(raised)
+    if is_over then return raised end
+    return handle(plain(raised))
+  end)
 end
 
 -- What Python's functions return: whether they were done, and the values or an error. Only so many

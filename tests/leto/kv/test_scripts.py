@@ -138,6 +138,10 @@ def test_a_node_survives_a_script_that_asks_for_something_without_memory(asked):
             "coroutine.wrap(function() while true do end end)()",
             "ERR the script needs too many steps",
         ),
+        (
+            "local function loop() while true do end end xpcall(loop, loop)",
+            "ERR the script needs too many steps",
+        ),
         ("math.randomseed(1/0) error(math.random())", "ERR user_script:1: 0."),
     ],
 )
