@@ -80,7 +80,7 @@ EXIT_INTERRUPTED_TWICE = 130  # what a shell reports of a process that SIGINT en
 DESCRIPTORS_KEPT: Final = 128  # for files, other nodes, and clients that are being sent away
 
 
-class Refused(Exception):
+class CannotStart(Exception):
     """`leto` does not start; the message is the one line, with the remedy."""
 
     def __init__(self, message: str, exit_code: int) -> None:
@@ -114,7 +114,7 @@ def run_node(
     for `watchdog_s`, unless that is 0.
 
     Raises:
-        Refused: a port or the directory cannot be had.
+        CannotStart: a port or the directory cannot be had.
     """
     with ExitStack() as held:
         listeners = {
@@ -168,7 +168,7 @@ async def _serve(
         return await runtime.run()
 
 
-class Command(Protocol):
+class SubcommandModule(Protocol):
     """The module of a command beside the server."""
 
     def main(self, arguments: Sequence[str], /) -> int:
@@ -204,15 +204,15 @@ def _listen(flag: str, address: Address) -> Sequence[socket.socket]:
     """Bind one of the node's ports.
 
     Raises:
-        Refused: it cannot be had.
+        CannotStart: it cannot be had.
     """
     try:
         return listen(address)
     except CannotListen as error:
         if error.in_use:
-            raise Refused(f"{error}; choose another {flag}", EXIT_PORT_USED) from error
+            raise CannotStart(f"{error}; choose another {flag}", EXIT_PORT_USED) from error
         code = EXIT_NOT_NOW if error.may_pass else EXIT_WRONG_FLAGS
-        raise Refused(f"{error}; choose another {flag}", code) from error
+        raise CannotStart(f"{error}; choose another {flag}", code) from error
 
 
 def _open_directory(path: Path) -> DataDirectory:
@@ -220,7 +220,7 @@ def _open_directory(path: Path) -> DataDirectory:
         return DataDirectory(path)
     except DirectoryUnusable as error:
         code = EXIT_PORT_USED if error.may_pass else EXIT_DIRECTORY_UNUSABLE
-        raise Refused(str(error), code) from error
+        raise CannotStart(str(error), code) from error
 
 
 def _banner(settings: Settings, directory: DataDirectory, tls: Tls | None) -> str:
@@ -309,11 +309,11 @@ def main() -> int:
             read_secrets=lambda: secrets_in(options.values),
             watchdog_s=watchdog_s(options.values),
         )
-    except (WrongOption, TlsUnusable, Refused) as refusal:
+    except (WrongOption, TlsUnusable, CannotStart) as refusal:
         print(last_words(log[0], str(refusal)), end="", file=sys.stderr)
         if isinstance(refusal, TlsUnusable | FileMissing):
             return EXIT_NOT_NOW  # files are renewed, and mounted late
-        return refusal.exit_code if isinstance(refusal, Refused) else EXIT_WRONG_FLAGS
+        return refusal.exit_code if isinstance(refusal, CannotStart) else EXIT_WRONG_FLAGS
     except Exception as error:  # noqa: BLE001 - the last door: the process ends here
         words = (
             f"ended by a bug of its own ({type(error).__name__}): what was acknowledged is on the"
@@ -367,7 +367,7 @@ def _run_command(name: str, *arguments: str) -> int:
             file=sys.stderr,
         )
         return EXIT_WRONG_FLAGS
-    command: Command = import_module(f"leto_adapters.commands.{name}")
+    command: SubcommandModule = import_module(f"leto_adapters.commands.{name}")
     return command.main(arguments)
 
 

@@ -7,7 +7,7 @@ from leto.raft.types import Micros
 from leto.server.world import Fact, Order
 
 
-class Program(Protocol):
+class DrivenProgram(Protocol):
     """What a world runs: `leto.server.Server`, or a test's stand-in."""
 
     @property

@@ -45,7 +45,7 @@ from leto_adapters.connection import Connection, Opened
 from leto_adapters.dialling import CannotConnect, connect
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import BACKLOG
-from leto_adapters.program import Program
+from leto_adapters.program import DrivenProgram
 from leto_adapters.resources import memory_bytes
 from leto_adapters.tls import AcceptedStream, Handshakes
 from leto_adapters.turns import RareOrder, Turns
@@ -69,7 +69,7 @@ class Runtime:
 
     def __init__(
         self,
-        program: Program,
+        program: DrivenProgram,
         directory: DataDirectory,
         listeners: Listeners,
         tls: Tls | None = None,

@@ -34,7 +34,7 @@ from leto.server.world import (
 from leto_adapters import clock, logs
 from leto_adapters.connection import Connection
 from leto_adapters.disk import Disk
-from leto_adapters.program import Program, RoundProgram
+from leto_adapters.program import DrivenProgram, RoundProgram
 
 LONG_TURN_US: Final = 500_000  # after which the operator is told: soon others elect another leader
 
@@ -58,7 +58,7 @@ class Turns:
 
     def __init__(
         self,
-        program: Program,
+        program: DrivenProgram,
         loop: asyncio.AbstractEventLoop,
         directory: int,
         *,

@@ -20,7 +20,7 @@ INTERRUPTED = 128 + 2  # as a shell says of SIGINT
 NOBODY_READS = 128 + 13  # the same, of SIGPIPE
 
 
-class Command(Protocol):
+class SimulatorCommand(Protocol):
     def add_flags(self, parser: ArgumentParser) -> None: ...
 
     def run(self, arguments: Namespace) -> int:
@@ -66,9 +66,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return exit_code
 
 
-def command_named(name: str) -> Command:
+def command_named(name: str) -> SimulatorCommand:
     try:
-        return cast("Command", import_module(f"leto_sim.commands.{name}"))
+        return cast("SimulatorCommand", import_module(f"leto_sim.commands.{name}"))
     except ModuleNotFoundError as error:
         told = missing_extra(error)
         if told is error:

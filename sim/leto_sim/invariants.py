@@ -30,7 +30,9 @@ class Invariant:
     every: int = 1
 
 
-class Watch:
+class InvariantChecker:
+    """Checks each of the user's invariants as often as the invariant asks for."""
+
     def __init__(self, invariants: Sequence[Invariant], cluster: "ClusterView") -> None:
         self._cluster = cluster
         self._due = dict.fromkeys(invariants, 0)  # the event from which on to look again
@@ -76,7 +78,9 @@ class Strike:
     times: int = 1  # at so many times; of a given time only at that
 
 
-class Mischief:
+class CustomFaultRunner:
+    """Starts each of the user's faults at its time, and mends the fault afterwards."""
+
     def __init__(self, strikes: Sequence[Strike], cluster: "World", view: "ClusterView") -> None:
         self._cluster = cluster
         self._view = view
@@ -89,7 +93,7 @@ class Mischief:
                 cluster.scheduler.at(at_us, self._strike, strike)
 
     def heal(self) -> None:
-        """Mends whatever stands, and lets nothing strike any more."""
+        """Mend the faults that are active, and start no more faults."""
         self._is_over = True
         while self._standing:
             self._standing.pop().mend(self._view)

@@ -26,7 +26,7 @@ from leto_sim.checkers.memory import Rest
 from leto_sim.checkers.recovery import Forcing
 from leto_sim.checkers.state_machine import shown
 from leto_sim.clients import Client
-from leto_sim.invariants import Mischief, Watch
+from leto_sim.invariants import CustomFaultRunner, InvariantChecker
 from leto_sim.nemesis.nemesis import Nemesis
 from leto_sim.nemesis.operator import MachineNow, Operator, World, can_lead
 from leto_sim.parts import Parts
@@ -77,10 +77,10 @@ class Run(ABC):
         self.nemesis = nemesis
         self.view = nemesis  # what users see of it
         self._core: Collection[str] = ()  # the machines that alone are healed
-        self._mischief = Mischief(parts.faults, world, nemesis)
-        self._watch = Watch(parts.invariants, nemesis)
+        self._custom_faults = CustomFaultRunner(parts.faults, world, nemesis)
+        self._invariants = InvariantChecker(parts.invariants, nemesis)
         if parts.invariants:
-            world.panel.on_change = self._watch.look
+            world.panel.on_change = self._invariants.look
         self._check_memory_in_turn(0)
 
     def run(self) -> RunResult:
@@ -210,7 +210,7 @@ class Run(ABC):
             perform(*arguments)
 
     def _calm(self) -> None:
-        self._mischief.heal()
+        self._custom_faults.heal()
         self.view.mend_links()
         self.operator.lose_quorum(())
         if self.operator.is_recovering:
@@ -388,7 +388,7 @@ class WorkloadRun(Run):
         self._await_agreement()
         self.compare_contents()
         self._come_to_rest()
-        self._watch.look_at_last()
+        self._invariants.look_at_last()
         for part in histories(self.history, self._world.panel.forcings.all):
             self.parts.workload.judge(part)
 

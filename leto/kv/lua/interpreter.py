@@ -35,7 +35,7 @@ from leto.kv.lua.conversion import (
     to_reply,
     to_request,
 )
-from leto.kv.lua.libraries import LIBRARIES, Function, Library, LuaTable, Refused, Value
+from leto.kv.lua.libraries import LIBRARIES, Function, Library, LibraryError, LuaTable, Value
 from leto.kv.lua.prelude import PRELUDE
 from leto.kv.lua.registration import Registration
 from leto.resp import RESP3, ErrorReply, Reply, Request
@@ -482,7 +482,7 @@ class Interpreter:
     def _outcome(self, function: Function, arguments: tuple[Value, ...]) -> tuple[Value, ...]:
         try:
             values = function(*arguments)
-        except Refused as refused:
+        except LibraryError as refused:
             return False, self.make({b"err": _encoded(str(refused))})
         except Exception as error:  # noqa: BLE001 - whatever it is, the script has caused it
             return False, _encoded(str(error))
@@ -515,7 +515,7 @@ class Interpreter:
     def _allows(self, *arguments: Value) -> bool:
         request = to_request(arguments)
         if isinstance(request, ErrorReply):
-            raise Refused(request.message)
+            raise LibraryError(request.message)
         return self._caller.allows(request)
 
     def _register(self, *arguments: Value) -> Value:
@@ -567,7 +567,7 @@ class Interpreter:
         self._other_steps += _VALUE_STEPS + size_bytes // _BYTES_PER_STEP
         if self._other_steps >= STEPS_MAX:
             self._excess = _TOO_MANY_STEPS
-            raise Refused("ERR too many steps")
+            raise LibraryError("ERR too many steps")
 
 
 def _sha1hex(text: Value) -> bytes:

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 import attrs
 
 from leto.kv.lua import runtime
-from leto.kv.lua.libraries import LuaTable, Refused, Value
+from leto.kv.lua.libraries import LibraryError, LuaTable, Value
 
 FLAGS: Final = (
     *(b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"),
@@ -131,5 +131,5 @@ def _text(value: Value, objection: str) -> bytes:
     raise _refused(objection)
 
 
-def _refused(reason: str) -> Refused:
-    return Refused(f"ERR {reason}")
+def _refused(reason: str) -> LibraryError:
+    return LibraryError(f"ERR {reason}")

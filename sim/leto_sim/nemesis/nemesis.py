@@ -28,7 +28,9 @@ _SHARE_OF_STARVED_LEADERS: Final = 0.3  # of those outside the core
 _SHARE_OF_FULL_LEADERS: Final = 0.5  # of those outside the core
 
 
-class Machine(HasNode, Protocol):
+class FaultTarget(HasNode, Protocol):
+    """A simulated machine, at either level."""
+
     @property
     def name(self) -> str: ...
 
@@ -37,7 +39,7 @@ class Cluster(World, Protocol):
     network: Any  # its links are between what `Nemesis.ends_of` says
 
     @property
-    def leader(self) -> Machine | None: ...
+    def leader(self) -> FaultTarget | None: ...
 
     @property
     def start(self) -> Callable[[Any], None]: ...
@@ -45,7 +47,7 @@ class Cluster(World, Protocol):
     def remark(self, text: str, shown: Callable[[], str] | None = None) -> None: ...
 
 
-MachineT = TypeVar("MachineT", bound=Machine)
+MachineT = TypeVar("MachineT", bound=FaultTarget)
 
 
 class Nemesis(ClusterView, ABC, Generic[MachineT]):

@@ -18,7 +18,7 @@ from leto_sim.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
 from leto_sim.result import PropertyViolated, SimulationFailed, Violation
 from leto_sim.screen import Asked
-from leto_sim.server_level.cluster import Machine
+from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.promises import UnheardPromises
 from leto_sim.server_level.requests import Workload
 from leto_sim.server_level.run import ServerLevelRun
@@ -138,7 +138,7 @@ class Servers(ClusterView):
         if self._loses_us is not None:
             self.scheduler.after(self._loses_us, self._sync)
 
-    def _forget(self, machine: Machine) -> None:
+    def _forget(self, machine: ServerMachine) -> None:
         directory = machine.directory
         for file in directory.listing():
             directory.perform(steps.Delete(file.name))

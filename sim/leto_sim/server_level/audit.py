@@ -8,7 +8,7 @@ from leto.kv import KeyValueMachine
 from leto.resp import Reply, Request
 from leto_sim.lincheck.strings import KeyCommand, KeyReply, Verb
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.cluster import Machine, ServerCluster
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.history import History
 from leto_sim.server_level.key_comparison import restored
 from leto_sim.server_level.promises import Fate
@@ -31,7 +31,7 @@ WRITE_BRIEFLY: Final[Request] = (b"EVAL", _SCRIPT, b"1", _BRIEF, b"%d" % _DATABA
 """What is to expire while nothing is asked for."""
 
 
-def check_holdings(machine: Machine) -> None:
+def check_holdings(machine: ServerMachine) -> None:
     """To be called when it has had time."""
     life = machine.life
     held = life and life.server.status.machine
@@ -50,7 +50,7 @@ class Audit:
     def __init__(
         self,
         cluster: ServerCluster,
-        machine: Machine,
+        machine: ServerMachine,
         lasting: Sequence[bytes],
         expiring: Sequence[bytes],
         history: History,

@@ -13,7 +13,7 @@ from leto.wal.read_back import TRANSFERS_MAX
 from leto.wire import FRAME_BYTES_MAX
 from leto_sim.checkers import memory
 from leto_sim.checkers.memory import BUSY_MAX, Bounds, Rest, TooMuch, Walk, too_much
-from leto_sim.server_level.cluster import Machine, ServerCluster
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 
 _WALK: Final = Walk(
     "leto.",
@@ -69,7 +69,7 @@ _WALK: Final = Walk(
 _ASKED_MAX: Final = 200  # pipelines that simulated clients wait for at once, all together
 
 
-def check_at_work(machine: Machine, limits: Limits) -> None:
+def check_at_work(machine: ServerMachine, limits: Limits) -> None:
     life = machine.life
     if life is None or not life.has_begun:
         return
@@ -106,11 +106,11 @@ def rest_of(cluster: ServerCluster) -> Rest:
     return Rest(find)
 
 
-def _segments(machine: Machine) -> int:
+def _segments(machine: ServerMachine) -> int:
     return sum(segment_number(file.name) is not None for file in machine.directory.listing())
 
 
-def _at_rest(cluster: ServerCluster, machine: Machine) -> Bounds:
+def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
     life, process = machine.life, machine.process
     assert life is not None, "a server at rest runs"
     assert process is not None, "the same"
@@ -182,7 +182,7 @@ def tidiness_of(cluster: ServerCluster) -> Rest:
     return Rest(find)
 
 
-def useless_files(machine: Machine) -> Iterator[str]:
+def useless_files(machine: ServerMachine) -> Iterator[str]:
     mark = machine.disk.platter.snapshot
     if mark is not None and not machine.is_damaged:  # else it is not known what was in them
         yield from _old_segments(machine, mark)
@@ -198,7 +198,7 @@ def useless_files(machine: Machine) -> Iterator[str]:
             yield file.name
 
 
-def _old_segments(machine: Machine, mark: SnapshotMark) -> Iterator[str]:
+def _old_segments(machine: ServerMachine, mark: SnapshotMark) -> Iterator[str]:
     """Those before the one that names the snapshot, as long as it covers all that is in them."""
     for file in machine.directory.listing():  # sorted: their names are as long as each other
         number = segment_number(file.name)

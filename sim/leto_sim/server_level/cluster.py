@@ -20,13 +20,13 @@ from leto_sim.server_level.key_comparison import contrast_keys
 from leto_sim.server_level.network import StreamNetwork
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.own_machine import CommandPromises, FoldedOwnMachine, OwnMachine
-from leto_sim.server_level.process import HostClock, Process, Program, Witness
+from leto_sim.server_level.process import FactHandler, HostClock, Process, Witness
 from leto_sim.server_level.promises import Promises
 from leto_sim.server_level.redis_client import Manners, Questions, RedisClient
 from leto_sim.server_level.releases import KnownCommands, saying
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog, FoldedMachine
-from leto_sim.server_level.trace import Diary, Passages
+from leto_sim.server_level.trace import Diary, FrameRecorder
 from leto_sim.trace import DOWN, Journal, Lanes, describe_standing
 from leto_sim.view.recording import Recording
 from leto_sim.world.randomness import stream
@@ -37,7 +37,9 @@ OLDER: Final = "id2"  # if one is of an earlier release
 
 
 @attrs.define(eq=False)
-class Machine:
+class ServerMachine:
+    """A simulated computer with its disk and its clock, on which one server runs at a time."""
+
     name: str
     host: str
     clock: HostClock
@@ -117,15 +119,15 @@ class ServerCluster:
         self.panel.safety.compare_with(fold, command_at=0, contrast=contrast)
         self.network = StreamNetwork(self.scheduler, scenario.seed, scenario.weather)
         self.disk_timing = scenario.disk
-        self.on_stop: Callable[[Machine, Stop], None] = lambda _machine, _stop: None
+        self.on_stop: Callable[[ServerMachine, Stop], None] = lambda _machine, _stop: None
         self.on_answer: Callable[[Reply], None] = lambda _: None
         self.clients: dict[str, Process] = {}
         self.diary = Diary(self.journal)
         self.latest_unix_ms = 0  # that the log has known: it may go back
-        self.machines: list[Machine] = []  # those that are in use
-        self.removed: list[Machine] = []  # whose nodes have left, and are to learn it
+        self.machines: list[ServerMachine] = []  # those that are in use
+        self.removed: list[ServerMachine] = []  # whose nodes have left, and are to learn it
         self.addresses: list[str] = []  # where clients find the servers, or found those of before
-        self._by_name: dict[str, Machine] = {}  # all that have ever been in use
+        self._by_name: dict[str, ServerMachine] = {}  # all that have ever been in use
         self._names: dict[str, str] = {}  # the same ones', by host
         self.known_commands = KnownCommands(self.machines, self.panel.configurations.committed)
         self.cluster_id: int | None = None  # of all nodes
@@ -141,7 +143,7 @@ class ServerCluster:
                 self.start(machine)
 
     def record(self, recording: Recording) -> None:
-        self.diary.passages = Passages(recording, self.journal, self._names)
+        self.diary.frame_recorder = FrameRecorder(recording, self.journal, self._names)
         clients = {process.sockets.host: name for name, process in self.clients.items()}
 
         def name_at(host: str) -> str:
@@ -199,31 +201,31 @@ class ServerCluster:
         names = (one.name for one in self._by_name.values() if one.node_id == node_id)
         return next(names, str(node_id))
 
-    def machine_at(self, host: str) -> Machine | None:
+    def machine_at(self, host: str) -> ServerMachine | None:
         return self._by_name.get(self._names.get(host, ""))
 
-    def machine_of(self, life: ServerLife) -> Machine:
+    def machine_of(self, life: ServerLife) -> ServerMachine:
         return self._by_name[life.name]
 
     @property
     def lives(self) -> int:
         return sum(machine.lives for machine in self._by_name.values())
 
-    def add_machine(self, join: str) -> Machine:
+    def add_machine(self, join: str) -> ServerMachine:
         machine = self._new_machine(join)
         self.start(machine)
         return machine
 
-    def retire(self, machine: Machine) -> None:
+    def retire(self, machine: ServerMachine) -> None:
         self.cut_power(machine)
         self.machines.remove(machine)
 
-    def let_go(self, machine: Machine) -> None:
+    def let_go(self, machine: ServerMachine) -> None:
         """The machine is not a member any more. Its node runs until it learns that."""
         self.machines.remove(machine)
         self.removed.append(machine)
 
-    def start(self, machine: Machine) -> None:
+    def start(self, machine: ServerMachine) -> None:
         if machine.process is not None or machine.is_gone:
             return
         self.network.restore_power(machine.host)
@@ -263,13 +265,13 @@ class ServerCluster:
         if machine.room is not Room.ENOUGH:
             self.set_room(machine, machine.room)
 
-    def kill(self, machine: Machine) -> None:
+    def kill(self, machine: ServerMachine) -> None:
         process = self._end_life(machine)
         if process is not None:
             process.kill()
             self.remark(f"{machine.name} is killed")
 
-    def cut_power(self, machine: Machine) -> None:
+    def cut_power(self, machine: ServerMachine) -> None:
         process = self._end_life(machine)
         if process is None:
             self.network.cut_power(None, machine.host)
@@ -278,7 +280,7 @@ class ServerCluster:
         machine.directory.cut_power(stream(self.scenario.seed, "cut", machine.name, machine.lives))
         self.remark(f"{machine.name} loses its power")
 
-    def wipe(self, machine: Machine, join: str) -> None:
+    def wipe(self, machine: ServerMachine, join: str) -> None:
         self.cut_power(machine)
         machine.lost_id = machine.node_id
         machine.directory = SimulatedDirectory()
@@ -289,7 +291,7 @@ class ServerCluster:
             machine.join = join
         self.remark(f"{machine.name} loses its disk")
 
-    def give_up(self, machine: Machine) -> None:
+    def give_up(self, machine: ServerMachine) -> None:
         """Its disk is never used again. With an empty one it may start, as it was set up at first."""
         self.cut_power(machine)
         if self.scenario.joins_all:
@@ -297,12 +299,12 @@ class ServerCluster:
             self.start(machine)
         machine.is_gone = True
 
-    def replace_gone(self, machine: Machine, join: str) -> None:
+    def replace_gone(self, machine: ServerMachine, join: str) -> None:
         self.wipe(machine, join)
         machine.is_gone = False
         self.start(machine)
 
-    def set_room(self, machine: Machine, room: Room) -> None:
+    def set_room(self, machine: ServerMachine, room: Room) -> None:
         machine.room = room
         if machine.process is not None and machine.lane is not None:
             machine.lane.room = machine.room
@@ -316,11 +318,11 @@ class ServerCluster:
             }
             machine.process.tell(DiskRoomMeasured(free_bytes[machine.room]))
 
-    def move(self, machine: Machine) -> None:
+    def move(self, machine: ServerMachine) -> None:
         machine.peer_port += 1
         self.remark(f"{machine.name} is to be at {machine.peer_address}")
 
-    def request_stop(self, machine: Machine) -> None:
+    def request_stop(self, machine: ServerMachine) -> None:
         if machine.process is not None:
             machine.process.tell(StopRequested("the operator wants it"))
 
@@ -344,19 +346,19 @@ class ServerCluster:
         """A node sends a client this."""
         self.on_answer(reply)
 
-    def _new_machine(self, join: str | None) -> Machine:
+    def _new_machine(self, join: str | None) -> ServerMachine:
         number = len(self._by_name)
         name, host = f"id{number + 1}", _host(number + 1)
         clocks = self.scenario.clocks
         clock = attrs.evolve(clocks[number]) if number < len(clocks) else HostClock()
         directory = SimulatedDirectory()
-        machine = Machine(name, host, clock, join, directory, DurableLog(name, directory))
+        machine = ServerMachine(name, host, clock, join, directory, DurableLog(name, directory))
         self.machines.append(machine)
         self.addresses.append(machine.client_address)
         self._by_name[name], self._names[host] = machine, name
         return machine
 
-    def _settings(self, machine: Machine) -> Settings:
+    def _settings(self, machine: ServerMachine) -> Settings:
         host = machine.host if self.scenario.names_hosts else ""
         is_old = machine.level < COMMAND_LEVEL  # in what it says, so it must pass nothing on
         return Settings(
@@ -372,16 +374,16 @@ class ServerCluster:
         )
 
     def _new_process(
-        self, name: str, host: str, program: Program, clock: HostClock, witness: Witness
+        self, name: str, host: str, program: FactHandler, clock: HostClock, witness: Witness
     ) -> Process:
         rng = stream(self.scenario.seed, "process", name)
         return Process(name, host, program, clock, self.scheduler, self.network, witness, rng)
 
-    def stopped(self, machine: Machine, stop: Stop) -> None:
+    def stopped(self, machine: ServerMachine, stop: Stop) -> None:
         self._end_life(machine)
         self.on_stop(machine, stop)
 
-    def _end_life(self, machine: Machine) -> Process | None:
+    def _end_life(self, machine: ServerMachine) -> Process | None:
         process, life = machine.process, machine.life
         machine.process = machine.life = None
         if life is not None:

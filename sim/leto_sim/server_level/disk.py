@@ -22,7 +22,7 @@ from leto_sim.result import PropertyViolated
 from leto_sim.world.time import Scheduler
 
 if TYPE_CHECKING:
-    from leto_sim.server_level.cluster import Machine
+    from leto_sim.server_level.cluster import ServerMachine
 
 SECTOR_BYTES = 512
 _SAVING: Final = steps.Rename | steps.Delete
@@ -307,7 +307,7 @@ class Wound:
         return f"{len(self.after)} bytes of {self.name} at offset {self.offset}"
 
 
-def inflict(damage: DiskDamage, machine: "Machine", rng: Random) -> Wound | None:
+def inflict(damage: DiskDamage, machine: "ServerMachine", rng: Random) -> Wound | None:
     """Damages a whole file that a boot must find whole; None if chance finds nothing to do."""
     files, places = machine.directory.durable_files, _places(machine)
     if not places:
@@ -332,7 +332,7 @@ def inflict(damage: DiskDamage, machine: "Machine", rng: Random) -> Wound | None
     return machine.wounds[-1]
 
 
-def check_noticed(machine: "Machine", status: Status) -> None:
+def check_noticed(machine: "ServerMachine", status: Status) -> None:
     """No server goes on from a log or a snapshot that was damaged before it started."""
     mark = machine.disk.platter.snapshot
     has_restored = mark is not None and status.last_applied >= mark.last_included.index
@@ -344,7 +344,7 @@ def check_noticed(machine: "Machine", status: Status) -> None:
             raise PropertyViolated("nothing damaged is restored", what, node=machine.name)
 
 
-def _places(machine: "Machine") -> list[tuple[str, int]]:
+def _places(machine: "ServerMachine") -> list[tuple[str, int]]:
     """The files that a boot must find whole, by name, and how many bytes of each."""
     # Spared is what tells damage from a torn tail: the frames behind the furthest sync mark.
     found: list[tuple[str, int]] = []

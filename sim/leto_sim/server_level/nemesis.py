@@ -12,7 +12,7 @@ from leto.server import ReadMode
 from leto_sim import faults as f
 from leto_sim.faults import MachineFault, ServerFault
 from leto_sim.nemesis.nemesis import Nemesis
-from leto_sim.server_level.cluster import Machine, ServerCluster
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.disk import DiskLane, DiskTiming, Room
 from leto_sim.server_level.network import StreamWeather
 from leto_sim.server_level.operator import ServerOperator, is_carried_out, is_heard_of
@@ -26,7 +26,7 @@ _SEVERAL_CHUNKS: Final = 3  # the last one may be torn, the first one is always 
 _BEARABLE: Final = int(TRUE_RATE * DRIFT_TOLERANCE / 3)
 
 
-class ServerNemesis(Nemesis[Machine]):
+class ServerNemesis(Nemesis[ServerMachine]):
     def __init__(self, cluster: ServerCluster, operator: ServerOperator) -> None:
         super().__init__()
         self.cluster: ServerCluster = cluster
@@ -115,7 +115,7 @@ class ServerNemesis(Nemesis[Machine]):
                 machine.lane.timing = self.cluster.disk_timing
 
     @property
-    def machines(self) -> Sequence[Machine]:
+    def machines(self) -> Sequence[ServerMachine]:
         return self.cluster.machines
 
     def process(self, name: str) -> Process | None:

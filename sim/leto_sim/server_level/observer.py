@@ -28,7 +28,7 @@ from leto_sim.server_level.server_log import read_record
 from leto_sim.world.log_on_disk import LogImage, Platter
 
 if TYPE_CHECKING:
-    from leto_sim.server_level.cluster import Machine, ServerCluster
+    from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 
 STRANGER_REFUSED: Final = "a server that has lost its data joins only after the old member has left"
 ONE_CLUSTER: Final = "empty machines found no second cluster"
@@ -41,7 +41,10 @@ class ServerLife:
     server: Server  # set before it starts
 
     def __init__(
-        self, cluster: "ServerCluster", machine: "Machine", own_machine: OwnMachine | None = None
+        self,
+        cluster: "ServerCluster",
+        machine: "ServerMachine",
+        own_machine: OwnMachine | None = None,
     ) -> None:
         checkers = cluster.panel
         self.name = machine.name

@@ -23,7 +23,7 @@ from leto_sim.checkers.situations import Situation
 from leto_sim.faults import DiskDamage
 from leto_sim.nemesis.operator import MachineNow, Operator, Survivor
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.cluster import Machine, ServerCluster
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.disk import inflict
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Manners, Question, fate_of
@@ -45,11 +45,11 @@ _MANNERS: Final = Manners(think_us=50 * MS, retry_us=100 * MS)
 
 @attrs.define(eq=False)
 class _Leaving:
-    machine: Machine
+    machine: ServerMachine
     hang_up: Callable[[], None] = lambda: None  # ends the asking for it to leave
 
 
-class ServerOperator(Operator[Machine]):
+class ServerOperator(Operator[ServerMachine]):
     def __init__(self, cluster: ServerCluster) -> None:
         super().__init__(cluster, round_us=_ROUND_US)
         self.on_forced: Callable[[Index], None] = lambda _: None  # told the last agreed entry
@@ -82,7 +82,7 @@ class ServerOperator(Operator[Machine]):
         leader = self._cluster.leader
         return None if leader is None or not self.is_idle else leader.status.configuration
 
-    def now(self, machine: Machine) -> MachineNow:
+    def now(self, machine: ServerMachine) -> MachineNow:
         process, life = machine.process, machine.life
         own = None if life is None else life.own_machine
         return MachineNow(
@@ -100,7 +100,7 @@ class ServerOperator(Operator[Machine]):
     def machines_now(self) -> Sequence[MachineNow]:
         return [self.now(machine) for machine in self._cluster.machines if not machine.is_gone]
 
-    def may_lose(self, machine: Machine) -> bool:
+    def may_lose(self, machine: ServerMachine) -> bool:
         """One at a time."""
         others = [other for other in self._cluster.machines if other is not machine]
         return super().may_lose(machine) and not any(other.is_damaged for other in others)
@@ -136,7 +136,7 @@ class ServerOperator(Operator[Machine]):
         self._cluster.run_client(name, addresses, next_errands, manners)
         return hang_up
 
-    def move_server(self, machine: Machine) -> bool:
+    def move_server(self, machine: ServerMachine) -> bool:
         """Has the server JOIN where it is to be found from now on; false if that cannot be now."""
         if not self.is_idle:
             return False
@@ -152,7 +152,7 @@ class ServerOperator(Operator[Machine]):
 
     # --- nodes that leave -----------------------------------------------------------------
 
-    def damage_disk(self, machine: Machine, damage: DiskDamage) -> bool:
+    def damage_disk(self, machine: ServerMachine, damage: DiskDamage) -> bool:
         """Damages something that the disk had synced; false if that cannot be borne."""
         if not self.may_lose(machine):
             return False
@@ -160,7 +160,7 @@ class ServerOperator(Operator[Machine]):
             self._cluster.remark(f"{machine.name}: {wound}: {damage.value}")
         return True
 
-    def replace_node(self, machine: Machine) -> None:
+    def replace_node(self, machine: ServerMachine) -> None:
         if self.may_lose(machine):
             self._have_leave(machine, self._start_over, _RUNS_ON_US)
 
@@ -169,17 +169,17 @@ class ServerOperator(Operator[Machine]):
         assert leader is not None, "the configuration is settled"
         self._cluster.add_machine(self._cluster.machine_of(leader).client_address)
 
-    def _remove(self, machine: Machine) -> None:
+    def _remove(self, machine: ServerMachine) -> None:
         self._have_leave(machine, self._let_go, _RUNS_ON_US)
 
-    def _let_go(self, machine: Machine) -> None:
+    def _let_go(self, machine: ServerMachine) -> None:
         """Switches it off; or leaves it alone, to see whether it learns that it was removed."""
         if self._cluster.scenario.workload.anything and machine.process is not None:
             self._cluster.let_go(machine)
         else:
             self._cluster.retire(machine)
 
-    def _replace_disk(self, machine: Machine, *, at_once: bool) -> None:
+    def _replace_disk(self, machine: ServerMachine, *, at_once: bool) -> None:
         del at_once  # servers know no other way than one after the other
         self._leaving = _Leaving(machine)
         machine.is_stranger = True
@@ -188,7 +188,7 @@ class ServerOperator(Operator[Machine]):
         self._start_over(machine)
 
     def _have_leave(
-        self, machine: Machine, then: Callable[[Machine], None], after_us: Micros = 0
+        self, machine: ServerMachine, then: Callable[[ServerMachine], None], after_us: Micros = 0
     ) -> None:
         """LEAVE removes the old member; its server runs on so long, and should end by itself."""
         leaving = self._leaving = _Leaving(machine)
@@ -209,12 +209,12 @@ class ServerOperator(Operator[Machine]):
         addresses = [each.client_address for each in self._cluster.machines if not each.is_stranger]
         leaving.hang_up = self.ask(addresses, (b"LEAVE", machine.name.encode()), has_left, left)
 
-    def _start_over(self, machine: Machine) -> None:
+    def _start_over(self, machine: ServerMachine) -> None:
         others = [other for other in self._cluster.machines if other is not machine]
         self._cluster.wipe(machine, self._rng.choice(others).client_address)
         self._cluster.start(machine)
 
-    def _on_stop(self, machine: Machine, stop: Stop) -> None:
+    def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
         self._cluster.remark(f"{machine.name} exits {stop.exit_code}: {stop.message}")
         was_removed = machine in self._cluster.removed
         is_leaving = was_removed or (self._leaving is not None and self._leaving.machine is machine)
@@ -231,18 +231,18 @@ class ServerOperator(Operator[Machine]):
             delay_us = int(self._rng.expovariate(1.0) * RESTART_US)
             self._cluster.scheduler.after(delay_us, self._cluster.start, machine)
 
-    def _admit_stranger(self, machine: Machine) -> None:
+    def _admit_stranger(self, machine: ServerMachine) -> None:
         machine.is_stranger = False
         self._cluster.start(machine)
 
     # --- a quorum that is lost ------------------------------------------------------------
 
-    def lose_quorum(self, machines: Sequence[Machine], *, best_first: bool = False) -> None:
+    def lose_quorum(self, machines: Sequence[ServerMachine], *, best_first: bool = False) -> None:
         """Not with a user's machine: it could not be said which of its answers are void."""
         if not (machines and self._cluster.runs_own_machine):
             super().lose_quorum(machines, best_first=best_first)
 
-    def force_in_vain(self, machine: Machine) -> None:
+    def force_in_vain(self, machine: ServerMachine) -> None:
         others = [other.name for other in self._cluster.machines if other is not machine]
         is_led = machine.takes_part and machine.life and machine.life.status.leader is not None
         if is_led and others and self.is_idle and not self._cluster.runs_own_machine:
@@ -327,7 +327,7 @@ class ServerOperator(Operator[Machine]):
             come_back = partial(self._come_back, machine, address)
             self.ask(left, (b"LEAVE", machine.name.encode()), has_left, come_back)
 
-    def _come_back(self, machine: Machine, address: str, _: Reply) -> None:
+    def _come_back(self, machine: ServerMachine, address: str, _: Reply) -> None:
         if machine.is_gone:
             self._cluster.replace_gone(machine, address)
 

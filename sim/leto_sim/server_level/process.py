@@ -21,7 +21,7 @@ TIMER_LATENESS_US: Final = 20  # no timer fires sooner; so what asks for "now" l
 FIRST_UNIX_MS: Final = 1_700_000_000_000
 
 
-class Program(Protocol):
+class FactHandler(Protocol):
     """What runs in a process: facts in, orders out. `deadline` is by its own clock."""
 
     @property
@@ -75,7 +75,7 @@ class HostClock:
 class Process:
     name: str
     host: str
-    program: Program
+    program: FactHandler
     clock: HostClock
     _scheduler: Scheduler
     _network: StreamNetwork

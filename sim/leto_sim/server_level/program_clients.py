@@ -18,7 +18,7 @@ from leto_sim.clients import Client, OpenRequest
 from leto_sim.habits import Habits
 from leto_sim.parts import Parts
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.cluster import Machine, ServerCluster
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.process import Process
 from leto_sim.server_level.promises import Fate
@@ -55,7 +55,7 @@ class Clientele:
             raise PropertyViolated(ONE_ANSWER, f"request {number} is answered twice")
 
 
-class ProgramClient(Client[Machine, str]):
+class ProgramClient(Client[ServerMachine, str]):
     """One client. A leader is known by its address."""
 
     def __init__(self, name: str, clientele: Clientele) -> None:
@@ -65,14 +65,14 @@ class ProgramClient(Client[Machine, str]):
         super().__init__(name, cluster.scheduler, workload, habits, rng, history)
         self._all = clientele
 
-    def _choose(self, _requests: Sequence[OpenRequest]) -> Machine | None:
+    def _choose(self, _requests: Sequence[OpenRequest]) -> ServerMachine | None:
         machines = [machine for machine in self._all.cluster.machines if machine.takes_part]
         wanted = [machine for machine in machines if machine.client_address == self._leader]
         if wanted and self._rng.random() < self._habits.loyalty:
             return wanted[0]
         return self._rng.choice(machines) if machines else None
 
-    def _ask(self, node: Machine, requests: Sequence[OpenRequest]) -> None:
+    def _ask(self, node: ServerMachine, requests: Sequence[OpenRequest]) -> None:
         assert node.process is not None, "a machine that takes part runs"
         assert node.life is not None, "the same"
         program, promises = node.life.server.program, self._all.cluster.promises
@@ -101,7 +101,11 @@ class ProgramClient(Client[Machine, str]):
         told(answer)
 
     def _told(
-        self, one: OpenRequest, number: int, machine: Machine, answer: bytes | Readable | NotDone
+        self,
+        one: OpenRequest,
+        number: int,
+        machine: ServerMachine,
+        answer: bytes | Readable | NotDone,
     ) -> None:
         self._all.answered(number)
         if one.is_settled or one.number != number:

@@ -19,7 +19,7 @@ from leto_sim.result import PropertyViolated
 from leto_sim.server_level.key_comparison import requests_of
 
 if TYPE_CHECKING:
-    from leto_sim.server_level.cluster import Machine
+    from leto_sim.server_level.cluster import ServerMachine
 
 KNOWN_TO_ALL: Final = "the log holds only commands that every member knows"
 
@@ -36,7 +36,7 @@ def saying(level: int, data: bytes) -> bytes:
 
 class KnownCommands:
     def __init__(
-        self, machines: Sequence["Machine"], committed: Callable[[], Configuration | None]
+        self, machines: Sequence["ServerMachine"], committed: Callable[[], Configuration | None]
     ) -> None:
         self._machines = machines
         self._committed = committed
@@ -74,6 +74,6 @@ class KnownCommands:
                     )
 
     @staticmethod
-    def _leads(machine: "Machine") -> bool:
+    def _leads(machine: "ServerMachine") -> bool:
         life = machine.life
         return life is not None and life.has_begun and life.status.role is RoleName.LEADER

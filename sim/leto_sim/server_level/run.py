@@ -320,7 +320,7 @@ class ServerLevelRun(Run):
         for process in self.cluster.clients.values():
             process.kill()
         self._come_to_rest()
-        self._watch.look_at_last()
+        self._invariants.look_at_last()
         promises = self.cluster.promises
         promises.settle()
         for asking in self._asking:

@@ -22,7 +22,7 @@ DIALS = "dials"
 
 class Diary:
     def __init__(self, journal: Journal) -> None:
-        self.passages: Passages | None = None  # in a run that is recorded
+        self.frame_recorder: FrameRecorder | None = None  # in a run that is recorded
         self._journal = journal
         self._parts: list[Form] = []  # what the event that is under way consists of
         self._texts: list[str] = []  # the same, in words
@@ -31,8 +31,8 @@ class Diary:
     def told(self, process: Process, fact: world.Fact | world.Order) -> None:
         self._parts.append(canonical(fact))
         if self._journal.is_traced:
-            if self.passages is not None:
-                self.passages.noted(process, fact)
+            if self.frame_recorder is not None:
+                self.frame_recorder.noted(process, fact)
             self._noted = process.name
             text = describe_fact(fact)
             self._texts.append(text)
@@ -160,8 +160,8 @@ class _Stream:
     under_way: deque[Passage | None] = attrs.field(factory=deque[Passage | None])
 
 
-class Passages:
-    """Follows every connection between servers. `names` are those of the servers, by host."""
+class FrameRecorder:
+    """Records each frame between servers, for the picture of a run. `names` maps hosts to servers."""
 
     def __init__(self, recording: Recording, journal: Journal, names: Mapping[str, str]) -> None:
         self._recording = recording

@@ -11,7 +11,7 @@ from leto.kv.lua.libraries.bits import bit
 from leto.kv.lua.libraries.cjson import cjson
 from leto.kv.lua.libraries.cmsgpack import cmsgpack
 from leto.kv.lua.libraries.structs import struct_
-from leto.kv.lua.libraries.values import Function, Library, LuaTable, Refused, Tables, Value
+from leto.kv.lua.libraries.values import Function, Library, LibraryError, LuaTable, Tables, Value
 
 LIBRARIES: Final[Mapping[bytes, Callable[[Tables], Library]]] = {
     b"bit": bit,
@@ -20,4 +20,4 @@ LIBRARIES: Final[Mapping[bytes, Callable[[Tables], Library]]] = {
     b"struct": struct_,
 }
 
-__all__ = ["LIBRARIES", "Function", "Library", "LuaTable", "Refused", "Tables", "Value"]
+__all__ = ["LIBRARIES", "Function", "Library", "LibraryError", "LuaTable", "Tables", "Value"]

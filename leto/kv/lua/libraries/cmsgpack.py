@@ -6,7 +6,7 @@ from typing import Final
 
 from leto.kv.lua.libraries.values import (
     Library,
-    Refused,
+    LibraryError,
     Tables,
     Value,
     array_size,
@@ -118,7 +118,7 @@ def _unpacking(lua: Tables) -> Library:
             return lua.make(parts), at
         for key in parts[::2]:
             if key is None or key != key:  # noqa: PLR0124 - NaN
-                raise Refused(f"ERR table index is {'nil' if key is None else 'NaN'}")
+                raise LibraryError(f"ERR table index is {'nil' if key is None else 'NaN'}")
         return lua.make(dict(zip(parts[::2], parts[1::2], strict=True))), at
 
     def unpack(

@@ -11,7 +11,7 @@ Library: TypeAlias = Mapping[bytes, Value]
 Function: TypeAlias = Callable[..., Value]
 
 
-class Refused(Exception):
+class LibraryError(Exception):
     """An error that a script may catch, in its caller's words."""
 
 
