@@ -8,9 +8,9 @@ import attrs
 
 from leto.server import WriteMode
 from leto_sim.server_level.applications.any_command import AT_ONCE, AnyRequests
+from leto_sim.server_level.applications.consumers import ConsumerRequests, Deliveries
 from leto_sim.server_level.applications.lifetimes import LifetimeRequests, Lifetimes
 from leto_sim.server_level.applications.lists import ListRequests, Lists
-from leto_sim.server_level.applications.queues import QueueRequests, Queues
 from leto_sim.server_level.applications.recorded import Conversation, RecordedRequests
 from leto_sim.server_level.applications.rules import RuledRequests
 from leto_sim.server_level.applications.secrets import GuestRequests, Loan, OwnerRequests
@@ -50,7 +50,7 @@ class Applications:
         self._workload = workload
         self._now_ms = lambda: max(cluster.times_ms(), default=0)
         clocks = self._now_ms, lambda: cluster.scheduler.now // MS
-        self._queues = Queues(clocks, stream(cluster.scenario.seed, "queues"))
+        self._deliveries = Deliveries(clocks)
         self._lists = Lists()
         self._loan = Loan(cluster.node_at)
         self._lifetimes = Lifetimes(lambda: cluster.scheduler.now)
@@ -124,8 +124,8 @@ class Applications:
     def _for_a_while(self, _name: str, rng: Random) -> LifetimeRequests:
         return LifetimeRequests(self._lifetimes, rng)
 
-    def _for_jobs(self, name: str, rng: Random) -> QueueRequests:
-        return QueueRequests(name, self._queues, rng)
+    def _for_jobs(self, name: str, rng: Random) -> ConsumerRequests:
+        return ConsumerRequests(name, self._deliveries, rng)
 
     def _for_lists(self, name: str, rng: Random) -> ListRequests:
         return ListRequests(name, self._lists, rng)
@@ -175,7 +175,6 @@ class Applications:
             ruled.come_back(world)
         self._converse(world)
         self.end_shifts(world)
-        self._queues.judge(world.answer_to)
         for ruled in self._ruled:
             ruled.judge(world)
         self._lists.judge()

@@ -8,9 +8,9 @@ import pytest
 from leto.kv import COMMANDS, KeyValueMachine, command_for
 from leto.resp import OK, ErrorReply
 from leto_sim.result import PropertyViolated
+from leto_sim.server_level.applications.consumers import Deliveries
 from leto_sim.server_level.applications.grammar import Words, forms
 from leto_sim.server_level.applications.lists import ListRequests, Lists
-from leto_sim.server_level.applications.queues import Queues
 from leto_sim.server_level.applications.workers import Shift
 
 NOW_MS = 1_700_000_000_000
@@ -40,44 +40,13 @@ def test_each_command_of_the_table_is_sent_and_does_something():
 
 
 @pytest.fixture
-def queues():
-    return Queues([lambda: NOW_MS], Random(1))
-
-
-def test_a_job_is_given_to_one_worker(queues):
-    job = queues.new_job()
-    queues.pushed(job, 1)
-    queues.popped("a", (b"jobs1", job))
-
-    with pytest.raises(PropertyViolated, match="popped once"):
-        queues.popped("b", job)
-
-
-@pytest.mark.parametrize(
-    "left, untold, complaint",
-    [((), 0, "are gone"), ((), 1, None), ((b"job0",), 0, None), ((b"job0", b"job0"), 0, "2 times")],
-)
-def test_a_job_is_there_until_a_worker_has_it(queues, left, untold, complaint):
-    queues.pushed(queues.new_job(), 1)
-    for _ in range(untold):
-        queues.popped("a", ErrorReply("UNKNOWN the connection was lost"))
-
-    def answer(request):
-        return left if request[1] == b"jobs1" else ()
-
-    if complaint is None:
-        queues.judge(answer)
-    else:
-        with pytest.raises(PropertyViolated, match=complaint):
-            queues.judge(answer)
-
-
-@pytest.fixture
 def timed():
-    """Queues, and how to let time pass by the log's clock and by the world's."""
+    """A checker of deliveries, and how to let time pass by the log's clock and by the world's."""
     now = [NOW_MS, 0]
-    queues = Queues([lambda: now[0], lambda: now[1]], Random(1))
-    return queues, lambda log_ms, world_ms: now.__setitem__(slice(2), (NOW_MS + log_ms, world_ms))
+    deliveries = Deliveries([lambda: now[0], lambda: now[1]])
+    return deliveries, lambda log_ms, world_ms: now.__setitem__(
+        slice(2), (NOW_MS + log_ms, world_ms)
+    )
 
 
 ENTRIES = (b"1700000000000-0",)
@@ -88,11 +57,11 @@ ENTRIES = (b"1700000000000-0",)
     [(100, 100, False), (300, 300, True), (-1_000, 300, True), (86_400_000, 10, True)],
 )
 def test_an_entry_goes_to_another_worker_once_it_was_idle(timed, log_ms, world_ms, is_right):
-    queues, pass_time = timed
-    queues.ask_for_entries(inf)(ENTRIES)
+    deliveries, pass_time = timed
+    deliveries.ask_for_entries(inf)(ENTRIES)
     pass_time(log_ms, world_ms)
 
-    given = queues.ask_for_entries(200)
+    given = deliveries.ask_for_entries(200)
 
     if is_right:
         given(ENTRIES)
@@ -102,15 +71,15 @@ def test_an_entry_goes_to_another_worker_once_it_was_idle(timed, log_ms, world_m
 
 
 def test_an_entry_that_was_acknowledged_is_given_to_nobody(timed):
-    queues, pass_time = timed
-    queues.ask_for_entries(inf)(ENTRIES)
+    deliveries, pass_time = timed
+    deliveries.ask_for_entries(inf)(ENTRIES)
     pass_time(300, 300)
-    under_way = queues.ask_for_entries(200)
-    queues.acknowledged(ENTRIES[0], 1)
+    under_way = deliveries.ask_for_entries(200)
+    deliveries.acknowledged(ENTRIES[0], 1)
     under_way(ENTRIES)  # it may have come first
 
     with pytest.raises(PropertyViolated, match="acknowledged"):
-        queues.ask_for_entries(200)(ENTRIES)
+        deliveries.ask_for_entries(200)(ENTRIES)
 
 
 class Machine:

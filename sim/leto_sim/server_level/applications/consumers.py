@@ -1,0 +1,139 @@
+"""Simulated consumers of a stream that share one consumer group, while faults strike.
+
+The group gives an entry to a second consumer only after the entry was idle for long enough, and never
+after the entry was acknowledged. `workers` checks job queues that are lists.
+"""
+
+from collections.abc import Callable, Sequence
+from math import inf
+from random import Random
+from re import compile as pattern
+from typing import Final
+
+import attrs
+
+from leto.resp import Reply, Request
+from leto_sim.result import PropertyViolated
+from leto_sim.server_level.redis_client import Question
+
+GIVEN_ONCE: Final = "what a group has given to a worker goes to others only once it was idle"
+
+# `OWN` stands for the consumer's name.
+_READ: Final = b"XREADGROUP GROUP workers OWN COUNT 1 BLOCK 100 STREAMS jobs >"
+_CLAIM: Final = b"XAUTOCLAIM jobs workers OWN 250 0 COUNT 1"
+_IDLE_MS: Final = 200  # a little less: the node that knew the time best may just have died
+_ADDS: Final = (b"XGROUP CREATE jobs workers 0 MKSTREAM", b"XADD jobs * job x")
+_ENTRY: Final = pattern(rb"[0-9]{9,}-[0-9]+")
+_CLAIMS: Final = 0.3  # the share of requests for entries that are claims
+_ACKNOWLEDGED: Final = 0.4
+
+
+@attrs.frozen
+class _Span:
+    """When a request was sent and when it was answered, by each of the clocks."""
+
+    asked_ms: Sequence[int]
+    answered_ms: Sequence[int]
+
+    def gap_ms(self, other: "_Span") -> int:
+        """Return the longest time that may lie between the two requests, whichever came first.
+
+        A fault may set the log's clock, but not the world's clock.
+        """
+        between = zip(
+            self.asked_ms, self.answered_ms, other.asked_ms, other.answered_ms, strict=True
+        )
+        return max(max(ended - since, end - begun) for begun, ended, since, end in between)
+
+
+@attrs.define(eq=False)
+class Deliveries:
+    """Checks when the group gives each entry of the stream to a consumer."""
+
+    _clocks: Sequence[Callable[[], int]]  # of the log and of the world, in milliseconds
+    _asked: int = 0  # how often consumers have asked for entries
+    _given: dict[bytes, _Span] = attrs.field(factory=dict[bytes, _Span])  # the latest delivery
+    # For each acknowledged entry, the value of `_asked` when the acknowledgement was answered.
+    _acknowledged: dict[bytes, int] = attrs.field(factory=dict[bytes, int])
+
+    def ask_for_entries(self, idle_ms: float) -> Callable[[Sequence[bytes]], None]:
+        """Note a request for entries that were idle this long; return the check of its reply."""
+        self._asked += 1
+        asked, asked_ms = self._asked, self._times_ms()
+
+        def given(entries: Sequence[bytes]) -> None:
+            span = _Span(asked_ms, self._times_ms())
+            for entry in entries:
+                if asked > self._acknowledged.get(entry, asked):
+                    what = f"entry {entry!r} is given away after it was acknowledged"
+                    raise PropertyViolated(GIVEN_ONCE, what)
+                before = self._given.get(entry)
+                if before is not None and span.gap_ms(before) < idle_ms:
+                    what = f"entry {entry!r} is given away {span.gap_ms(before)} ms after it was before"
+                    raise PropertyViolated(GIVEN_ONCE, what)
+                self._given[entry] = span
+
+        return given
+
+    def _times_ms(self) -> Sequence[int]:
+        return [clock() for clock in self._clocks]
+
+    def acknowledged(self, entry: bytes, reply: Reply) -> None:
+        if reply == 1:
+            self._acknowledged[entry] = self._asked
+
+
+@attrs.define(eq=False)
+class ConsumerRequests:
+    """A client that adds entries to the stream, and reads, claims and acknowledges entries."""
+
+    _name: str
+    _deliveries: Deliveries
+    _rng: Random
+    is_over: bool = False
+    _is_waiting: bool = False  # for an answer
+    _entries: list[bytes] = attrs.field(factory=list[bytes])  # received, and not acknowledged
+
+    def connected(self, _address: str) -> None:
+        self._is_waiting = False
+
+    def __call__(self) -> Sequence[Question]:
+        if self.is_over or self._is_waiting:
+            return ()
+        if self._entries and self._rng.random() < _ACKNOWLEDGED:
+            entry = self._entries.pop()
+            words = (b"XACK", b"jobs", b"workers", entry)
+            return [self._ask(words, lambda reply: self._deliveries.acknowledged(entry, reply))]
+        return self._take_entry()
+
+    def _take_entry(self) -> Sequence[Question]:
+        is_claim = self._rng.random() < _CLAIMS
+        given = self._deliveries.ask_for_entries(_IDLE_MS if is_claim else inf)
+
+        def heard(reply: Reply) -> None:
+            # The reply to a claim begins with the ID at which the next claim should begin.
+            told = reply[1] if is_claim and isinstance(reply, tuple) else reply
+            entries = list(_entries_in(told))
+            given(entries)
+            self._entries += entries
+
+        add = Question(self._request(self._rng.choice(_ADDS)), lambda _: None)
+        return add, self._ask(self._request(_CLAIM if is_claim else _READ), heard)
+
+    def _request(self, text: bytes) -> Request:
+        return tuple(text.replace(b"OWN", self._name.encode()).split())
+
+    def _ask(self, request: Request, then: Callable[[Reply], None]) -> Question:
+        self._is_waiting = True
+
+        def heard(reply: Reply) -> None:
+            self._is_waiting = False
+            then(reply)
+
+        return Question(request, heard)
+
+
+def _entries_in(reply: Reply) -> Sequence[bytes]:
+    if isinstance(reply, tuple):
+        return [entry for one in reply for entry in _entries_in(one)]
+    return [reply] if isinstance(reply, bytes) and _ENTRY.fullmatch(reply) else []
