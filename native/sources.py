@@ -40,6 +40,7 @@ _COMPILED: Final = (
     "wal/*.py",
     "kv/commands/options.py",
     "kv/commands/table.py",
+    "kv/commands/times.py",
     "kv/errors.py",
     "kv/storage/buckets.py",
     "kv/storage/databases.py",

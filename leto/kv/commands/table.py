@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import enum
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import attrs
@@ -46,6 +47,10 @@ if TYPE_CHECKING:
     """That of a read that draws chance."""
     AcrossFunction: TypeAlias = Callable[[Databases, int, Request, int], Reply | Long[Reply]]
     """That of a command on several databases, with the number of the client's."""
+
+    Given = TypeVar("Given")
+    SharedFunction: TypeAlias = Callable[[Given, Keyspace, Request, int], Reply | Long[Reply]]
+    """The function of several commands; its first argument is what they differ in."""
 
     AnyFunction = TypeVar("AnyFunction", bound=Function)
     AnyDrawing = TypeVar("AnyDrawing", bound=DrawingFunction)
@@ -139,6 +144,15 @@ class Command:
         if "|" in self.name:
             _BY_NAME[self.name.partition("|")[0]].function = perform_subcommand
         return function
+
+    def given(self, value: Given) -> Callable[[SharedFunction[Given]], SharedFunction[Given]]:
+        """Declare a function that several commands share: this command passes `value` first."""
+
+        def declare(function: SharedFunction[Given]) -> SharedFunction[Given]:
+            self.function = partial(function, value)
+            return function
+
+        return declare
 
     def draws(self, function: AnyDrawing) -> AnyDrawing:
         """The same of one that draws chance."""

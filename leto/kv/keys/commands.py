@@ -10,24 +10,17 @@ from typing import Final
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.times import MILLIS, SECONDS, UNIX_MILLIS, UNIX_SECONDS, TimeForm
 from leto.kv.errors import CommandError
 from leto.kv.keys.glob import PATTERN_BYTES_MAX, fitting
 from leto.kv.storage.chance import Chance
 from leto.kv.storage.keyspace import Keyspace, Value
-from leto.resp import (
-    INTEGER_MAX,
-    INTEGER_MIN,
-    OK,
-    Reply,
-    Request,
-    Simple,
-)
+from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, Simple
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Long, Steps
 
 command = CommandGroup("generic", level=1)
 server_command = CommandGroup("server", level=1)
 
-_SECOND_MS: Final = 1000
 _NO_KEY: Final = -2
 _NO_EXPIRY: Final = -1
 _STRING: Final = Simple("string")
@@ -77,46 +70,28 @@ def exists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command(
     "EXPIRE key seconds [NX | XX | GT | LT]", "write fast; update; 1.0.0", "Set a time to live"
-)
-def expire(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    return _expire(keyspace, arguments, stamp_ms, "expire", _SECOND_MS)
-
-
+).given(SECONDS)
 @command(
     "PEXPIRE key milliseconds [NX | XX | GT | LT]",
     "write fast; update; 2.6.0",
     "Set an expiry in ms",
-)
-def pexpire(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    return _expire(keyspace, arguments, stamp_ms, "pexpire", 1)
-
-
+).given(MILLIS)
 @command(
     "EXPIREAT key unix-time-seconds [NX | XX | GT | LT]",
     "write fast; update; 1.2.0",
     "Set an expiry as a Unix time",
-)
-def expireat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _expire(keyspace, arguments, 0, "expireat", _SECOND_MS)
-
-
+).given(UNIX_SECONDS)
 @command(
     "PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]",
     "write fast; update; 2.6.0",
     "Set an expiry as a Unix time in ms",
-)
-def pexpireat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _expire(keyspace, arguments, 0, "pexpireat", 1)
-
-
-def _expire(
-    keyspace: Keyspace, arguments: Request, since_ms: int, command: str, unit_ms: int
-) -> Reply:
+).given(UNIX_MILLIS)
+def expire(form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     conditions = _read_conditions(arguments[3:])
     time = read_integer(arguments[2])
-    due_ms = since_ms + time * unit_ms
-    if time * unit_ms < INTEGER_MIN or due_ms > INTEGER_MAX:
-        return errors.invalid_expire_time(command)
+    due_ms = form.unix_ms(time, stamp_ms)
+    if time * form.unit_ms < INTEGER_MIN or due_ms > INTEGER_MAX:
+        return errors.invalid_expire_time(arguments[0].lower())
     key = arguments[1]
     if keyspace.get(key) is None:
         return 0
@@ -154,33 +129,21 @@ def persist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return int(keyspace.persist(arguments[1]))
 
 
-@command("TTL key", "readonly fast; 1.0.0", "Return the seconds until a key expires")
-def ttl(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    left_ms = _time_left(keyspace, arguments[1], stamp_ms)
-    return left_ms if left_ms < 0 else (left_ms + _SECOND_MS // 2) // _SECOND_MS
-
-
-@command("PTTL key", "readonly fast; 2.6.0", "Return the milliseconds until a key expires")
-def pttl(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    return _time_left(keyspace, arguments[1], stamp_ms)
-
-
-@command("EXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time when a key expires")
-def expiretime(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    due_ms = _time_left(keyspace, arguments[1], 0)
-    return due_ms if due_ms < 0 else (due_ms + _SECOND_MS // 2) // _SECOND_MS
-
-
-@command("PEXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time in ms when a key expires")
-def pexpiretime(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _time_left(keyspace, arguments[1], 0)
-
-
-def _time_left(keyspace: Keyspace, key: bytes, stamp_ms: int) -> int:
-    if keyspace.get(key) is None:
+@command("TTL key", "readonly fast; 1.0.0", "Return the seconds until a key expires").given(SECONDS)
+@command("PTTL key", "readonly fast; 2.6.0", "Return the milliseconds until a key expires").given(
+    MILLIS
+)
+@command("EXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time when a key expires").given(
+    UNIX_SECONDS
+)
+@command(
+    "PEXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time in ms when a key expires"
+).given(UNIX_MILLIS)
+def ttl(form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    if keyspace.get(arguments[1]) is None:
         return _NO_KEY
-    due_ms = keyspace.due_ms(key)
-    return _NO_EXPIRY if due_ms is None else max(due_ms - stamp_ms, 0)
+    due_ms = keyspace.due_ms(arguments[1])
+    return _NO_EXPIRY if due_ms is None else form.reported(due_ms, stamp_ms, form.unit_ms // 2)
 
 
 @command("TYPE key", "readonly fast; RO; 1.0.0", "Return the type of a value")

@@ -11,15 +11,11 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.times import TIME_OPTIONS
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.floats import (
-    GREATEST,
-    format_long_double,
-    parse_long_double,
-    round_long_double,
-)
-from leto.kv.types.strings import RELATIVE_TIMES, TIME_UNITS_MS, read_due
+from leto.kv.types.floats import GREATEST, format_long_double, parse_long_double, round_long_double
+from leto.kv.types.strings import read_due
 from leto.resp import (
     INTEGER_MAX,
     INTEGER_MIN,
@@ -113,7 +109,7 @@ class _Options:
                 raise CommandError(errors.INFINITE_INCREMENT)
         elif option in {b"LBOUND", b"UBOUND"} and option not in self.texts:
             self.texts[option] = text
-        elif option in TIME_UNITS_MS and not self.expiry:
+        elif option in TIME_OPTIONS and not self.expiry:
             self.expiry, self.time = option, text
         else:
             raise CommandError(errors.SYNTAX)
@@ -132,10 +128,8 @@ class _Options:
         """Compute when the key is to expire, None if no option says it."""
         if self.only_if_stays and not self.expiry:
             raise CommandError(errors.ENX_WITHOUT_EXPIRY)
-        if self.expiry not in TIME_UNITS_MS:
-            return None
-        since_ms = stamp_ms if self.expiry in RELATIVE_TIMES else 0
-        return read_due(self.time, since_ms, TIME_UNITS_MS[self.expiry], "increx")
+        form = TIME_OPTIONS.get(self.expiry)
+        return None if form is None else read_due(self.time, form, stamp_ms, "increx")
 
 
 @command(

@@ -12,6 +12,14 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.times import (
+    MILLIS,
+    SECONDS,
+    TIME_OPTIONS,
+    UNIX_MILLIS,
+    UNIX_SECONDS,
+    TimeForm,
+)
 from leto.kv.errors import CommandError
 from leto.kv.keys.commands import CONDITIONS
 from leto.kv.storage.keyspace import Keyspace
@@ -22,7 +30,6 @@ from leto.steps import ELEMENTS_PER_STEP, Long, Steps, in_steps
 
 command = CommandGroup("hash", level=4)
 
-_SECOND_MS: Final = 1000
 _C_INTEGER_MAX: Final = 2**31 - 1
 _NO_FIELD: Final = -2
 _NO_EXPIRY: Final = -1
@@ -90,10 +97,6 @@ class _Options:
     due_ms: int | None = None
 
 
-_UNITS_MS: Final = {b"EX": _SECOND_MS, b"PX": 1, b"EXAT": _SECOND_MS, b"PXAT": 1}
-_RELATIVE: Final = (b"EX", b"PX")
-
-
 @attrs.frozen(kw_only=True)
 class _Syntax:
     """Which options one of these commands knows, and how it refuses the others."""
@@ -113,7 +116,7 @@ class _Syntax:
                 size = self._read_fields(options, words[at + 1 :])
             elif word in self.conditions:
                 size = self._read_condition(options, word)
-            elif self.keeping and (word in _UNITS_MS or word == self.keeping):
+            elif self.keeping and (word in TIME_OPTIONS or word == self.keeping):
                 size = self._read_expiry(options, word, words[at + 1 :], stamp_ms)
             else:
                 raise CommandError(errors.unknown_argument(words[at]))
@@ -153,17 +156,16 @@ class _Syntax:
             return 1
         if not behind:
             raise CommandError(errors.MISSING_EXPIRE_TIME)
-        since_ms = stamp_ms if word in _RELATIVE else 0
-        options.due_ms = _read_due(behind[0], since_ms, _UNITS_MS[word], self.command)
+        options.due_ms = _read_due(behind[0], TIME_OPTIONS[word], stamp_ms, self.command)
         return 2
 
 
-def _read_due(text: bytes, since_ms: int, unit_ms: int, name: str) -> int:
+def _read_due(text: bytes, form: TimeForm, stamp_ms: int, name: str) -> int:
     """Compute when fields expire."""
     time = read_integer(text)
     if time < 0:
         raise CommandError(errors.NEGATIVE_EXPIRE_TIME)
-    due_ms = since_ms + time * unit_ms
+    due_ms = form.unix_ms(time, stamp_ms)
     if due_ms > DUE_MS_MAX:
         raise CommandError(errors.invalid_expire_time(name))
     return due_ms
@@ -173,50 +175,29 @@ def _read_due(text: bytes, since_ms: int, unit_ms: int, name: str) -> int:
     "HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the time to live of fields",
-)
-def hexpire(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
-    return _expire(keyspace, arguments, stamp_ms, "hexpire", _SECOND_MS)
-
-
+).given(SECONDS)
 @command(
     "HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the time to live of fields in ms",
-)
-def hpexpire(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
-    return _expire(keyspace, arguments, stamp_ms, "hpexpire", 1)
-
-
+).given(MILLIS)
 @command(
     "HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the expiry of fields as a Unix time",
-)
-def hexpireat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _expire(keyspace, arguments, 0, "hexpireat", _SECOND_MS)
-
-
+).given(UNIX_SECONDS)
 @command(
     "HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the expiry of fields as a Unix time in ms",
-)
-def hpexpireat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _expire(keyspace, arguments, 0, "hpexpireat", 1)
-
-
-def _expire(
-    keyspace: Keyspace, arguments: Request, since_ms: int, name: str, unit_ms: int
+).given(UNIX_MILLIS)
+def hexpire(
+    form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int
 ) -> Reply | Long[Reply]:
     _, key, time, *words = arguments
     hash_ = keyspace.open(key, Hash)
-    due_ms = _read_due(time, since_ms, unit_ms, name)
-    syntax = _Syntax(
-        command=name,
-        conditions=tuple(CONDITIONS),
-        no_count=errors.NO_FIELD_COUNT,
-    )
-    options = syntax.read(tuple(words), since_ms)
+    due_ms = _read_due(time, form, stamp_ms, arguments[0].decode().lower())
+    options = _HEXPIRE.read(tuple(words), stamp_ms)
     condition = CONDITIONS.get(options.condition)
     fields = _Fields(keyspace, key, hash_)
 
@@ -266,10 +247,8 @@ def _read_field_names(words: Request) -> Request:
     "Let fields stay for good",
 )
 def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    _, key, *words = arguments
-    hash_ = keyspace.open(key, Hash)
-    names = _read_field_names(tuple(words))
-    fields = _Fields(keyspace, key, hash_)
+    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
+    names = _read_field_names(arguments[2:])
 
     def persist(field: bytes) -> int:
         if field not in fields:
@@ -285,10 +264,8 @@ def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | 
     "Return the values of fields and delete the fields",
 )
 def hgetdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    _, key, *words = arguments
-    hash_ = keyspace.open(key, Hash)
-    names = _read_field_names(tuple(words))
-    fields = _Fields(keyspace, key, hash_)
+    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
+    names = _read_field_names(arguments[2:])
 
     def take(field: bytes) -> bytes | None:
         value = fields.get(field)
@@ -298,6 +275,9 @@ def hgetdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | L
     return _for_each(names, take, fields)
 
 
+_HEXPIRE: Final = _Syntax(
+    command="hexpire", conditions=(*CONDITIONS,), no_count=errors.NO_FIELD_COUNT
+)
 _HGETEX: Final = _Syntax(command="hgetex", keeping=b"PERSIST")
 _HSETEX: Final = _Syntax(
     command="hsetex", keeping=b"KEEPTTL", conditions=(b"FNX", b"FXX"), words_per_field=2
@@ -310,10 +290,8 @@ _HSETEX: Final = _Syntax(
     "Return the values of fields and change their expiry",
 )
 def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
-    _, key, *words = arguments
-    hash_ = keyspace.open(key, Hash)
-    options = _HGETEX.read(tuple(words), stamp_ms)
-    fields = _Fields(keyspace, key, hash_)
+    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
+    options = _HGETEX.read(arguments[2:], stamp_ms)
 
     def touch(field: bytes) -> bytes | None:
         value = fields.get(field)
@@ -332,10 +310,8 @@ def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Lon
     "Set fields and their expiry",
 )
 def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
-    _, key, *words = arguments
-    options = _HSETEX.read(tuple(words), stamp_ms)
-    hash_ = keyspace.open(key, Hash)
-    fields = _Fields(keyspace, key, hash_)
+    options = _HSETEX.read(arguments[2:], stamp_ms)
+    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
     names, values = (options.fields or ())[::2], (options.fields or ())[1::2]
     if options.condition and any(
         (name in fields) is (options.condition == b"FNX") for name in names
@@ -355,59 +331,36 @@ def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Lon
     return in_steps(set_all(), len(names))
 
 
-def _read_times(
-    keyspace: Keyspace, arguments: Request, show: Callable[[int], int]
+@command(
+    "HTTL key FIELDS numfields field ...",
+    "readonly fast; 7.4.0",
+    "Return the seconds that fields have to live",
+).given(SECONDS)
+@command(
+    "HPTTL key FIELDS numfields field ...",
+    "readonly fast; 7.4.0",
+    "Return the milliseconds that fields have to live",
+).given(MILLIS)
+@command(
+    "HEXPIRETIME key FIELDS numfields field ...",
+    "readonly fast; 7.4.0",
+    "Return the Unix time at which fields expire",
+).given(UNIX_SECONDS)
+@command(
+    "HPEXPIRETIME key FIELDS numfields field ...",
+    "readonly fast; 7.4.0",
+    "Return the Unix time in ms at which fields expire",
+).given(UNIX_MILLIS)
+def httl(
+    form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int
 ) -> Reply | Long[Reply]:
-    """Tell of each field when it expires, as `show` computes it from the Unix time."""
-    _, key, *words = arguments
-    hash_ = keyspace.find(key, Hash)
-    names = _read_field_names(tuple(words))
-    fields = _Fields(keyspace, key, hash_ or Hash())
+    fields = _Fields(keyspace, arguments[1], keyspace.find(arguments[1], Hash) or Hash())
+    names = _read_field_names(arguments[2:])
 
     def time_of(field: bytes) -> int:
         if field not in fields:
             return _NO_FIELD
         due_ms = fields.due_ms(field)
-        return _NO_EXPIRY if due_ms is None else show(due_ms)
+        return _NO_EXPIRY if due_ms is None else form.reported(due_ms, stamp_ms, form.unit_ms - 1)
 
     return keyspace.listed(map(time_of, names), len(names), tuple)
-
-
-def _in_seconds(time_ms: int) -> int:
-    return (time_ms + _SECOND_MS - 1) // _SECOND_MS
-
-
-@command(
-    "HTTL key FIELDS numfields field ...",
-    "readonly fast; 7.4.0",
-    "Return the seconds that fields have to live",
-)
-def httl(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
-    return _read_times(keyspace, arguments, lambda due_ms: _in_seconds(max(due_ms - stamp_ms, 0)))
-
-
-@command(
-    "HPTTL key FIELDS numfields field ...",
-    "readonly fast; 7.4.0",
-    "Return the milliseconds that fields have to live",
-)
-def hpttl(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
-    return _read_times(keyspace, arguments, lambda due_ms: max(due_ms - stamp_ms, 0))
-
-
-@command(
-    "HEXPIRETIME key FIELDS numfields field ...",
-    "readonly fast; 7.4.0",
-    "Return the Unix time at which fields expire",
-)
-def hexpiretime(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _read_times(keyspace, arguments, _in_seconds)
-
-
-@command(
-    "HPEXPIRETIME key FIELDS numfields field ...",
-    "readonly fast; 7.4.0",
-    "Return the Unix time in ms at which fields expire",
-)
-def hpexpiretime(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _read_times(keyspace, arguments, lambda due_ms: due_ms)

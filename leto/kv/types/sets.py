@@ -301,13 +301,6 @@ def _read_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Member
     return sets, sum(map(len, sets))
 
 
-def _list(keyspace: Keyspace, arguments: Request, combine: _Combine) -> Reply | Long[Reply]:
-    if len(arguments) > ELEMENTS_AT_ONCE:
-        return Long(_list_many(keyspace.view(), arguments[1:], combine))
-    sets, count = _read_all(keyspace, arguments[1:])
-    return keyspace.in_parts(combine(sets), count, _reply_of(count))
-
-
 def _list_many(keyspace: Keyspace, keys: Request, combine: _Combine) -> Steps[Reply]:
     """List what very many sets make; `keyspace` does not change meanwhile."""
     sets, _ = yield from _read_in_steps(keyspace, keys)
@@ -318,7 +311,34 @@ def _list_many(keyspace: Keyspace, keys: Request, combine: _Combine) -> Steps[Re
     return SetReply(tuple(found))
 
 
-def _store(keyspace: Keyspace, arguments: Request, combine: _Combine) -> Reply | Long[Reply]:
+@command("SINTER key ...", "readonly; 1.0.0", "Return the intersection of sets").given(
+    _intersection
+)
+@command("SUNION key ...", "readonly; 1.0.0", "Return the union of sets").given(_union)
+@command("SDIFF key ...", "readonly; 1.0.0", "Return the difference of sets").given(_difference)
+def list_combined(
+    combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Long[Reply]:
+    if len(arguments) > ELEMENTS_AT_ONCE:
+        return Long(_list_many(keyspace.view(), arguments[1:], combine))
+    sets, count = _read_all(keyspace, arguments[1:])
+    return keyspace.in_parts(combine(sets), count, _reply_of(count))
+
+
+@command(
+    "SINTERSTORE destination key ...",
+    "write denyoom; update, RO access; 1.0.0",
+    "Store the intersection of sets",
+).given(_intersection)
+@command(
+    "SUNIONSTORE destination key ...", "write denyoom; 1.0.0", "Store the union of sets"
+).given(_every)
+@command(
+    "SDIFFSTORE destination key ...", "write denyoom; 1.0.0", "Store the difference of sets"
+).given(_difference)
+def store_combined(
+    combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Long[Reply]:
     """Give the first key what the others' sets make."""
     _, key, *keys = arguments
 
@@ -340,40 +360,6 @@ def _store(keyspace: Keyspace, arguments: Request, combine: _Combine) -> Reply |
         return Long(store_many())
     sets, count = _read_all(keyspace, tuple(keys))
     return keyspace.result_of(store(sets), count)
-
-
-@command("SINTER key ...", "readonly; 1.0.0", "Return the intersection of sets")
-def sinter(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _list(keyspace, arguments, _intersection)
-
-
-@command("SUNION key ...", "readonly; 1.0.0", "Return the union of sets")
-def sunion(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _list(keyspace, arguments, _union)
-
-
-@command("SDIFF key ...", "readonly; 1.0.0", "Return the difference of sets")
-def sdiff(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _list(keyspace, arguments, _difference)
-
-
-@command(
-    "SINTERSTORE destination key ...",
-    "write denyoom; update, RO access; 1.0.0",
-    "Store the intersection of sets",
-)
-def sinterstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _store(keyspace, arguments, _intersection)
-
-
-@command("SUNIONSTORE destination key ...", "write denyoom; 1.0.0", "Store the union of sets")
-def sunionstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _store(keyspace, arguments, _every)
-
-
-@command("SDIFFSTORE destination key ...", "write denyoom; 1.0.0", "Store the difference of sets")
-def sdiffstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _store(keyspace, arguments, _difference)
 
 
 @command(

@@ -12,6 +12,7 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
+from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeForm
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.floats import add_long_doubles, parse_long_double
@@ -63,14 +64,10 @@ def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     return said if options.get else OK
 
 
-_SECOND_MS: Final = 1000
-# By the option that says when a key expires, and those among them that say after which time.
-TIME_UNITS_MS: Final = {b"EX": _SECOND_MS, b"PX": 1, b"EXAT": _SECOND_MS, b"PXAT": 1}
-RELATIVE_TIMES: Final = (b"EX", b"PX")
-_SET_OPTIONS: Final = (b"NX", b"XX", *MATCHING, b"GET", b"KEEPTTL", *TIME_UNITS_MS)
-_MSETEX_OPTIONS: Final = (b"NX", b"XX", b"KEEPTTL", *TIME_UNITS_MS)
+_SET_OPTIONS: Final = (b"NX", b"XX", *MATCHING, b"GET", b"KEEPTTL", *TIME_OPTIONS)
+_MSETEX_OPTIONS: Final = (b"NX", b"XX", b"KEEPTTL", *TIME_OPTIONS)
 _KEYS_MAX: Final = 2**30 - 1  # in one MSETEX; Redis's
-_GETEX_OPTIONS: Final = (b"PERSIST", *TIME_UNITS_MS)
+_GETEX_OPTIONS: Final = (b"PERSIST", *TIME_OPTIONS)
 
 
 @attrs.define
@@ -91,10 +88,8 @@ class _Options:
 
     def read_due(self, stamp_ms: int, command: str) -> int | None:
         """Compute when the key expires; None if no option says it."""
-        if self.expiry is None or self.expiry not in TIME_UNITS_MS:
-            return None
-        since_ms = stamp_ms if self.expiry in RELATIVE_TIMES else 0
-        return read_due(self.expiry_time, since_ms, TIME_UNITS_MS[self.expiry], command)
+        form = TIME_OPTIONS.get(self.expiry or b"")
+        return None if form is None else read_due(self.expiry_time, form, stamp_ms, command)
 
 
 def _read_options(words: Sequence[bytes], known: Sequence[bytes]) -> _Options:
@@ -105,7 +100,7 @@ def _read_options(words: Sequence[bytes], known: Sequence[bytes]) -> _Options:
         option = word.upper()
         if option not in known:
             raise CommandError(errors.SYNTAX)
-        has_argument = option in MATCHING or option in TIME_UNITS_MS
+        has_argument = option in MATCHING or option in TIME_OPTIONS
         argument = next(rest, None) if has_argument else b""
         if argument is None:
             raise CommandError(errors.SYNTAX)
@@ -140,30 +135,30 @@ def setnx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "SETEX key seconds value", "write denyoom; OW update; 2.0.0", "Set a value for some seconds"
 )
 def setex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    return _set_for(keyspace, arguments, stamp_ms, "setex", _SECOND_MS)
+    return _set_for(keyspace, arguments, stamp_ms, "setex", SECONDS)
 
 
 @command(
     "PSETEX key milliseconds value", "write denyoom; OW update; 2.6.0", "Set a value for some ms"
 )
 def psetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    return _set_for(keyspace, arguments, stamp_ms, "psetex", 1)
+    return _set_for(keyspace, arguments, stamp_ms, "psetex", MILLIS)
 
 
 def _set_for(
-    keyspace: Keyspace, arguments: Request, stamp_ms: int, command: str, unit_ms: int
+    keyspace: Keyspace, arguments: Request, stamp_ms: int, command: str, form: TimeForm
 ) -> Reply:
     _, key, time_text, value = arguments
-    due_ms = read_due(time_text, stamp_ms, unit_ms, command)
+    due_ms = read_due(time_text, form, stamp_ms, command)
     keyspace.put(key, value)
     keyspace.expire_at(key, due_ms)
     return OK
 
 
-def read_due(text: bytes, since_ms: int, unit_ms: int, command: str) -> int:
+def read_due(text: bytes, form: TimeForm, stamp_ms: int, command: str) -> int:
     """Compute when a key expires."""
     time = read_integer(text)
-    due_ms = since_ms + time * unit_ms
+    due_ms = form.unix_ms(time, stamp_ms)
     if time <= 0 or due_ms > INTEGER_MAX:
         raise CommandError(errors.invalid_expire_time(command))
     return due_ms

@@ -1,6 +1,6 @@
 import pytest
 
-from leto.kv import errors
+from leto.kv import command_for, errors
 from leto.kv.errors import reply_of
 from leto.kv.keys import across
 from leto.kv.keys import commands as keys
@@ -24,8 +24,12 @@ def keyspace():
     return keyspace
 
 
+def perform(keyspace, request, stamp_ms):
+    return reply_of(command_for(request).function, keyspace, request, stamp_ms)
+
+
 def expire(keyspace, *arguments):
-    return reply_of(keys.expire, keyspace, (b"EXPIRE", *arguments), NOW_MS)
+    return perform(keyspace, (b"EXPIRE", *arguments), NOW_MS)
 
 
 def test_del_counts_what_was_there(keyspace):
@@ -68,15 +72,15 @@ def test_exists_counts_a_key_as_often_as_it_is_named(keyspace):
 
 def test_expire_takes_seconds_and_pexpire_milliseconds(keyspace):
     assert 1 == expire(keyspace, b"stays", b"7")
-    assert 1 == keys.pexpire(keyspace, (b"PEXPIRE", b"soon", b"7"), NOW_MS)
+    assert 1 == perform(keyspace, (b"PEXPIRE", b"soon", b"7"), NOW_MS)
 
     assert NOW_MS + 7_000 == keyspace.due_ms(b"stays")
     assert NOW_MS + 7 == keyspace.due_ms(b"soon")
 
 
 def test_expireat_takes_seconds_and_pexpireat_milliseconds_since_1970(keyspace):
-    assert 1 == keys.expireat(keyspace, (b"EXPIREAT", b"stays", b"1007"), NOW_MS)
-    assert 1 == keys.pexpireat(keyspace, (b"PEXPIREAT", b"soon", b"1000007"), NOW_MS)
+    assert 1 == perform(keyspace, (b"EXPIREAT", b"stays", b"1007"), NOW_MS)
+    assert 1 == perform(keyspace, (b"PEXPIREAT", b"soon", b"1000007"), NOW_MS)
 
     assert NOW_MS + 7_000 == keyspace.due_ms(b"stays")
     assert NOW_MS + 7 == keyspace.due_ms(b"soon")
@@ -160,15 +164,15 @@ def test_persist_tells_if_the_key_would_have_expired(keyspace):
     ],
 )
 def test_ttl_is_what_is_left_at_the_readers_stamp(keyspace, key, stamp_ms, seconds, milliseconds):
-    assert seconds == keys.ttl(keyspace, (b"TTL", key), stamp_ms)
-    assert milliseconds == keys.pttl(keyspace, (b"PTTL", key), stamp_ms)
+    assert seconds == perform(keyspace, (b"TTL", key), stamp_ms)
+    assert milliseconds == perform(keyspace, (b"PTTL", key), stamp_ms)
 
 
 @pytest.mark.parametrize("key, due_ms", [(b"none", -2), (b"stays", -1), (b"soon", DUE_MS)])
 def test_the_time_of_expiry_is_absolute(keyspace, key, due_ms):
-    assert due_ms == keys.pexpiretime(keyspace, (b"PEXPIRETIME", key), NOW_MS)
+    assert due_ms == perform(keyspace, (b"PEXPIRETIME", key), NOW_MS)
     due_s = due_ms if due_ms < 0 else due_ms // 1000
-    assert due_s == keys.expiretime(keyspace, (b"EXPIRETIME", key), NOW_MS)
+    assert due_s == perform(keyspace, (b"EXPIRETIME", key), NOW_MS)
 
 
 @pytest.mark.parametrize(

@@ -200,28 +200,18 @@ def _read(keyspace: Keyspace, arguments: Request) -> _Operation:
     "ZUNION numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)] [WITHSCORES]",
     "readonly; 6.2.0",
     "Return the union of sorted sets",
-)
-def zunion(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _answer(keyspace, arguments, _union)
-
-
+).given(_union)
 @command(
     "ZINTER numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)] [WITHSCORES]",
     "readonly; 6.2.0",
     "Return the intersection of sorted sets",
-)
-def zinter(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _answer(keyspace, arguments, _intersect)
-
-
+).given(_intersect)
 @command(
     "ZDIFF numkeys key ... [WITHSCORES]", "readonly; 6.2.0", "Return a difference of sorted sets"
-)
-def zdiff(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _answer(keyspace, arguments, _subtract)
-
-
-def _answer(keyspace: Keyspace, arguments: Request, combine: _Combine) -> Reply | Long[Reply]:
+).given(_subtract)
+def list_combined(
+    combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Long[Reply]:
     operation = _read(keyspace, arguments)
     parts = parts_of(sort_parts(combine(operation)))
     count, with_scores = operation.entry_count, operation.with_scores
@@ -248,28 +238,18 @@ def zintercard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply 
     "ZUNIONSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the union of sorted sets",
-)
-def zunionstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _store(keyspace, arguments, _union)
-
-
+).given(_union)
 @command(
     "ZINTERSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the intersection of sorted sets",
-)
-def zinterstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _store(keyspace, arguments, _intersect)
-
-
+).given(_intersect)
 @command(
     "ZDIFFSTORE destination numkeys key ...", "write denyoom; 6.2.0", "Store a difference of sets"
-)
-def zdiffstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _store(keyspace, arguments, _subtract)
-
-
-def _store(keyspace: Keyspace, arguments: Request, combine: _Combine) -> Reply | Long[Reply]:
+).given(_subtract)
+def store_combined(
+    combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Long[Reply]:
     operation = _read(keyspace, arguments)
     steps = store(keyspace, arguments[1], combine(operation))
     return keyspace.result_of(steps, operation.entry_count)

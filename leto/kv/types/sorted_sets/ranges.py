@@ -33,6 +33,8 @@ command = CommandGroup("sorted-set")
 _Chooser: TypeAlias = Callable[[SortedSet], range]
 """Tells the ranks of the members that a request means, lowest first."""
 
+_ReadRange: TypeAlias = Callable[[bytes, bytes], _Chooser]
+
 
 def _read_ranks(start: bytes, end: bytes) -> _Chooser:
     """Read two ranks, both included, negative ones counted from the end."""
@@ -233,36 +235,30 @@ def _entries(
     return options.entries(find(keyspace, key), choose)
 
 
-@command("ZCOUNT key min max", "readonly fast; 2.0.0", "Count a range by scores")
-def zcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _count(keyspace, arguments[1], _read_scores(*arguments[2:]))
+@command("ZCOUNT key min max", "readonly fast; 2.0.0", "Count a range by scores").given(
+    _read_scores
+)
+@command("ZLEXCOUNT key min max", "readonly fast; 2.8.9", "Count a range by names").given(
+    _read_names
+)
+def count_range(read: _ReadRange, keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    choose = read(arguments[2], arguments[3])
+    return len(choose(find(keyspace, arguments[1])))
 
 
-@command("ZLEXCOUNT key min max", "readonly fast; 2.8.9", "Count a range by names")
-def zlexcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _count(keyspace, arguments[1], _read_names(*arguments[2:]))
-
-
-def _count(keyspace: Keyspace, key: bytes, choose: _Chooser) -> Reply:
-    return len(choose(find(keyspace, key)))
-
-
-@command("ZREMRANGEBYRANK key start stop", "write; delete; 2.0.0", "Remove a range by ranks")
-def zremrangebyrank(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _remove(keyspace, arguments[1], _read_ranks(*arguments[2:]))
-
-
-@command("ZREMRANGEBYSCORE key min max", "write; delete; 1.2.0", "Remove a range by scores")
-def zremrangebyscore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _remove(keyspace, arguments[1], _read_scores(*arguments[2:]))
-
-
-@command("ZREMRANGEBYLEX key min max", "write; delete; 2.8.9", "Remove a range by names")
-def zremrangebylex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _remove(keyspace, arguments[1], _read_names(*arguments[2:]))
-
-
-def _remove(keyspace: Keyspace, key: bytes, choose: _Chooser) -> Reply | Long[Reply]:
+@command("ZREMRANGEBYRANK key start stop", "write; delete; 2.0.0", "Remove a range by ranks").given(
+    _read_ranks
+)
+@command("ZREMRANGEBYSCORE key min max", "write; delete; 1.2.0", "Remove a range by scores").given(
+    _read_scores
+)
+@command("ZREMRANGEBYLEX key min max", "write; delete; 2.8.9", "Remove a range by names").given(
+    _read_names
+)
+def remove_range(
+    read: _ReadRange, keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Long[Reply]:
+    key, choose = arguments[1], read(arguments[2], arguments[3])
     found = find(keyspace, key)
     ranks = choose(found)
     if len(ranks) == len(found):  # a key's removal takes no time, however many members it has
