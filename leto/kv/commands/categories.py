@@ -3,7 +3,7 @@
 from functools import cache
 from typing import Final
 
-from leto.kv.commands.table import Command, commands_by_name
+from leto.kv.commands.table import Command, all_commands
 
 # Of groups that are called otherwise; what is told of channels has a flag that says so.
 _OF_GROUPS: Final = {
@@ -38,7 +38,4 @@ def categories_of(command: Command) -> tuple[str, ...]:
 
 def commands_in(category: str) -> list[str]:
     """The names of its commands and subcommands."""
-    every = [
-        one for command in commands_by_name() for one in (command, *command.subcommands.values())
-    ]
-    return [one.name for one in every if category in categories_of(one)]
+    return [one.name for one in all_commands() if category in categories_of(one)]

@@ -15,6 +15,7 @@ from leto.kv.commands.table import (
     Command,
     CommandGroup,
     Kind,
+    all_commands,
     commands_by_name,
     find_command,
     help_or_error,
@@ -61,13 +62,6 @@ def command_reply(arguments: Request) -> Reply:
             return help_or_error(arguments)
 
 
-def _every() -> Iterator[Command]:
-    """List all commands, each with its subcommands behind it."""
-    for command in commands_by_name():
-        yield command
-        yield from command.subcommands.values()
-
-
 def _named(words: Request) -> Iterator[Command | None]:
     """The commands of these names, such as `client|list`, or all; None stands for one that there is not."""
     if not words:
@@ -85,9 +79,9 @@ def _list(words: Request) -> Reply:
     """LIST [FILTERBY ACLCAT category | PATTERN pattern | MODULE name]."""
     match [word.upper() for word in words[:2]], words[2:]:
         case [], ():
-            return tuple(command.name.encode() for command in _every())
+            return tuple(command.name.encode() for command in all_commands())
         case [b"FILTERBY", b"PATTERN"], (pattern,):
-            return fitting(pattern.lower(), [command.name.encode() for command in _every()])
+            return fitting(pattern.lower(), [command.name.encode() for command in all_commands()])
         case [b"FILTERBY", b"ACLCAT"], (category,):
             names = commands_in(category.decode("utf-8", "replace").lower())
             return tuple(name.encode() for name in names)

@@ -12,9 +12,9 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.syntax import Argument
-from leto.kv.commands.table import Command, find_command
+from leto.kv.commands.table import Command, accepted_command
 from leto.kv.errors import CommandError, required
-from leto.resp import ErrorReply, Request, parse_integer
+from leto.resp import INTEGER_MAX, ErrorReply, Request, parse_integer
 
 ReadNumber: TypeAlias = Callable[[bytes], int]
 
@@ -73,18 +73,30 @@ def read_integer(text: bytes) -> int:
     return required(parse_integer(text), errors.NOT_AN_INTEGER)
 
 
-def at_least(
-    least: int, refusal: ErrorReply, no_integer: ErrorReply = errors.NOT_AN_INTEGER
-) -> ReadNumber:
-    """Read an integer that is no less; else one of these is the error."""
+def read_at_least(text: bytes, least: int, too_small: ErrorReply) -> int:
+    """Read an integer that is at least `least`. A text that is not an integer gets the usual error."""
+    number = required(parse_integer(text), errors.NOT_AN_INTEGER)
+    if number < least:
+        raise CommandError(too_small)
+    return number
 
-    def read(text: bytes) -> int:
-        number = required(parse_integer(text), no_integer)
-        if number < least:
-            raise CommandError(refusal)
-        return number
 
-    return read
+def read_count(text: bytes, least: int, refusal: ErrorReply, greatest: int = INTEGER_MAX) -> int:
+    """Read an integer from `least` to `greatest`. Any other text gets the error `refusal`."""
+    number = parse_integer(text)
+    if number is None or not least <= number <= greatest:
+        raise CommandError(refusal)
+    return number
+
+
+def at_least(least: int, too_small: ErrorReply) -> ReadNumber:
+    """Return `read_at_least` for an option of `read_options`."""
+    return lambda text: read_at_least(text, least, too_small)
+
+
+def count_from(least: int, refusal: ErrorReply, greatest: int = INTEGER_MAX) -> ReadNumber:
+    """Return `read_count` for an option of `read_options`."""
+    return lambda text: read_count(text, least, refusal, greatest)
 
 
 def read_options(request: Request, **read: ReadNumber) -> Options:
@@ -94,14 +106,22 @@ def read_options(request: Request, **read: ReadNumber) -> Options:
         request: whole; it has the words that it must have, and as many keys as it says.
         read: by the names of options, how to read their numbers if not any integer will do.
     """
-    command = find_command(request[0])
-    assert command is not None, "its request has been accepted"
-    command = command.asked(request)
+    command = accepted_command(request[0]).asked(request)
     at = abs(command.arity)
     for place in command.places:
         if place.is_counted:
             at += int(request[place.first]) - 1
     return _read(command, request[at:], read)
+
+
+def read_multi_pop(request: Request, ends: tuple[bytes, bytes]) -> tuple[Request, bytes, int]:
+    """Read `numkeys key ... end [COUNT count]` of LMPOP and ZMPOP; return the keys, the end and the count."""
+    key_count = read_count(request[1], 1, errors.NO_KEY_COUNT)
+    keys, words = request[2 : 2 + key_count], request[2 + key_count :]
+    if not words or words[3:] or words[0].upper() not in ends:  # COUNT may come only once
+        raise CommandError(errors.SYNTAX)
+    options = read_options(request, COUNT=count_from(1, errors.NO_COUNT))
+    return keys, words[0].upper(), options.number("COUNT", 1)
 
 
 def _read(command: Command, words: Request, read: Mapping[str, ReadNumber]) -> Options:
@@ -128,9 +148,8 @@ def _read(command: Command, words: Request, read: Mapping[str, ReadNumber]) -> O
 @lru_cache(maxsize=256)
 def sizes_of(name: bytes) -> dict[bytes, int]:
     """The options of a command, with how many words are behind each."""
-    command = find_command(name)
-    assert command is not None, "its request has been accepted"
-    return {one.encode(): len(option.arguments) for one, option in _known_to(command).items()}
+    known = _known_to(accepted_command(name))
+    return {one.encode(): len(option.arguments) for one, option in known.items()}
 
 
 @attrs.frozen

@@ -182,6 +182,13 @@ def commands_by_name() -> list[Command]:
     return sorted(COMMANDS, key=lambda command: command.name)
 
 
+def all_commands() -> list[Command]:
+    """List the commands in the order of their names, each followed by its subcommands."""
+    return [
+        one for command in commands_by_name() for one in (command, *command.subcommands.values())
+    ]
+
+
 @attrs.frozen
 class CommandGroup:
     """Declares commands that manuals list together."""
@@ -294,8 +301,7 @@ def perform_subcommand(keyspace: Keyspace, request: Request, stamp_ms: int) -> R
 
 def subcommand_for(request: Request) -> Command | Reply:
     """Look up what a request asks of a command with subcommands; else what HELP answers, or an error."""
-    command = find_command(request[0])
-    assert command is not None, "its request has been accepted"
+    command = accepted_command(request[0])
     asked = command.asked(request)
     is_right = asked is not command and asked.accepts(len(request))
     return asked if is_right and not asked.name.endswith("|help") else help_or_error(request)
@@ -303,8 +309,7 @@ def subcommand_for(request: Request) -> Command | Reply:
 
 def help_or_error(request: Request) -> Reply:
     """What HELP says, or why a subcommand does nothing: there is none such, or it takes other words."""
-    command = find_command(request[0])
-    assert command is not None, "its request has been accepted"
+    command = accepted_command(request[0])
     asked = command.asked(request)
     if asked is command:
         return errors.unknown_subcommand(command.name, request[1])
@@ -321,15 +326,19 @@ def find_command(name: bytes) -> Command | None:
     return _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())
 
 
+def accepted_command(name: bytes) -> Command:
+    """Look up the command of a request that `command_for` has accepted."""
+    return _BY_SPELLING.get(name) or _BY_SPELLING[name.upper()]
+
+
 def command_for(request: Request) -> Command | ErrorReply:
     """Look up what a request asks for; an error if there is no such command, or not so."""
     name = request[0]
-    command = _BY_SPELLING.get(name) or _BY_SPELLING.get(
-        name.upper()
-    )  # `find_command`, without the call
+    # This repeats `find_command` and `accepts`, to save two calls for each request.
+    command = _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())
     if command is None:
         return errors.unknown_command(request)
     count, arity = len(request), command.arity
-    if count == arity or count >= -arity > 0:  # the same of `accepts`
+    if count == arity or count >= -arity > 0:
         return command
     return errors.wrong_arity(command.name)

@@ -19,7 +19,7 @@ from typing import Final, TypeAlias
 from zlib import crc32
 
 from leto.kv import errors
-from leto.kv.commands.options import at_least, read_integer, read_options
+from leto.kv.commands.options import at_least, read_at_least, read_integer, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.rdb import Input, Malformed, Parts
@@ -104,7 +104,10 @@ def _dump_for_redis(value: Value) -> Steps[Reply]:
 
 def dump_strings(code: int, strings: Iterable[bytes]) -> bytes:
     """Return the dump of a collection in Leto's own form, which every release restores."""
-    return _seal(_join_strings(code, strings))
+    parts = [bytes([code])]
+    for string in strings:
+        parts += _LENGTH.pack(len(string)), string
+    return _seal(b"".join(parts))
 
 
 def dump_libraries(sources: Iterable[bytes], command_level: int) -> bytes:
@@ -113,13 +116,6 @@ def dump_libraries(sources: Iterable[bytes], command_level: int) -> bytes:
         return dump_strings(_LIBRARIES_CODE, sources)
     parts = [b"%c%b" % (Code.LIBRARY, encode_string(source)) for source in sources]
     return _seal_for_redis(b"".join(parts), _NEW)
-
-
-def _join_strings(code: int, strings: Iterable[bytes]) -> bytes:
-    parts = [bytes([code])]
-    for string in strings:
-        parts += _LENGTH.pack(len(string)), string
-    return b"".join(parts)
 
 
 def _seal(content: bytes) -> bytes:
@@ -164,9 +160,7 @@ def restore(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Lo
     )
     if "REPLACE" not in options and keyspace.get(arguments[1]) is not None:
         return errors.BUSY_KEY
-    ttl_ms = read_integer(arguments[2])
-    if ttl_ms < 0:
-        return errors.NEGATIVE_TTL
+    ttl_ms = read_at_least(arguments[2], 0, errors.NEGATIVE_TTL)
     due_ms = ttl_ms if "ABSTTL" in options else stamp_ms + ttl_ms
     return begin(_restore(keyspace, arguments, due_ms if ttl_ms else None))
 

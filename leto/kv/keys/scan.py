@@ -9,7 +9,7 @@ from itertools import chain
 from typing import Final
 
 from leto.kv import errors
-from leto.kv.commands.options import Options, at_least, read_options
+from leto.kv.commands.options import Options, read_at_least, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.keys.commands import type_of
@@ -81,4 +81,4 @@ def _read_cursor(text: bytes) -> int | None:
 
 
 def _read_count(text: bytes) -> int:
-    return min(at_least(1, errors.SYNTAX)(text), _COUNT_MAX)
+    return min(read_at_least(text, 1, errors.SYNTAX), _COUNT_MAX)

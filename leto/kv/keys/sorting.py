@@ -91,13 +91,11 @@ def _sort(
     by, descends = options.text("BY"), "DESC" in options
     if by is None or b"*" in by:  # else it would be the same for all, and they keep their order
         elements = yield from _in_order(keyspace, elements, options)
-    elif isinstance(value, Set):
-        # It has no order worth to be kept. Redis sorts only for STORE and in scripts.
-        elements = yield from sort_in_steps(elements)
+    else:
+        if isinstance(value, Set):  # a set has no order; Redis sorts it only for STORE and scripts
+            elements = yield from sort_in_steps(elements)
         if descends:
             elements.reverse()
-    elif descends:
-        elements.reverse()
     yield
     start, count = max(0, options.number("LIMIT", 0)), options.number("count", -1)
     if count >= 0:
@@ -131,7 +129,8 @@ def _in_order(keyspace: Keyspace, elements: list[bytes], options: Options) -> St
     scored: list[tuple[float, bytes]] = unseen([])
     for pairs in pieces(zip(elements, weights, strict=True)):
         for element, weight in pairs:
-            score = _read_score(weight) if weight else 0.0
+            # Blanks may come before a number, but not after it.
+            score = parse_double(weight.lstrip(_BLANKS)) if weight else 0.0
             if score is None:
                 raise CommandError(errors.NOT_DOUBLES)
             scored.append((score, element))
@@ -140,11 +139,6 @@ def _in_order(keyspace: Keyspace, elements: list[bytes], options: Options) -> St
     if descends:
         scored.reverse()
     return (yield from collect(element for _, element in let_go(scored)))
-
-
-def _read_score(text: bytes) -> float | None:
-    """Read a number; blanks may stand before it, but not behind."""
-    return parse_double(text.lstrip(_BLANKS))
 
 
 @attrs.frozen

@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import read_integer
+from leto.kv.commands.options import read_at_least, read_count
 from leto.kv.commands.table import CommandGroup
 from leto.kv.commands.times import (
     MILLIS,
@@ -25,7 +25,7 @@ from leto.kv.keys.commands import CONDITIONS
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.expiring_hashes import DUE_MS_MAX, ExpiringHash
 from leto.kv.types.hashes import Hash
-from leto.resp import ErrorReply, Reply, Request, parse_integer
+from leto.resp import ErrorReply, Reply, Request
 from leto.steps import ELEMENTS_PER_STEP, Long, Steps, in_steps
 
 command = CommandGroup("hash", level=4)
@@ -132,9 +132,7 @@ class _Syntax:
             raise CommandError(errors.FIELDS_TWICE)
         if len(behind) < 2:  # noqa: PLR2004 - the count and a field
             raise CommandError(errors.WRONG_ARGUMENT_COUNT if self.keeping else errors.FEW_FIELDS)
-        count = parse_integer(behind[0])
-        if count is None or not 0 < count <= _C_INTEGER_MAX:
-            raise CommandError(self.no_count)
+        count = read_count(behind[0], 1, self.no_count, _C_INTEGER_MAX)
         end = 1 + count * self.words_per_field
         if end > len(behind):
             raise CommandError(errors.WRONG_ARGUMENT_COUNT)
@@ -162,9 +160,7 @@ class _Syntax:
 
 def _read_due(text: bytes, form: TimeForm, stamp_ms: int, name: str) -> int:
     """Compute when fields expire."""
-    time = read_integer(text)
-    if time < 0:
-        raise CommandError(errors.NEGATIVE_EXPIRE_TIME)
+    time = read_at_least(text, 0, errors.NEGATIVE_EXPIRE_TIME)
     due_ms = form.unix_ms(time, stamp_ms)
     if due_ms > DUE_MS_MAX:
         raise CommandError(errors.invalid_expire_time(name))
@@ -233,9 +229,7 @@ def _read_field_names(words: Request) -> Request:
     word, count_text, *names = words
     if word.upper() != b"FIELDS":
         raise CommandError(errors.MISPLACED_FIELDS)
-    count = parse_integer(count_text)
-    if count is None or count <= 0:
-        raise CommandError(errors.FIELD_COUNT_NOT_POSITIVE)
+    count = read_count(count_text, 1, errors.FIELD_COUNT_NOT_POSITIVE)
     if count != len(names):
         raise CommandError(errors.WRONG_FIELD_COUNT)
     return tuple(names)

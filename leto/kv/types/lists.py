@@ -12,13 +12,19 @@ from operator import eq
 from typing import ClassVar, Final, Self
 
 from leto.kv import errors
-from leto.kv.commands.options import at_least, read_integer, read_options
+from leto.kv.commands.options import (
+    count_from,
+    read_count,
+    read_integer,
+    read_multi_pop,
+    read_options,
+)
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.runs import Runs
-from leto.resp import INTEGER_MIN, NULL_ARRAY, OK, Reply, Request, Simple, parse_integer
+from leto.resp import INTEGER_MIN, NULL_ARRAY, OK, Reply, Request, Simple
 from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, collect, in_steps, pieces
 
 command = CommandGroup("list")
@@ -147,9 +153,7 @@ def _pop(
             popped = pop_elements(keyspace, key, 1, left=left)
             return None if popped is None else popped[0]
         case (key, count_text):
-            count = parse_integer(count_text)
-            if count is None or count < 0:
-                return errors.NOT_POSITIVE
+            count = read_count(count_text, 0, errors.NOT_POSITIVE)
             if count > ELEMENTS_AT_ONCE:
                 many = _pop_many(keyspace, key, count, left=left)
                 if many is not None:
@@ -240,15 +244,8 @@ def move_element(
     "Remove and return elements of the first list that has any",
 )
 def lmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    key_count = parse_integer(arguments[1])
-    if key_count is None or key_count < 1:
-        return errors.NO_KEY_COUNT
-    keys, words = arguments[2 : 2 + key_count], arguments[2 + key_count :]
-    left = _SIDES.get(words[0].upper()) if words else None
-    if left is None or words[3:]:  # the count is said once
-        return errors.SYNTAX
-    options = read_options(arguments, COUNT=at_least(1, errors.NO_COUNT, errors.NO_COUNT))
-    count = options.number("COUNT", 1)
+    keys, end, count = read_multi_pop(arguments, (b"LEFT", b"RIGHT"))
+    left = _SIDES[end]
     for key in keys:
         many = _pop_many(keyspace, key, count, left=left)
         if many is not None:
@@ -455,8 +452,8 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
     options = read_options(
         arguments,
         RANK=_read_rank,
-        COUNT=at_least(0, errors.NEGATIVE_COUNT, errors.NEGATIVE_COUNT),
-        MAXLEN=at_least(0, errors.NEGATIVE_MAXLEN, errors.NEGATIVE_MAXLEN),
+        COUNT=count_from(0, errors.NEGATIVE_COUNT),
+        MAXLEN=count_from(0, errors.NEGATIVE_MAXLEN),
     )
     list_ = keyspace.find(arguments[1], List)
     if list_ is None:

@@ -8,14 +8,14 @@ from itertools import chain
 from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
-from leto.kv.commands.options import at_least, read_options
+from leto.kv.commands.options import count_from, read_count, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.keys.scan import scan_elements
 from leto.kv.storage.buckets import Buckets
 from leto.kv.storage.chance import Chance, read_sample_size
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
-from leto.resp import Reply, Request, SetReply, Simple, parse_integer
+from leto.resp import Reply, Request, SetReply, Simple
 from leto.steps import (
     ELEMENTS_AT_ONCE,
     ELEMENTS_PER_STEP,
@@ -149,9 +149,7 @@ def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
     _, key, *options = arguments
     if len(options) > 1:
         return errors.SYNTAX
-    count = parse_integer(options[0]) if options else 1
-    if count is None or count < 0:
-        return errors.NOT_POSITIVE
+    count = read_count(options[0], 0, errors.NOT_POSITIVE) if options else 1
     found = keyspace.find(key, Set)
 
     def answer() -> Steps[Reply]:
@@ -274,7 +272,7 @@ def _union(sets: Sequence[Members]) -> Iterator[list[bytes]]:
 
 
 def _every(sets: Sequence[Members]) -> Iterator[list[bytes]]:
-    """List the members of each set, some more than once: a set that takes them in does not care."""
+    """List the members of each set, some more than once: the set that stores them keeps each once."""
     return small_pieces(chain.from_iterable(sets))
 
 
@@ -366,14 +364,10 @@ def store_combined(
     "SINTERCARD numkeys key ... [LIMIT limit]", "readonly; 7.0.0", "Count members common to sets"
 )
 def sintercard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    key_count = parse_integer(arguments[1])
-    if key_count is None or key_count < 1:
-        return errors.NO_KEY_COUNT
+    key_count = read_count(arguments[1], 1, errors.NO_KEY_COUNT)
     if key_count > len(arguments) - 2:
         return errors.TOO_MANY_KEYS
-    options = read_options(
-        arguments, LIMIT=at_least(0, errors.NEGATIVE_LIMIT, errors.NEGATIVE_LIMIT)
-    )
+    options = read_options(arguments, LIMIT=count_from(0, errors.NEGATIVE_LIMIT))
     limit = options.number("LIMIT", 0)
     sets, count = _read_all(keyspace, arguments[2 : 2 + key_count])
 

@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import read_integer
+from leto.kv.commands.options import read_at_least, read_count, read_integer
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeForm
 from leto.kv.errors import CommandError, required
@@ -242,9 +242,7 @@ def append(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 )
 def setrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, offset_text, part = arguments
-    offset = read_integer(offset_text)
-    if offset < 0:
-        return errors.OFFSET_OUT_OF_RANGE
+    offset = read_at_least(offset_text, 0, errors.OFFSET_OUT_OF_RANGE)
     old = keyspace.string(key) or b""
     if not part:
         return len(old)
@@ -344,9 +342,7 @@ def msetnx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     level=4,
 )
 def msetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    count = parse_integer(arguments[1])
-    if count is None or not 0 < count <= _KEYS_MAX:
-        return errors.INVALID_KEY_COUNT
+    count = read_count(arguments[1], 1, errors.INVALID_KEY_COUNT, _KEYS_MAX)
     after = 2 + 2 * count
     if after > len(arguments):
         return errors.WRONG_PAIR_COUNT

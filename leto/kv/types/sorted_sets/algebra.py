@@ -10,14 +10,14 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import read_integer, sizes_of
+from leto.kv.commands.options import read_count, read_integer, sizes_of
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.buckets import Buckets
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sets import Set
 from leto.kv.types.sorted_sets.commands import Entry, SortedSet, list_parts, options_in, store
-from leto.resp import Reply, Request, parse_double, parse_integer
+from leto.resp import Reply, Request, parse_double
 from leto.steps import ELEMENTS_PER_STEP, Long, Steps, parts_of, small_pieces, sort_parts
 
 command = CommandGroup("sorted-set")
@@ -93,10 +93,7 @@ class _Operation:
                 for source in self.inputs:
                     source.is_counted = is_count
             case b"LIMIT":
-                limit = parse_integer(values[0])
-                if limit is None or limit < 0:
-                    raise CommandError(errors.NEGATIVE_LIMIT)
-                self.limit = limit
+                self.limit = read_count(values[0], 0, errors.NEGATIVE_LIMIT)
             case b"WITHSCORES":
                 self.with_scores = True
             case _:

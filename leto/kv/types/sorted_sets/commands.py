@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
-from leto.kv.commands.options import at_least, read_options
+from leto.kv.commands.options import read_count, read_multi_pop
 from leto.kv.commands.table import CommandGroup
 from leto.kv.keys.scan import scan_elements
 from leto.kv.storage.buckets import Buckets
@@ -29,7 +29,6 @@ from leto.resp import (
     Simple,
     format_double,
     parse_double,
-    parse_integer,
 )
 from leto.steps import (
     Long,
@@ -383,9 +382,7 @@ def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | Lo
     _, key, *counts = arguments
     if len(counts) > 1:
         return errors.SYNTAX
-    count = parse_integer(counts[0]) if counts else 1
-    if count is None or count < 0:
-        return errors.NOT_POSITIVE
+    count = read_count(counts[0], 0, errors.NOT_POSITIVE) if counts else 1
     value = find(keyspace, key)
 
     def answer() -> Steps[Reply]:
@@ -414,19 +411,11 @@ def pop(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[l
     "Remove and return members of the first sorted set that has any",
 )
 def zmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    key_count = parse_integer(arguments[1])
-    if key_count is None or key_count < 1:
-        return errors.NO_KEY_COUNT
-    keys, options = arguments[2 : 2 + key_count], arguments[2 + key_count :]
-    if not options or options[3:] or options[0].upper() not in {b"MIN", b"MAX"}:
-        return errors.SYNTAX  # the count, too, is said once
-    read = read_options(arguments, COUNT=at_least(1, errors.NO_COUNT, errors.NO_COUNT))
-    count = read.number("COUNT", 1)
+    keys, end, count = read_multi_pop(arguments, (b"MIN", b"MAX"))
     for key in keys:
         value = find(keyspace, key)
         if value:
-            highest = options[0].upper() == b"MAX"
-            steps = _pop_from(keyspace, key, count, highest=highest)
+            steps = _pop_from(keyspace, key, count, highest=end == b"MAX")
             return keyspace.result_of(steps, min(count, len(value)))
     return NULL_ARRAY
 

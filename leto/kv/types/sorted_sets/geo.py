@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import read_integer, sizes_of
+from leto.kv.commands.options import read_at_least, read_count, sizes_of
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
@@ -30,14 +30,7 @@ from leto.kv.types.sorted_sets.geohash import (
     write_geohash,
 )
 from leto.kv.types.sorted_sets.polygons import Polygon
-from leto.resp import (
-    NULL_ARRAY,
-    Double,
-    Reply,
-    Request,
-    parse_double,
-    parse_integer,
-)
+from leto.resp import NULL_ARRAY, Double, Reply, Request, parse_double, parse_integer
 from leto.steps import Long, Steps, collect, let_go, small_pieces, sort_in_steps
 
 command = CommandGroup("geo")
@@ -67,9 +60,8 @@ def geoadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 
 
 def _read_position(longitude_text: bytes, latitude_text: bytes) -> Position:
-    longitude, latitude = parse_double(longitude_text), parse_double(latitude_text)
-    if longitude is None or latitude is None:
-        raise CommandError(errors.NOT_A_FLOAT)
+    longitude = required(parse_double(longitude_text), errors.NOT_A_FLOAT)
+    latitude = required(parse_double(latitude_text), errors.NOT_A_FLOAT)
     if abs(longitude) > LONGITUDE_MAX or abs(latitude) > LATITUDE_MAX:
         raise CommandError(errors.invalid_position(longitude, latitude))
     return longitude, latitude
@@ -156,10 +148,7 @@ class _Search:
             case b"ASC" | b"DESC":
                 self.order = name
             case b"COUNT":
-                count = read_integer(values[0])
-                if count < 1:
-                    raise CommandError(errors.COUNT_NOT_POSITIVE)
-                self.count = count
+                self.count = read_at_least(values[0], 1, errors.COUNT_NOT_POSITIVE)
             case b"ANY":
                 self.takes_any = True
             case b"WITHDIST" | b"WITHHASH" | b"WITHCOORD":
@@ -197,9 +186,7 @@ class _Search:
     def _take_polygon(self, values: Request) -> None:
         if self.command_level < NEWEST_OPTIONS_LEVEL:
             raise CommandError(errors.SYNTAX)
-        count = parse_integer(values[0])
-        if count is None or count < 1:
-            raise CommandError(errors.NO_VERTEX_COUNT)
+        count = read_count(values[0], 1, errors.NO_VERTEX_COUNT)
         if count < _VERTICES_MIN or len(values) != 1 + 2 * count:
             raise CommandError(errors.FEW_VERTICES)
         vertices = list(map(_read_position, values[1::2], values[2::2]))

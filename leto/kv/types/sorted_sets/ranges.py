@@ -8,6 +8,7 @@ the functions here compute with.
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 import attrs
@@ -36,9 +37,9 @@ _Chooser: TypeAlias = Callable[[SortedSet], range]
 _ReadRange: TypeAlias = Callable[[bytes, bytes], _Chooser]
 
 
-def _read_ranks(start: bytes, end: bytes) -> _Chooser:
+def _read_ranks(low: bytes, high: bytes) -> _Chooser:
     """Read two ranks, both included, negative ones counted from the end."""
-    first, last = read_integer(start), read_integer(end)
+    first, last = read_integer(low), read_integer(high)
     return lambda value: range(len(value))[first : last + 1 if last != -1 else None]
 
 
@@ -73,16 +74,12 @@ def _read_names(low: bytes, high: bytes) -> _Chooser:
     def choose(value: SortedSet) -> range:
         # Members of one score are meant; with others Redis looks at nothing but the names, too.
         low, high = [
-            len(value) if edge is None else bisect_left(value.order, edge, key=_name_of)
+            len(value) if edge is None else bisect_left(value.order, edge, key=itemgetter(1))
             for edge in edges
         ]
         return range(low, max(low, high))
 
     return choose
-
-
-def _name_of(entry: Entry) -> bytes:
-    return entry[1]
 
 
 def _between(value: SortedSet, first: Entry | None, after: Entry | None) -> range:

@@ -10,13 +10,13 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import read_integer, read_options
+from leto.kv.commands.options import count_from, read_at_least, read_count, read_options
 from leto.kv.commands.table import CommandGroup
-from leto.kv.errors import CommandError, required
+from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import entry_reply, read_start
-from leto.kv.types.streams.consumer_groups import find_delivery, find_group
-from leto.kv.types.streams.records import FIRST_ID, PAST_ALL, StreamId, format_id, parse_id
+from leto.kv.types.streams.consumer_groups import find_delivery, required_group
+from leto.kv.types.streams.records import FIRST_ID, PAST_ALL, StreamId, format_id, parse_id, read_id
 from leto.kv.types.streams.value import UNKNOWN, Delivery, Group, Stream
 from leto.resp import INTEGER_MAX, Reply, Request, parse_integer
 from leto.steps import ELEMENTS_PER_STEP, Long, Steps, in_steps
@@ -27,6 +27,8 @@ _CLAIMED: Final = 100  # entries by XAUTOCLAIM; Redis's, too
 _CLAIMED_MAX: Final = (2**63 - 1) // 16
 _LOOKED_AT: Final = 10  # by XAUTOCLAIM, for each that it may claim
 
+_READ_COUNT: Final = count_from(1, errors.NO_CLAIM_COUNT, _CLAIMED_MAX)
+
 
 @command(
     "XCLAIM key group consumer min-idle-time id ... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
@@ -35,11 +37,8 @@ _LOOKED_AT: Final = 10  # by XAUTOCLAIM, for each that it may claim
 )
 def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     key, name, consumer, idle = arguments[1:5]
-    if find_group(keyspace, key, name) is None:
-        return errors.no_group(key, name)
-    least_ms = parse_integer(idle)
-    if least_ms is None:
-        return errors.invalid_claim_argument("min-idle-time", "XCLAIM")
+    required_group(keyspace, key, name)
+    least_ms = _read_number(idle, "min-idle-time", "XCLAIM")
     ids: list[StreamId] = []
     for text in arguments[5:]:
         stream_id = parse_id(text)
@@ -63,6 +62,13 @@ def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
             claimed.append(claim.take(stream, group, Delivery(stream_id, stamp_ms, 1, consumer)))
     keyspace.close(key, stream)
     return tuple(claimed)
+
+
+def _read_number(text: bytes, argument: str, command_name: str) -> int:
+    number = parse_integer(text)
+    if number is None:
+        raise CommandError(errors.invalid_claim_argument(argument, command_name))
+    return number
 
 
 @attrs.define
@@ -95,11 +101,9 @@ class _Claim:
 
     def _read_argument(self, option: bytes, argument: bytes) -> None:
         if option == b"LASTID":
-            self.last_id = required(parse_id(argument), errors.INVALID_STREAM_ID)
+            self.last_id = read_id(argument)
             return
-        number = parse_integer(argument)
-        if number is None:
-            raise CommandError(errors.invalid_claim_argument(f"{option.decode()} option", "XCLAIM"))
+        number = _read_number(argument, f"{option.decode()} option", "XCLAIM")
         if option == b"RETRYCOUNT":
             self.delivery_count = number
         else:
@@ -135,27 +139,17 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
 )
 def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     key, name, consumer, idle, first = arguments[1:6]
-    least_ms = parse_integer(idle)
-    if least_ms is None:
-        return errors.invalid_claim_argument("min-idle-time", "XAUTOCLAIM")
+    least_ms = _read_number(idle, "min-idle-time", "XAUTOCLAIM")
     first_id = read_start(first)
     claim = _Claim(consumer, least_ms, stamp_ms)
-    options = read_options(arguments, COUNT=_read_count)
+    options = read_options(arguments, COUNT=_READ_COUNT)
     claim.shows_ids, count = "JUSTID" in options, options.number("COUNT", _CLAIMED)
-    if find_group(keyspace, key, name) is None:
-        return errors.no_group(key, name)
+    required_group(keyspace, key, name)
     stream = keyspace.open(key, Stream)
     stream.consumer(stream.groups[name], consumer, stamp_ms)
     reply = _claim_from(stream, stream.groups[name], claim, first_id, count)
     keyspace.close(key, stream)
     return reply
-
-
-def _read_count(text: bytes) -> int:
-    count = parse_integer(text) or 0
-    if not 0 < count <= _CLAIMED_MAX:
-        raise CommandError(errors.NO_CLAIM_COUNT)
-    return count
 
 
 def _claim_from(
@@ -186,8 +180,7 @@ def _claim_from(
 )
 def xnack(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
     key, name, mode = arguments[1:4]
-    if find_group(keyspace, key, name) is None:
-        return errors.no_group(key, name)
+    required_group(keyspace, key, name)
     if mode.upper() not in _RELEASE_MODES:
         return errors.NO_RELEASE_MODE
     release = _Release(mode.upper(), stamp_ms)
@@ -231,17 +224,13 @@ class _Release:
             word, rest = words[at].upper(), words[at + 1 :]
             at += 1
             if word == b"IDS" and rest:
-                count = parse_integer(rest[0])
-                if count is None or not 0 < count <= _IDS_MAX:
-                    raise CommandError(errors.ID_COUNT_TO_RELEASE_NOT_POSITIVE)
+                count = read_count(rest[0], 1, errors.ID_COUNT_TO_RELEASE_NOT_POSITIVE, _IDS_MAX)
                 if count >= len(rest):
                     raise CommandError(errors.WRONG_ID_COUNT_TO_RELEASE)
                 texts = rest[1 : 1 + count]
                 at += 1 + count
             elif word == b"RETRYCOUNT" and rest:
-                self.delivery_count = read_integer(rest[0])
-                if self.delivery_count < 0:
-                    raise CommandError(errors.NEGATIVE_RETRY_COUNT)
+                self.delivery_count = read_at_least(rest[0], 0, errors.NEGATIVE_RETRY_COUNT)
                 at += 1
             elif word == b"FORCE":
                 self.is_forced = True
@@ -249,7 +238,7 @@ class _Release:
                 raise CommandError(errors.unknown_option("XNACK", words[at - 1]))
         if not texts:
             raise CommandError(errors.NO_IDS_TO_RELEASE)
-        self.ids = [required(parse_id(text), errors.INVALID_STREAM_ID) for text in texts]
+        self.ids = [read_id(text) for text in texts]
 
     def release(self, stream: Stream, group: Group, stream_id: StreamId) -> bool:
         """Take an entry from its consumer; True if the entry was pending, or is now."""

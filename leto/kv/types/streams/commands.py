@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import at_least, read_integer, read_options
+from leto.kv.commands.options import at_least, read_at_least, read_integer, read_options
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.digests import HAS_DIGESTS, NO_DIGESTS
 from leto.kv.errors import CommandError, required
@@ -26,6 +26,7 @@ from leto.kv.types.streams.records import (
     make_id,
     next_id,
     parse_id,
+    read_id,
 )
 from leto.kv.types.streams.references import ACKED, DELREF, POLICIES, trim_by_policy
 from leto.kv.types.streams.value import Stream, strings_of
@@ -119,7 +120,8 @@ class _Options:
             if word in {b"MAXLEN", b"MINID"} and has_argument:
                 self._read_threshold(word, arguments)
             elif word == b"LIMIT" and has_argument:
-                self._read_limit(arguments[self.after + 1])
+                self.after += 1
+                self.limit = read_at_least(arguments[self.after], 0, errors.NEGATIVE_TRIM_LIMIT)
             elif self._has_policy(word):
                 self.policy = word
             elif is_adding and word == b"NOMKSTREAM":
@@ -162,17 +164,9 @@ class _Options:
             self.after += 1
         threshold = arguments[self.after]
         if word == b"MINID":
-            self.min_id = required(parse_id(threshold), errors.INVALID_STREAM_ID)
+            self.min_id = read_id(threshold)
             return
-        self.length_max = read_integer(threshold)
-        if self.length_max < 0:
-            raise CommandError(errors.NEGATIVE_TRIM_LENGTH)
-
-    def _read_limit(self, text: bytes) -> None:
-        self.after += 1
-        self.limit = read_integer(text)
-        if self.limit < 0:
-            raise CommandError(errors.NEGATIVE_TRIM_LIMIT)
+        self.length_max = read_at_least(threshold, 0, errors.NEGATIVE_TRIM_LENGTH)
 
     def _read_id(self, text: bytes) -> None:
         if text == b"*":
@@ -181,8 +175,8 @@ class _Options:
         least = greatest = text
         if text.endswith(b"-*"):  # only the time is said
             least, greatest = text[:-1] + b"0", text[:-1] + b"%d" % NUMBER_MAX
-        self.least_id = required(parse_id(least), errors.INVALID_STREAM_ID)
-        self.greatest_id = required(parse_id(greatest), errors.INVALID_STREAM_ID)
+        self.least_id = read_id(least)
+        self.greatest_id = read_id(greatest)
 
     def _check(self, *, is_adding: bool) -> None:
         if self.producer and self.has_id:
@@ -242,7 +236,7 @@ def count_ids(
     """Change a stream for each id, all of which must be right; answer for how many that did something."""
     ids: list[StreamId] = []
     for some in pieces(texts):
-        ids += [required(parse_id(text), errors.INVALID_STREAM_ID) for text in some]
+        ids += [read_id(text) for text in some]
         yield
     count = 0
     for found in pieces(ids):
@@ -259,9 +253,9 @@ def count_ids(
     "Set the last id of a stream",
 )
 def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    last_id = required(parse_id(arguments[2]), errors.INVALID_STREAM_ID)
+    last_id = read_id(arguments[2])
     options = read_options(arguments, ENTRIESADDED=at_least(0, errors.NEGATIVE_ADDED))
-    deleted = required(parse_id(options.text("MAXDELETEDID", b"0")), errors.INVALID_STREAM_ID)
+    deleted = read_id(options.text("MAXDELETEDID", b"0"))
     if deleted > last_id:
         return errors.SETID_BELOW_GIVEN_DELETED
     key = arguments[1]
@@ -376,7 +370,7 @@ def _read_bound(text: bytes, missing_number: int) -> StreamId | None:
     return parse_id(text.removeprefix(b"(") if len(text) > 1 else text, missing_number)
 
 
-def entry_reply(record: bytes) -> Reply:
+def entry_reply(record: bytes) -> tuple[Reply, ...]:
     """Show an entry: its id, and its fields and values."""
     return format_id(record), strings_of(record)
 

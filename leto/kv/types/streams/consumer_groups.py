@@ -10,15 +10,11 @@ from itertools import islice
 from typing import Final
 
 from leto.kv import errors
-from leto.kv.commands.options import read_integer
+from leto.kv.commands.options import read_at_least, read_integer
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.commands import (
-    count_ids,
-    entry_reply,
-    read_bounds,
-)
+from leto.kv.types.streams.commands import count_ids, entry_reply, read_bounds
 from leto.kv.types.streams.reading import Reading
 from leto.kv.types.streams.records import (
     FIRST_ID,
@@ -28,16 +24,10 @@ from leto.kv.types.streams.records import (
     StreamId,
     format_id,
     next_id,
-    parse_id,
+    read_id,
 )
-from leto.kv.types.streams.value import UNKNOWN, Delivery, Group, Stream, strings_of
-from leto.resp import (
-    NULL_ARRAY,
-    OK,
-    MapReply,
-    Reply,
-    Request,
-)
+from leto.kv.types.streams.value import UNKNOWN, Delivery, Group, Stream
+from leto.resp import NULL_ARRAY, OK, MapReply, Reply, Request
 from leto.steps import ELEMENTS_PER_STEP, Long, Steps, collect, in_steps
 
 command = CommandGroup("stream")
@@ -60,7 +50,7 @@ def _create(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if not makes_stream and keyspace.get(key) is None:
         return errors.XGROUP_WITHOUT_KEY
     stream = keyspace.open(key, Stream)
-    last_id = required(stream.last_id if text == b"$" else parse_id(text), errors.INVALID_STREAM_ID)
+    last_id = stream.last_id if text == b"$" else read_id(text)
     if name in stream.groups:
         return errors.GROUP_EXISTS
     stream.add_group(name, Group(last_id, _count_read(keyspace, stream, entries_read)))
@@ -78,7 +68,7 @@ def _set_id(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     stream, group = _open_group(keyspace, arguments)
     text = arguments[4]
     ends = {b"$": stream.last_id, b"-": FIRST_ID, b"+": LAST_ID}
-    last_id = required(ends[text] if text in ends else parse_id(text), errors.INVALID_STREAM_ID)
+    last_id = ends[text] if text in ends else read_id(text)
     group.last_id, group.entries_read = last_id, _count_read(keyspace, stream, entries_read)
     keyspace.close(arguments[2], stream)
     return OK
@@ -97,18 +87,14 @@ def _read_entries_read(subcommand: bytes, words: Request) -> int:
     for word, text in zip(words[::2], (*words[1::2], None), strict=False):
         if word.upper() != b"ENTRIESREAD" or text is None:
             raise CommandError(errors.wrong_subcommand("xgroup", subcommand))
-        count = read_integer(text)
-        if count < UNKNOWN:
-            raise CommandError(errors.NEGATIVE_ENTRIES_READ)
-        entries_read = count
+        entries_read = read_at_least(text, UNKNOWN, errors.NEGATIVE_ENTRIES_READ)
     return entries_read
 
 
 def _open_group(keyspace: Keyspace, arguments: Request) -> tuple[Stream, Group]:
     """Return the stream and the group that a subcommand of XGROUP names, to be changed."""
     key, name = arguments[2:4]
-    if keyspace.get(key) is None:
-        raise CommandError(errors.XGROUP_WITHOUT_KEY)
+    required(keyspace.get(key), errors.XGROUP_WITHOUT_KEY)
     stream = keyspace.open(key, Stream)
     group = stream.groups.get(name)
     if group is None:
@@ -166,15 +152,12 @@ def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply |
     assert reading.group is not None, "it was read"
     after_ids: list[StreamId] = []
     for key, text in reading.streams:
-        group = find_group(keyspace, key, reading.group)
-        if group is None:
-            return errors.no_group(key, reading.group, " in XREADGROUP with GROUP option")
+        required_group(keyspace, key, reading.group, " in XREADGROUP with GROUP option")
         if text == b"$":
             return errors.DOLLAR_WITH_GROUP
         if text == b"+":
             return errors.PLUS_WITH_GROUP
-        after_id = LAST_ID if text == b">" else parse_id(text)  # the last id says the same as `>`
-        after_ids.append(required(after_id, errors.INVALID_STREAM_ID))
+        after_ids.append(LAST_ID if text == b">" else read_id(text))  # the last id means `>`, too
     entry_count = sum([len(keyspace.get(key) or ()) for key, _ in reading.streams])
     count = entry_count if reading.count is None else min(reading.count, entry_count)
     return in_steps(_deliver(keyspace, reading, after_ids, stamp_ms), count)
@@ -226,7 +209,7 @@ def _claim_and_read_new(
         stream.deliver(group, again)
         group.consumers[reading.consumer].active_ms = stamp_ms
         idle_ms = stamp_ms - delivery.shown_ms
-        entries.append((*_entry(record), idle_ms, delivery.delivery_count))
+        entries.append((*entry_reply(record), idle_ms, delivery.delivery_count))
         if len(entries) % ELEMENTS_PER_STEP == 0:
             yield
     count_left = None if reading.count is None else reading.count - len(entries)
@@ -235,10 +218,12 @@ def _claim_and_read_new(
     return entries
 
 
-def find_group(keyspace: Keyspace, key: bytes, name: bytes) -> Group | None:
-    """Return a group to be read, None if there is none."""
+def required_group(keyspace: Keyspace, key: bytes, name: bytes, where: str = "") -> Group:
+    """Return a group to be read; the command ends with NOGROUP if there is none."""
     stream = keyspace.find(key, Stream)
-    return None if stream is None else stream.groups.get(name)
+    if stream is None or name not in stream.groups:
+        raise CommandError(errors.no_group(key, name, where))
+    return stream.groups[name]
 
 
 def _read_new(
@@ -259,11 +244,7 @@ def _read_new(
         if not reading.is_acknowledged:
             stream.deliver(group, Delivery(group.last_id, stamp_ms, 1, reading.consumer))
             group.consumers[reading.consumer].active_ms = stamp_ms
-        yield _entry(record)
-
-
-def _entry(record: bytes) -> tuple[Reply, ...]:
-    return format_id(record), strings_of(record)
+        yield entry_reply(record)
 
 
 def _read_again(
@@ -294,7 +275,8 @@ def find_delivery(group: Group, stream_id: StreamId) -> Delivery | None:
 @command("XACK key group id ...", "write fast; update; 5.0.0", "Acknowledge entries")
 def xack(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
     key, name = arguments[1:3]
-    if find_group(keyspace, key, name) is None:
+    found = keyspace.find(key, Stream)
+    if found is None or name not in found.groups:
         return 0
     stream = keyspace.open(key, Stream)
     acknowledge = partial(stream.acknowledge, stream.groups[name])
@@ -317,9 +299,7 @@ def xpending(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
             return errors.SYNTAX
     count = read_integer(rest[2]) if rest else 0
     bounds = read_bounds(rest[0], rest[1]) if rest else (FIRST_ID, PAST_ALL)
-    group = find_group(keyspace, key, name)
-    if group is None:
-        return errors.no_group(key, name)
+    group = required_group(keyspace, key, name)
     if not rest:
         return _pending_summary(group)
     pending = group.pending

@@ -57,7 +57,9 @@ class Producers:
         known[name] = stream_id
         self.added_count += 1
         if len(known) > self.count_max:
-            self._forget_first(known)
+            oldest = next(iter(known))
+            del known[oldest]
+            self.size_bytes -= _size_bytes(oldest)
 
     def forget_old(self, stamp_ms: int) -> None:
         """Forget the ids that have been remembered for long enough."""
@@ -67,11 +69,6 @@ class Producers:
                 break
             del self.entries[producer]
             self.size_bytes -= _size_bytes(producer) + sum(map(_size_bytes, known))
-
-    def _forget_first(self, known: dict[bytes, StreamId]) -> None:
-        name = next(iter(known))
-        del known[name]
-        self.size_bytes -= _size_bytes(name)
 
     def configure(self, duration_s: int | None, count_max: int | None) -> None:
         """Change the settings; if they are others than before, all ids are forgotten."""

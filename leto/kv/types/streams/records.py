@@ -14,6 +14,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import Final, NamedTuple, TypeAlias
 
+from leto.kv.errors import INVALID_STREAM_ID, required
+
 StreamId: TypeAlias = bytes
 
 ID_BYTES: Final = 16
@@ -52,6 +54,11 @@ def parse_id(text: bytes, missing_number: int = 0) -> StreamId | None:
         return None
     values = [int(time_ms), int(number) if dash else missing_number]
     return None if max(values) > NUMBER_MAX else _ID.pack(*values)
+
+
+def read_id(text: bytes) -> StreamId:
+    """Read an id in a request; the command ends with an error if the text is not an id."""
+    return required(parse_id(text), INVALID_STREAM_ID)
 
 
 def next_id(stream_id: StreamId) -> StreamId:

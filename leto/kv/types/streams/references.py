@@ -8,12 +8,13 @@ from collections.abc import Callable
 from typing import Final
 
 from leto.kv import errors
+from leto.kv.commands.options import read_count
 from leto.kv.commands.table import CommandGroup
-from leto.kv.errors import CommandError, required
+from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.records import ID_BYTES, StreamId, parse_id
+from leto.kv.types.streams.records import ID_BYTES, StreamId, read_id
 from leto.kv.types.streams.value import Stream
-from leto.resp import Reply, Request, parse_integer
+from leto.resp import Reply, Request
 from leto.steps import ELEMENTS_PER_STEP, Long, Steps, in_steps
 
 command = CommandGroup("stream", level=4)
@@ -67,10 +68,7 @@ def _delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
     "Delete entries and, if wanted, what groups know of the entries",
 )
 def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    def delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
-        return _delete(stream, stream_id, policy)
-
-    return _delete_each(keyspace, arguments[1], None, arguments[2:], delete)
+    return _delete_each(keyspace, arguments[1], None, arguments[2:], _delete)
 
 
 @command(
@@ -114,7 +112,7 @@ def _delete_each(
         return errors.SYNTAX
     if stream is None or (group is not None and group not in stream.groups):
         return (_NOT_FOUND,) * len(texts)
-    ids = [required(parse_id(text), errors.INVALID_STREAM_ID) for text in texts]
+    ids = [read_id(text) for text in texts]
     opened = keyspace.open(key, Stream)
 
     def delete_all() -> Steps[Reply]:
@@ -132,9 +130,7 @@ def _delete_each(
 
 def _read_ids(words: Request) -> Request:
     """Read `numids id ...`; more words may follow."""
-    count = parse_integer(words[0]) if words else None
-    if count is None or count <= 0:
-        raise CommandError(errors.ID_COUNT_NOT_POSITIVE)
+    count = read_count(words[0] if words else b"", 1, errors.ID_COUNT_NOT_POSITIVE)
     if count > len(words) - 1:
         raise CommandError(errors.WRONG_ID_COUNT)
     return words[1 : 1 + count]
