@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto.kv import errors
 from leto.kv.commands.table import command_for
+from leto.kv.lua import TOO_MANY_ALIKE
 from leto.kv.requests.effects import runs_script
 from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, OUTCOME, command_in
 from leto.kv.requests.sessions import place_of
@@ -105,12 +106,16 @@ class Outcomes:
         decided = yield from self.decide(requests_in(commands))
         return internal(name, watched, encode_requests(decided), *rest)
 
-    def _run(self, request: Request) -> Steps[Request]:
+    def _run(self, request: Request, *, is_jit: bool = False) -> Steps[Request]:
         """Run a script; one that needs too much has done nothing."""
         record, session = self._fork.script_record, _session_of(request)
         record.open(self._bytes_left, may_pause=not session)
+        record.is_jit = is_jit
         begun = self._fork.begin(request, self._stamp_ms)
         reply = (yield from begun.steps) if isinstance(begun, Long) else begun
+        if record.excess == TOO_MANY_ALIKE.what and not is_jit:  # see `leto.kv.lua.jit`
+            yield from self._fork_again()
+            return (yield from self._run(request, is_jit=True))
         has_read = self._fork.take_script_reads()
         outcome = _outcome(reply, record.close(), session, has_read=has_read)
         size_bytes = sum(map(len, outcome))
@@ -118,10 +123,8 @@ class Outcomes:
             record.exceed("more room than its entry of the log has left")  # for its reply, perhaps
         if record.excess:
             outcome = _outcome(errors.script_needs(record.excess), (), session)
-            decided, self._decided = self._decided, []
-            self._fork = self._machine.fork()
-            for done in (*decided, outcome):
-                yield from self._follow(done)
+            yield from self._fork_again()
+            yield from self._follow(outcome)
         else:
             self._bytes_left -= size_bytes
             self._decided.append(outcome)
@@ -130,6 +133,13 @@ class Outcomes:
             self._steps = 0
             yield
         return outcome
+
+    def _fork_again(self) -> Steps[None]:
+        """Drop what the last script has changed."""
+        decided, self._decided = self._decided, []
+        self._fork = self._machine.fork()
+        for done in decided:
+            yield from self._follow(done)
 
     def _follow(self, request: Request) -> Steps[None]:
         """Do on the fork what the entry holds."""

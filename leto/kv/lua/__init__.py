@@ -2,16 +2,17 @@
 
 Reading order: `commands` (their declarations), `scripts` (EVAL and SCRIPT), `functions` (FCALL and FUNCTION),
 `sources` (what is kept of both), `sandbox` (which Lua runs them), `interpreter` (how one runs),
-`prelude` (what it finds there, in Lua), `conversion` (replies in Lua), `libraries` (cjson, cmsgpack, struct,
+`prelude` (what it finds there, in Lua), `jit` (a second Lua for rare scripts), `conversion` (replies in Lua), `libraries` (cjson, cmsgpack, struct,
 bit), `registration` (the functions of a library for FCALL), `runtime` (lupa, if it is installed).
 """
 
-from leto.kv.lua.interpreter import Exceeded, Ran
+from leto.kv.lua.interpreter import TOO_MANY_ALIKE, Exceeded, Ran
 from leto.kv.lua.registration import FLAGS, Registered, name_objection
 from leto.kv.lua.sandbox import Sandbox, compile_script, register_functions
 
 __all__ = [
     "FLAGS",
+    "TOO_MANY_ALIKE",
     "Exceeded",
     "Ran",
     "Registered",

@@ -164,10 +164,10 @@ def _table_reply(lua: Tables, table: Value, depth: int) -> Reply:
         if isinstance(text, bytes) and isinstance(form, bytes):
             return Verbatim(text, form[:3].ljust(3))
     if lua.is_table(fields.get(b"map")):
-        pairs = [(to_reply(lua, key, depth), one) for key, one in fields[b"map"].items()]
+        pairs = [(to_reply(lua, key, depth), one) for key, one in lua.items(fields[b"map"])]
         return MapReply(tuple([(key, to_reply(lua, one, depth)) for key, one in pairs]))
     if lua.is_table(fields.get(b"set")):
-        members = [to_reply(lua, one, depth) for one, _ in fields[b"set"].items()]
+        members = [to_reply(lua, one, depth) for one, _ in lua.items(fields[b"set"])]
         return SetReply(tuple(members))
     return to_array(lua, [fields.get(place) for place in range(1, len(fields) + 1)], depth)
 

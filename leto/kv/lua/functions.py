@@ -17,7 +17,7 @@ from leto.kv.keys.glob import fitting
 from leto.kv.lua import Registered, Sandbox, compile_script, name_objection, register_functions
 from leto.kv.lua.interpreter import Interpreter
 from leto.kv.lua.sandbox import LIBRARY
-from leto.kv.lua.scripts import Execute, Lean, Running, count_keys, run_undoable
+from leto.kv.lua.scripts import Execute, Lean, Running, count_keys
 from leto.kv.lua.sources import Sources
 from leto.kv.storage.databases import LIBRARIES, Databases
 from leto.resp import OK, ErrorReply, MapReply, Reply, Request, SetReply, Simple
@@ -77,15 +77,16 @@ class Libraries:
         running = Running(
             self._databases, number, stamp_ms, execute, may_write=may_write, is_logged=is_logged
         )
-        code = compile_script(_code_of(source), LIBRARY)
-        assert isinstance(code, bytes), "a library that fails is not kept"
+        compiled = compile_script(_code_of(source), LIBRARY)
+        assert not isinstance(compiled, ErrorReply), "a library that fails is not kept"
         run = partial(
             self._sandbox.run,
             Interpreter.run_function,
-            (code, name, stamp_ms, keys, rest, running),
+            compiled,
+            (name, stamp_ms, keys, rest, running),
             is_logged=is_logged,
         )
-        return run_undoable(self._databases, run, may_write=may_write)
+        return running.run(run)
 
     def only_reads(self, arguments: Request) -> bool:
         """Whether the function of an FCALL says that it writes nothing."""

@@ -17,7 +17,7 @@ the process is aborted. So Lua must have no reason for an error while lupa works
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha1
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 
 import attrs
 
@@ -35,11 +35,15 @@ from leto.kv.lua.conversion import (
     to_reply,
     to_request,
 )
+from leto.kv.lua.jit import JIT_PRELUDE
 from leto.kv.lua.libraries import LIBRARIES, Function, Library, LibraryError, LuaTable, Value
 from leto.kv.lua.prelude import PRELUDE
 from leto.kv.lua.registration import Registration
 from leto.resp import RESP3, ErrorReply, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Long, Steps, whole
+
+if TYPE_CHECKING:
+    from lupa.lua51 import LuaRuntime
 
 MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # of a script
 _LOGGED_BYTES_MAX: Final = (
@@ -57,7 +61,7 @@ _TICK_STEPS: Final = 10_000
 _VALUE_STEPS: Final = 100  # what a library counts for, for each value in a table
 _BYTES_PER_STEP: Final = 8
 # Of strings that Lua takes for alike, a script may make so many that Lua looks at this number of others:
-# that takes about 0.5 s. Few strings do not count, since their command takes longer.
+# that takes about 0.5 s. Beyond that, see `jit`. Few strings do not count, since their command takes longer.
 _LOOKS_MAX: Final = 50_000_000
 _LOOKS_FREE: Final = 1_000
 
@@ -124,7 +128,7 @@ class Exceeded:
 
 _TOO_MANY_STEPS: Final = Exceeded("too many steps")
 _TOO_MUCH_MEMORY: Final = Exceeded("too much memory")
-_TOO_MANY_ALIKE: Final = Exceeded(
+TOO_MANY_ALIKE: Final = Exceeded(
     "too much time for long strings that differ in only a few characters"
 )
 
@@ -137,9 +141,9 @@ def _refuse_attribute(_owner: object, _name: object, _is_setting: bool) -> str: 
     raise AttributeError("a script sees nothing of Python's objects")
 
 
-def fresh_lua(memory_bytes_max: int = MEMORY_BYTES_MAX) -> "runtime.LuaRuntime":
+def fresh_lua(memory_bytes_max: int = MEMORY_BYTES_MAX, *, is_jit: bool = False) -> "LuaRuntime":
     """Make a Lua that knows nothing of scripts yet."""
-    lua = runtime.LuaRuntime(
+    lua = runtime.lupa(is_jit=is_jit).LuaRuntime(
         encoding=None,
         register_eval=False,
         register_builtins=False,
@@ -161,6 +165,7 @@ class Interpreter:
 
     Args:
         is_logged: the log has the scripts themselves, so they find all as in earlier releases.
+        is_jit: the Lua is LuaJIT, not Lua 5.1.
     """
 
     # What `close` deletes; mypyc asks for the names.
@@ -175,13 +180,15 @@ class Interpreter:
         "null",
     ]
 
-    def __init__(self, *, is_logged: bool = False) -> None:
+    def __init__(self, *, is_logged: bool = False, is_jit: bool = False) -> None:
         self.is_logged = is_logged
+        self.is_jit = is_jit
+        self._lupa = runtime.lupa(is_jit=is_jit)
         self.is_spoilt = False  # a script has left something that the next one could notice
         self.json_settings: dict[bytes, Value] = {}  # those that differ from the defaults
         self.registration = Registration(self)
         self._bytes_max = _LOGGED_BYTES_MAX if is_logged else MEMORY_BYTES_MAX
-        self._lua = fresh_lua(self._bytes_max + _RESERVE_BYTES)
+        self._lua = fresh_lua(self._bytes_max + _RESERVE_BYTES, is_jit=is_jit)
         self._used_bytes: Callable[[], int] = self._lua.get_memory_used
         self._functions: dict[bytes, Value] = {}  # by their compiled code
         # Of the script that runs:
@@ -200,8 +207,9 @@ class Interpreter:
         self._chance = 0
         self._idle_bytes = 0  # that Lua has without a script
         self.null: object = self._lua.eval(b"newproxy()")
+        ordered_next = self._lua.execute(JIT_PRELUDE) if is_jit else None
         begin = self._lua.eval(b"loadstring(...)", PRELUDE)
-        functions = begin(self.make(self._services()))
+        functions = begin(self.make(self._services()), ordered_next)
         self._idle_bytes = self._used_bytes()
         (
             self._prepare,
@@ -292,9 +300,9 @@ class Interpreter:
             if told == _PAUSED:
                 return Long(self._rest())
             ran = self._excess or self._read(told)
-        except runtime.LuaMemoryError:
+        except self._lupa.LuaMemoryError:
             ran = _TOO_MUCH_MEMORY
-        except runtime.LuaError as error:
+        except self._lupa.LuaError as error:
             ran = ErrorReply(f"ERR {error}")
         self._caller = _NO_CALLER  # it knows the data as they are now
         if self.json_settings:
@@ -525,8 +533,17 @@ class Interpreter:
 
     def is_table(self, value: Value) -> bool:
         """Tell if the value is a table."""
-        is_table: bool = runtime.lua_type(value) == "table"
-        return is_table
+        return self.type_of(value) == "table"
+
+    def type_of(self, value: Value) -> str | None:
+        """Lua's name for the type of a value; None if the value is one of Python's."""
+        name: str | None = self._lupa.lua_type(value)
+        return name
+
+    def items(self, table: Value) -> list[tuple[Value, Value]]:
+        """The keys of a table with their values, in the order that a script sees."""
+        pairs = list(table.items())  # type: ignore[union-attr]  # `is_table` was asked before
+        return sorted(pairs, key=_rank) if self.is_jit else pairs
 
     def make(
         self, values: Mapping[Value, Value] | Mapping[bytes, Value] | Sequence[Value]
@@ -541,7 +558,7 @@ class Interpreter:
     def _look_for_alike(self, values: Iterable[Value]) -> None:
         """Find out how long Lua takes to make the strings among these values."""
         long = [one for one in values if type(one) is bytes and len(one) >= SAMPLED_BYTES]
-        if not long or self.is_logged:
+        if not long or self.is_logged or self.is_jit:
             return
         used_bytes, looks = self._used_bytes() - self._idle_bytes, 0
         for text in long:
@@ -551,14 +568,14 @@ class Interpreter:
         self._looks += looks
         self._caller.count(looks)
         if self._looks > _LOOKS_MAX:
-            self._excess = _TOO_MANY_ALIKE
+            self._excess = TOO_MANY_ALIKE
 
     def offer(self, library: Library) -> Value:
         """Make a table of functions that Lua may call."""
         return self.make({name: self._offered(one) for name, one in library.items()})
 
     def _offered(self, value: Value) -> Value:
-        if runtime.lua_type(value) is not None:
+        if self.type_of(value) is not None:
             return value  # `null`
         return partial(self._perform, value)  # type: ignore[arg-type]  # libraries have nothing else
 
@@ -568,6 +585,16 @@ class Interpreter:
         if self._other_steps >= STEPS_MAX:
             self._excess = _TOO_MANY_STEPS
             raise LibraryError("ERR too many steps")
+
+
+def _rank(pair: tuple[Value, Value]) -> tuple[int, float, bytes]:
+    """The place of a key in the order of `jit`: numbers, then strings, then booleans."""
+    key = pair[0]
+    if isinstance(key, bytes):
+        return 2, 0, key
+    if isinstance(key, int | float):
+        return 3 if isinstance(key, bool) else 1, key, b""
+    return 0, 0, b""
 
 
 def _sha1hex(text: Value) -> bytes:

@@ -11,7 +11,7 @@ Whatever can fail is raised here, in Lua, and never by Python: `leto.kv.lua.inte
 from typing import Final
 
 PRELUDE: Final = rb"""
-local python = ...
+local python, ordered_next = ...
 local debug, error, getmetatable, loadstring, next = debug, error, getmetatable, loadstring, next
 local pcall, rawset, select, setfenv, setmetatable = pcall, rawset, select, setfenv, setmetatable
 local tostring, type, unpack, xpcall = tostring, type, unpack, xpcall
@@ -20,6 +20,7 @@ local yield, status = coroutine.yield, coroutine.status
 local getinfo, sethook = debug.getinfo, debug.sethook
 local call, ticked = python.call, python.ticked
 local tick, many = python.tick, python.many
+ordered_next = ordered_next or next  -- only LuaJIT needs another one
 
 for _, name in ipairs({'dofile', 'gcinfo', 'getfenv', 'io', 'loadfile', 'module',
                        'newproxy', 'os', 'package', 'print', 'python', 'require', 'setfenv'}) do
@@ -138,7 +139,7 @@ end
 local shown = {}  -- what a table that cannot be changed stands for
 
 function _G.next(values, key)
-  local following, value = next(shown[values] or values, key)
+  local following, value = ordered_next(shown[values] or values, key)
   if following ~= nil and not orders[type(following)] then
     error('a table with keys that are not strings, numbers or booleans has no order', 2)
   end

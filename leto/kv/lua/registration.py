@@ -8,7 +8,6 @@ from typing import Final, Protocol
 
 import attrs
 
-from leto.kv.lua import runtime
 from leto.kv.lua.libraries import LibraryError, LuaTable, Value
 
 FLAGS: Final = (
@@ -33,6 +32,8 @@ class Registered:
 class _Lua(Protocol):
     def is_table(self, value: Value) -> bool: ...
 
+    def type_of(self, value: Value) -> str | None: ...
+
 
 def name_objection(name: bytes) -> str | None:
     """Why a library or function cannot have that name."""
@@ -54,7 +55,7 @@ class Registration:
                 name, body, function = self._named(table)
             case (first, body):
                 name = _text(first, "first argument to redis.register_function must be a string")
-                if runtime.lua_type(body) != "function":
+                if self._lua.type_of(body) != "function":
                     raise _refused("second argument to redis.register_function must be a function")
                 function = Registered(None, ())
             case _:
@@ -84,7 +85,7 @@ class Registration:
                 case b"description":
                     description = _text(value, f"{said} string")
                 case b"callback":
-                    if runtime.lua_type(value) != "function":
+                    if self._lua.type_of(value) != "function":
                         raise _refused(f"{said} function")
                     body = value
                 case b"flags":

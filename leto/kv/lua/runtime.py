@@ -1,43 +1,35 @@
 """lupa's Lua, where Python has lupa. In a web page it does not, and Leto serves everything except scripts.
 
-Responsible for the names that this package needs from lupa. A node without keys and values does not import lupa. So
-write `runtime.LuaError`: an import of the name would import lupa.
+Responsible for importing lupa's modules, each at its first use. A node without keys and values does not
+import lupa.
 """
 
+from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Final
+from types import ModuleType
+from typing import Final
 
 from leto.resp import ErrorReply
-
-if TYPE_CHECKING:
-    from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
-
-__all__ = [
-    "HAS_LUA",
-    "NO_LUA",
-    "LuaError",
-    "LuaMemoryError",
-    "LuaRuntime",
-    "load",
-    "lua_type",
-]
 
 HAS_LUA: Final = find_spec("lupa") is not None
 NO_LUA: Final = ErrorReply("ERR this node cannot run scripts, because lupa is not installed")
 
-_NAMES: Final = ("LuaError", "LuaMemoryError", "LuaRuntime", "lua_type")
+_JIT: Final = "lupa.luajit21"
 
 
-def load() -> None:
-    """Import lupa now, and not while a client waits for its first script."""
-    if HAS_LUA:
-        lupa = import_module("lupa.lua51")
-        globals().update({name: getattr(lupa, name) for name in _NAMES})
+def lupa(*, is_jit: bool = False) -> ModuleType:
+    """The module of Lua 5.1 or of LuaJIT. Each has its own `LuaRuntime`, `lua_type` and errors."""
+    return import_module(_JIT if is_jit else "lupa.lua51")
 
 
-def __getattr__(name: str) -> object:
-    if name not in _NAMES or not HAS_LUA:
-        raise AttributeError(name)
-    load()
-    return globals()[name]
+@cache
+def has_jit() -> bool:
+    """Whether lupa has a LuaJIT whose memory can be limited.
+
+    With a limit, LuaJIT gets its memory from the C library. LuaJIT keeps 47 bits of an address, and
+    processors other than x86-64 may use more.
+    """
+    if find_spec(_JIT) is None:
+        return False
+    return bool(lupa(is_jit=True).LuaRuntime().eval("jit.arch") == "x64")

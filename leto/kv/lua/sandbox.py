@@ -1,16 +1,18 @@
 """Where the scripts and functions of one machine run.
 
 Responsible for which Lua runs them. To make one takes longer than most scripts, so a machine keeps the
-last one. No script can notice what ran before: see `prelude`.
+last one. No script can notice what ran before: see `prelude`. A LuaJIT (see `jit`) runs only one script.
 """
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Final, TypeVarTuple
 
+import attrs
+
 from leto.kv.lua import runtime
 from leto.kv.lua.conversion import text_of
-from leto.kv.lua.interpreter import Exceeded, Interpreter, Ran, fresh_lua
+from leto.kv.lua.interpreter import TOO_MANY_ALIKE, Exceeded, Interpreter, Ran, fresh_lua
 from leto.kv.lua.registration import Registered
 from leto.resp import ErrorReply
 from leto.steps import Long, Steps, whole
@@ -26,19 +28,31 @@ _NOT_COMPILED: Final = {
 Arguments = TypeVarTuple("Arguments")
 
 
+@attrs.frozen
+class Compiled:
+    """A script or library that Lua 5.1 has compiled."""
+
+    source: bytes
+    name: bytes  # `SCRIPT` or `LIBRARY`
+    code: bytes
+
+
 class Sandbox:
     """Keeps a Lua between the scripts of one machine."""
 
     def __init__(self) -> None:
         self._kept: Interpreter | None = None
-        runtime.load()
+        if runtime.HAS_LUA:
+            runtime.lupa()  # now, and not while a client waits for its first script
 
     def run(
         self,
-        run: Callable[[Interpreter, *Arguments], Ran | Long[Ran]],
+        run: Callable[[Interpreter, bytes, *Arguments], Ran | Long[Ran]],
+        compiled: Compiled,
         arguments: tuple[*Arguments],
         *,
         is_logged: bool,
+        is_jit: bool = False,
     ) -> Ran | Long[Ran]:
         """Let a script or function run.
 
@@ -50,12 +64,20 @@ class Sandbox:
             return runtime.NO_LUA
         if is_logged:
             lua = Interpreter(is_logged=True)
-            ran = whole(run(lua, *arguments))
+            ran = whole(run(lua, compiled.code, *arguments))
             lua.close()
             return ran
-        lua = self._kept or Interpreter()
-        self._kept = None  # a script that makes a pause needs it for longer
-        reply = run(lua, *arguments)
+        if is_jit:
+            if not runtime.has_jit():
+                return TOO_MANY_ALIKE
+            code = _code_of(compiled.source, compiled.name, is_jit=True)
+            if isinstance(code, ErrorReply):  # LuaJIT refuses unknown escapes in strings
+                return TOO_MANY_ALIKE
+            lua = Interpreter(is_jit=True)
+        else:
+            code, lua = compiled.code, self._kept or Interpreter()
+            self._kept = None  # a script that makes a pause needs it for longer
+        reply = run(lua, code, *arguments)
         if isinstance(reply, Long):
             return Long(self._rest(lua, reply.steps))
         self._keep(lua)
@@ -67,25 +89,30 @@ class Sandbox:
         return ran
 
     def _keep(self, lua: Interpreter) -> None:
-        if lua.is_spoilt or self._kept is not None:
+        if lua.is_spoilt or lua.is_jit or self._kept is not None:
             lua.close()
         else:
             self._kept = lua
 
 
 @lru_cache(maxsize=500)
-def compile_script(source: bytes, name: bytes = SCRIPT) -> bytes | ErrorReply:
+def compile_script(source: bytes, name: bytes = SCRIPT) -> Compiled | ErrorReply:
     """Return the source's compiled code, or what is wrong with it."""
     if not runtime.HAS_LUA:
         return runtime.NO_LUA
     if source.startswith(_COMPILED):
         return ErrorReply(f"ERR {_NOT_COMPILED[name]}: precompiled code is not loaded")
-    lua = fresh_lua()
+    code = _code_of(source, name, is_jit=False)
+    return code if isinstance(code, ErrorReply) else Compiled(source, name, code)
+
+
+def _code_of(source: bytes, name: bytes, *, is_jit: bool) -> bytes | ErrorReply:
+    lupa, lua = runtime.lupa(is_jit=is_jit), fresh_lua(is_jit=is_jit)
     try:
         code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
-    except runtime.LuaMemoryError:
+    except lupa.LuaMemoryError:
         message = "not enough memory"
-    except runtime.LuaError as error:
+    except lupa.LuaError as error:
         message = text_of(error.args[0])
     else:
         return code
@@ -95,11 +122,11 @@ def compile_script(source: bytes, name: bytes = SCRIPT) -> bytes | ErrorReply:
 @lru_cache(maxsize=500)
 def register_functions(source: bytes) -> Mapping[bytes, Registered] | ErrorReply:
     """Return the functions that a library registers, by name, or why it cannot."""
-    code = compile_script(source, LIBRARY)
-    if isinstance(code, ErrorReply):
-        return code
+    compiled = compile_script(source, LIBRARY)
+    if isinstance(compiled, ErrorReply):
+        return compiled
     lua = Interpreter()
-    ran = whole(lua.run_library(code))
+    ran = whole(lua.run_library(compiled.code))
     functions = lua.registration.functions
     lua.close()
     match ran:

@@ -20,7 +20,8 @@ from leto.kv import errors
 from leto.kv.commands.table import Command, Kind, find_command, help_or_error
 from leto.kv.errors import CommandError, reply_of, required
 from leto.kv.lua import FLAGS, Exceeded, Ran, Sandbox, compile_script
-from leto.kv.lua.interpreter import Interpreter
+from leto.kv.lua.interpreter import TOO_MANY_ALIKE, Interpreter
+from leto.kv.lua.sandbox import Compiled
 from leto.kv.lua.sources import Sources
 from leto.kv.requests.blocking import has_to_wait
 from leto.kv.requests.effects import may_grow, runs_script
@@ -89,7 +90,7 @@ class Scripts:
         source = self._sources.get(digest) if is_digest else script
         if source is None:
             return _NO_SCRIPT
-        code, flags = _prepare(source)
+        compiled, flags = _prepare(source)
         is_read = not is_logged and self._databases.script_record is None
         may_write = not is_read and (flags is None or b"no-writes" not in flags)
         if name.endswith(b"_RO"):
@@ -105,10 +106,11 @@ class Scripts:
         run = partial(
             self._sandbox.run,
             Interpreter.run_script,
-            (code, digest.decode(), stamp_ms, keys, rest, running),
+            compiled,
+            (digest.decode(), stamp_ms, keys, rest, running),
             is_logged=is_logged,
         )
-        return run_undoable(self._databases, run, may_write=may_write)
+        return running.run(run)
 
     def only_reads(self, arguments: Request) -> bool:
         """Whether the script of an EVAL or EVALSHA says that it writes nothing."""
@@ -147,28 +149,6 @@ class Scripts:
             case b"KILL", ():
                 return ErrorReply("NOTBUSY No scripts in execution right now.")
         return help_or_error(arguments)
-
-
-def run_undoable(
-    databases: Databases, run: Callable[[], Ran | Long[Ran]], *, may_write: bool
-) -> Reply | Long[Reply]:
-    """Run a script, and take back what it has changed if it needs too much.
-
-    On a fork nothing can be taken back: it has to be made anew.
-    """
-    if databases.script_record is not None:
-        ran = run()
-        if isinstance(ran, Long):
-            return Long(_rest(databases.script_record, ran.steps))
-        return _noted(databases.script_record, ran)
-    if not may_write:
-        ran = whole(run())
-        return errors.script_needs(ran.what) if isinstance(ran, Exceeded) else ran
-    with databases.undoable() as log:
-        ran = whole(run())
-        if isinstance(ran, Exceeded):
-            log.undo()
-    return errors.script_needs(ran.what) if isinstance(ran, Exceeded) else ran
 
 
 def _rest(record: ScriptRecord, steps: Steps[Ran]) -> Steps[Reply]:
@@ -248,6 +228,33 @@ class Running:
         record = databases.script_record
         self.may_pause = record is not None and record.may_pause
 
+    def run(self, run: Callable[..., Ran | Long[Ran]]) -> Reply | Long[Reply]:
+        """Run the script, and take back what it has changed if it needs too much.
+
+        On a fork nothing can be taken back: `leto.kv.outcomes` makes a new fork.
+
+        Args:
+            run: `Sandbox.run` with all arguments except `is_jit`.
+        """
+        record = self._databases.script_record
+        if record is not None:
+            ran = run(is_jit=record.is_jit)
+            if isinstance(ran, Long):
+                return Long(_rest(record, ran.steps))
+            return _noted(record, ran)
+        if self._may_write:
+            with self._databases.undoable() as log:
+                ran = whole(run())
+                if isinstance(ran, Exceeded):
+                    log.undo()
+        else:
+            number = self._number  # the script may select another database
+            ran = whole(run())
+            if ran is TOO_MANY_ALIKE:
+                self._number = number
+                ran = whole(run(is_jit=True))
+        return errors.script_needs(ran.what) if isinstance(ran, Exceeded) else ran
+
     def call(self, request: Request) -> Reply | Long[Reply]:
         """Execute a command of the script."""
         self.call_steps = _LOGGED_CALL_STEPS if self.is_logged else _CALL_STEPS
@@ -313,7 +320,7 @@ def _digest(source: bytes) -> bytes:
     return sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
-def _prepare(source: bytes) -> tuple[bytes, list[bytes] | None]:
+def _prepare(source: bytes) -> tuple[Compiled, list[bytes] | None]:
     """Compile a script; its first line may have flags."""
     flags: list[bytes] | None = None
     if source.startswith(_SHEBANG):
@@ -332,10 +339,10 @@ def _prepare(source: bytes) -> tuple[bytes, list[bytes] | None]:
                 if flag not in FLAGS:
                     raise _shebang_error("Unexpected flag in script shebang", flag)
         source = b"\n" + body  # so that errors name the right line
-    code = compile_script(source)
-    if isinstance(code, ErrorReply):
-        raise CommandError(code)
-    return code, flags
+    compiled = compile_script(source)
+    if isinstance(compiled, ErrorReply):
+        raise CommandError(compiled)
+    return compiled, flags
 
 
 def _shebang_error(text: str, word: bytes) -> CommandError:

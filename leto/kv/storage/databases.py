@@ -49,6 +49,7 @@ class ScriptRecord:
         self.excess = ""  # what it has needed too much of: it should have changed nothing
         self.is_open = False  # a script runs
         self.may_pause = False  # others may be served before it ends
+        self.is_jit = False  # the script runs in LuaJIT; written by `leto.kv.outcomes`
         self._requests: list[Request] = []
         self._deleted: list[bytes] = []  # by the last commands, which become one
         self._deleted_in = 0  # the number of their database

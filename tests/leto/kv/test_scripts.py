@@ -3,6 +3,7 @@
 import pytest
 
 from leto.kv import KeyValueMachine
+from leto.kv.lua import runtime
 from leto.kv.outcomes import Outcomes
 from leto.log_words import LEVEL, internal
 from leto.resp import ErrorReply
@@ -282,38 +283,70 @@ MANY_STRINGS = {
     "arguments": "return #ARGV",
     "JSON": "return #cjson.decode(KEYS[1])",
 }
+needs_jit = pytest.mark.skipif(not runtime.has_jit(), reason="lupa has no LuaJIT for this machine")
 
 
-@pytest.mark.parametrize("way", MANY_STRINGS)
-def test_a_script_has_only_so_many_long_strings_that_lua_takes_for_alike(way):
+@pytest.fixture
+def with_alike():
     leader = Leader()
+    for first in range(0, len(ALIKE), 1_000):
+        leader.do("RPUSH", "alike", *ALIKE[first : first + 1_000])
+    return leader
 
-    def read(count):
-        leader.do("DEL", "alike")
-        for first in range(0, count, 1_000):
-            leader.do("RPUSH", "alike", *ALIKE[first : first + 1_000])
-        arguments = {
-            "arguments": ("0", *ALIKE[:count]),
-            "JSON": ("1", b'["%b"]' % b'","'.join(ALIKE[:count])),
-        }
-        return leader.do("EVAL", MANY_STRINGS[way], *arguments.get(way, ("0",)))
 
-    assert 4_000 == read(4_000)
-    assert read(12_000) == ErrorReply(
+@needs_jit
+@pytest.mark.parametrize("way", MANY_STRINGS)
+def test_a_script_reads_many_long_strings_that_lua_takes_for_alike(with_alike, way):
+    arguments = {"arguments": ("0", *ALIKE), "JSON": ("1", b'["%b"]' % b'","'.join(ALIKE))}
+
+    answer = with_alike.do("EVAL", MANY_STRINGS[way], *arguments.get(way, ("0",)))
+
+    assert len(ALIKE) == answer
+
+
+@needs_jit
+def test_a_script_that_runs_again_in_luajit_writes_once(with_alike):
+    script = b"redis.call('INCR', 'runs') " + MANY_STRINGS["list"].encode()
+    requests = [(b"INCR", b"runs"), (b"EVAL", script, b"0"), (b"EVAL", b"return 'next'", b"0")]
+    machine = with_alike.machine
+
+    outcomes = Outcomes(machine, 1_000, 32 * MIB)
+    answers = [machine.apply(decided, 1_000) for decided in finish(outcomes.decide(requests))]
+
+    assert [1, len(ALIKE), b"next"] == answers
+    assert b"2" == with_alike.do("GET", "runs")
+    assert machine.digest() == outcomes.digest()
+
+
+@needs_jit
+def test_a_function_that_only_reads_runs_again_in_its_first_database(with_alike):
+    library = """#!lua name=reader
+        redis.register_function{function_name='read', flags={'no-writes'}, callback=function()
+          local size = redis.call('LLEN', 'alike')
+          local texts = redis.call('LRANGE', 'alike', 0, 5999)
+          redis.call('SELECT', 1)
+          return size + #redis.call('LRANGE', 'alike', 6000, -1)
+        end}"""
+    with_alike.do("FUNCTION", "LOAD", library)
+    with_alike.do("COPY", "alike", "alike", "DB", "1")
+
+    assert 18_000 == with_alike.machine.read((b"FCALL_RO", b"read", b"0"), 1_000)
+
+
+def test_a_script_with_many_alike_strings_that_luajit_cannot_run_is_refused(with_alike):
+    answer = with_alike.eval(r"redis.call('SET', 'unknown escape', '\q') " + MANY_STRINGS["list"])
+
+    assert answer == ErrorReply(
         "ERR the script needs too much time for long strings that differ in only a few characters,"
         " and has changed nothing"
     )
-    assert 1 == leader.eval("return 1")
+    assert 1 == with_alike.do("DBSIZE")
 
 
-def test_strings_that_a_script_does_not_keep_do_not_count():
-    leader = Leader()
-    for first in range(0, 12_000, 1_000):
-        leader.do("RPUSH", "alike", *ALIKE[first : first + 1_000])
-
-    read = """
-        local size = 0
+def test_strings_that_a_script_does_not_keep_do_not_count(with_alike):
+    read = r"""
+        local size = 0 * #'\q'  -- LuaJIT would refuse this escape
         for place = 0, 11999 do size = size + #redis.call('LINDEX', 'alike', place) end
         return size"""
 
-    assert 12_000 * 505 == leader.eval(read)
+    assert 12_000 * 505 == with_alike.eval(read)

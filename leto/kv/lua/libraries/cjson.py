@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from leto.kv.lua import runtime
 from leto.kv.lua.libraries.values import Library, Tables, Value, array_size, number_of, pairs_of
 
 _DEPTH_MAX: Final = 100  # of tables: each takes some calls of Python's, of which there may be 1,000
@@ -127,13 +126,13 @@ def cjson(lua: Tables, chosen: dict[bytes, Value] | None = None) -> Library:
             case int() | float():
                 return _encode_number(settings, value)
         if not lua.is_table(value):
-            kind = runtime.lua_type(value)
+            kind = lua.type_of(value)
             if kind != "userdata" and not lua.is_logged:
                 raise TypeError(f"Cannot serialise {kind}: type not supported")
             return b"null"
         if is_too_deep(depth + 1, b"encode_max_depth"):
             raise ValueError(f"Cannot serialise, excessive nesting ({depth + 1})")
-        return encode_table(pairs_of(value), depth + 1)
+        return encode_table(pairs_of(lua, value), depth + 1)
 
     def encode_table(pairs: list[tuple[Value, Value]], depth: int) -> bytes:
         size = array_size(pairs)

@@ -76,7 +76,7 @@ def _packing(lua: Tables) -> Library:
                 return b"\xcb" + struct.pack(">d", value)
         if not lua.is_table(value) or depth >= _NESTED_MAX:
             return b"\xc0"
-        pairs = pairs_of(value)
+        pairs = pairs_of(lua, value)
         members = dict(pairs)
         if array_size(pairs) == len(pairs):
             head = _sized(len(pairs), 0x90, 16, ((0xDC, ">H"), (0xDD, ">I")))

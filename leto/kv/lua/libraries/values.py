@@ -34,6 +34,14 @@ class Tables(Protocol):
         """Tell if the value is a table."""
         ...
 
+    def type_of(self, value: Value) -> str | None:
+        """Lua's name for the type of a value; None if the value is one of Python's."""
+        ...
+
+    def items(self, table: Value) -> list[tuple[Value, Value]]:
+        """The keys of a table with their values, in the order that a script sees."""
+        ...
+
     def make(self, values: Mapping[Value, Value] | Library | Sequence[Value]) -> Value:
         """Make a table."""
         ...
@@ -64,9 +72,9 @@ def too_large(lua: Tables, number: int) -> int:
     return number
 
 
-def pairs_of(value: Value) -> list[tuple[Value, Value]]:
+def pairs_of(lua: Tables, value: Value) -> list[tuple[Value, Value]]:
     """The keys of a table with their values; an error if one is not a string or number."""
-    pairs = list(value.items())  # type: ignore[union-attr]  # `is_table` was asked before
+    pairs = lua.items(value)
     for key, _ in pairs:
         if isinstance(key, bool) or not isinstance(key, bytes | int | float):
             kind = "boolean" if isinstance(key, bool) else "table"
