@@ -5,7 +5,6 @@ the warnings. Problems that hurt clients already, such as a full disk, are logge
 behind the warnings are also metrics, and `examples/monitoring` has alerts for them.
 """
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from leto.log_words import COMMAND_LEVEL
@@ -30,67 +29,56 @@ _HOUR_US: Final = 3_600_000_000
 
 def health_warnings(server: ServerStatus) -> dict[str, str]:
     """All warnings: the text names the node, and the key is a short name for programs."""
-    return dict([*_of_this_node(server), *_of_the_cluster(server)])
+    return _of_this_node(server) | _of_the_cluster(server)
 
 
-def _of_this_node(server: ServerStatus) -> Iterator[tuple[str, str]]:
+def _of_this_node(server: ServerStatus) -> dict[str, str]:
+    found: dict[str, str] = {}
     name = server.settings.name
     full_in_us = server.room.full_in_us
     if full_in_us is not None and full_in_us < FULL_WITHIN_US:
-        yield (
-            "disk_fills",
-            (
-                f"the disk of {name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling like this:"
-                " delete keys or other files, or enlarge the disk"
-            ),
+        found["disk_fills"] = (
+            f"the disk of {name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling like this:"
+            " delete keys or other files, or enlarge the disk"
         )
     days = certificate_days(server)
     if days is not None and days < CERTIFICATE_DAYS:
         when = f"expires in {days} days" if days > 0 else "expires today"
         if days < 0:
             when = "has expired, and other nodes refuse it"
-        yield (
-            "certificate_ends",
-            f"the certificate of {name} {when}: create a new one with leto certs; the node will use it automatically",
+        found["certificate_ends"] = (
+            f"the certificate of {name} {when}: create a new one with leto certs; the node will use it automatically"
         )
     off_ms = clock_off_ms(server)
     if abs(off_ms) > CLOCK_OFF_MS:
         where = "ahead of" if off_ms > 0 else "behind"
-        yield (
-            "clock_off",
-            f"the clock of {name} is {abs(off_ms) / 1000:.1f} s {where} the majority: on that machine, run timedatectl set-ntp true",
+        found["clock_off"] = (
+            f"the clock of {name} is {abs(off_ms) / 1000:.1f} s {where} the majority: on that machine, run timedatectl set-ntp true"
         )
     data_bytes, data_max_bytes = server.machine.memory_bytes, server.adjustable.memory_max_bytes
     use = server.process_use() if server.process_use is not None else None
     if MEMORY_SHARE_MAX * data_max_bytes < data_bytes < data_max_bytes:
-        yield (
-            "memory_runs_out",
-            (
-                f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory, and at 100 %"
-                f" the node refuses writes: {memory_remedy(derives=server.adjustable.derives_memory_max)}"
-            ),
+        found["memory_runs_out"] = (
+            f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory, and at 100 %"
+            f" the node refuses writes: {memory_remedy(derives=server.adjustable.derives_memory_max)}"
         )
     elif use is not None and use.resident_bytes > MEMORY_SHARE_MAX * use.memory_max_bytes > 0:
-        yield (
-            "memory_runs_out",
-            (
-                f"{name} uses {100 * use.resident_bytes // use.memory_max_bytes} % of its memory limit:"
-                " delete keys, or raise the limit"
-            ),
+        found["memory_runs_out"] = (
+            f"{name} uses {100 * use.resident_bytes // use.memory_max_bytes} % of its memory limit:"
+            " delete keys, or raise the limit"
         )
+    return found
 
 
-def _of_the_cluster(server: ServerStatus) -> Iterator[tuple[str, str]]:
+def _of_the_cluster(server: ServerStatus) -> dict[str, str]:
+    found: dict[str, str] = {}
     consensus, spare, name = server.consensus, spare_voters(server), server.settings.name
     if consensus is None:
-        return
+        return found
     if is_half_upgraded(server) and not consensus.members_below(COMMAND_LEVEL):
-        yield (
-            "half_upgraded",
-            (
-                "all nodes run the new release, but the cluster still writes the log for the previous one:"
-                " send RAFT UPGRADE to use all new features. After that, no node can go back"
-            ),
+        found["half_upgraded"] = (
+            "all nodes run the new release, but the cluster still writes the log for the previous one:"
+            " send RAFT UPGRADE to use all new features. After that, no node can go back"
         )
     raft, links, here = consensus.raft, consensus.links, consensus.identity.node_id
     compared = server.compared
@@ -100,24 +88,18 @@ def _of_the_cluster(server: ServerStatus) -> Iterator[tuple[str, str]]:
             if compared.has_majority
             else "find out which one is wrong, remove it with LEAVE, and start it with an empty data directory"
         )
-        yield "nodes_differ", f"{compared}; {remedy}"
+        found["nodes_differ"] = f"{compared}; {remedy}"
     others = [m for m in raft.configuration.members if m.is_voter and m.node_id != here]
     away = [member.name for member in others if not links.is_up(member.node_id)]
     if spare is not None and spare < 0:
-        yield (
-            "no_majority",
-            (
-                f"{name} reaches too few nodes for writes: start {' and '.join(away)}. Only if the disks of a"
-                f" majority are lost for good: RAFT RECOVER LOST {' '.join(away)}"
-            ),
+        found["no_majority"] = (
+            f"{name} reaches too few nodes for writes: start {' and '.join(away)}. Only if the disks of a"
+            f" majority are lost for good: RAFT RECOVER LOST {' '.join(away)}"
         )
     elif spare == 0 and not others:
-        yield (
-            "survives_no_loss",
-            (
-                f"{name} is the only node that has the data, so its loss would be final: start new nodes"
-                f" with -join {consensus.identity.client_address}"
-            ),
+        found["survives_no_loss"] = (
+            f"{name} is the only node that has the data, so its loss would be final: start new nodes"
+            f" with -join {consensus.identity.client_address}"
         )
     elif spare == 0:
         remedy = (
@@ -125,29 +107,24 @@ def _of_the_cluster(server: ServerStatus) -> Iterator[tuple[str, str]]:
             if away
             else "add a node to the cluster"
         )
-        yield "survives_no_loss", f"the loss of one more node stops all writes: {remedy}"
+        found["survives_no_loss"] = f"the loss of one more node stops all writes: {remedy}"
     peers = [member.node_id for member in raft.configuration.members if member.node_id != here]
     if peers and server.settings.join is None and server.store is not None:
         addresses = [consensus.links.client_addresses.of(node_id) for node_id in peers]
         join = ",".join(filter(None, (str(consensus.identity.client_address), *addresses)))
-        yield (
-            "has_no_join",
-            (
-                f"{name} runs without -join: if it loses its disk, it will start a new, empty cluster."
-                f" Write -join {join} into its settings; the next start will use it"
-            ),
+        found["has_no_join"] = (
+            f"{name} runs without -join: if it loses its disk, it will start a new, empty cluster."
+            f" Write -join {join} into its settings; the next start will use it"
         )
     for follower in raft.followers:
         member = raft.configuration.member(follower.node_id)
         lag = raft.commit_index - follower.match_index
         if member is not None and lag > LAG_MAX and links.is_up(follower.node_id):
-            yield (
-                f"behind_{member.name}",
-                (
-                    f"{member.name} is {lag} log entries behind: stop no other node until it has caught up."
-                    " If the number grows, check its disk and network"
-                ),
+            found[f"behind_{member.name}"] = (
+                f"{member.name} is {lag} log entries behind: stop no other node until it has caught up."
+                " If the number grows, check its disk and network"
             )
+    return found
 
 
 def is_half_upgraded(server: ServerStatus) -> bool:

@@ -324,10 +324,8 @@ def _replication(server: ServerStatus) -> Fields:
         yield "connected_slaves", sum(consensus.links.is_up(node_id) for node_id, *_ in replicas)
         for number, (node_id, host, port, match_index) in enumerate(replicas):
             state = "online" if consensus.links.is_up(node_id) else "wait_bgsave"
-            yield (
-                f"slave{number}",
-                f"ip={host},port={port},state={state},offset={match_index},lag=0",
-            )
+            replica = f"ip={host},port={port},state={state},offset={match_index},lag=0"
+            yield f"slave{number}", replica
     else:
         host, port = _host_and_port(consensus.leader_address)
         yield "role", "slave"
@@ -416,13 +414,8 @@ def _command_stats(server: ServerStatus) -> Fields:
         rejected = server.clients.statistics.rejected_calls.get(name, 0)
         failed = server.clients.statistics.failed_calls.get(name, 0)
         took_us = figures.took_us(name)
-        yield (
-            f"cmdstat_{name}",
-            (
-                f"calls={count},usec={took_us},usec_per_call={took_us / max(count, 1):.2f},"
-                f"rejected_calls={rejected},failed_calls={failed}"
-            ),
-        )
+        times = f"calls={count},usec={took_us},usec_per_call={took_us / max(count, 1):.2f}"
+        yield f"cmdstat_{name}", f"{times},rejected_calls={rejected},failed_calls={failed}"
 
 
 def _latency_stats(server: ServerStatus) -> Fields:
@@ -434,18 +427,6 @@ def _latency_stats(server: ServerStatus) -> Fields:
 def _error_stats(server: ServerStatus) -> Fields:
     for name, count in sorted(server.clients.statistics.errors.items()):
         yield f"errorstat_{name.translate(_SAFE)}", f"count={count}"
-
-
-def _cluster(_server: ServerStatus) -> Fields:
-    yield (
-        "cluster_enabled",
-        1,
-    )  # redis-cli --cluster asks for it; there is one shard, with all slots
-
-
-def _keyspace(_server: ServerStatus) -> Fields:
-    """`leto.server.keys.key_info` adds a line for each database."""
-    return iter(())
 
 
 def _shortened(size_bytes: int) -> str:
@@ -467,10 +448,11 @@ _SECTIONS: Final[dict[str, Callable[[ServerStatus], Fields]]] = {
     "Commandstats": _command_stats,
     "Errorstats": _error_stats,
     "Latencystats": _latency_stats,
-    "Cluster": _cluster,
+    # redis-cli --cluster asks for this field; there is one shard, with all slots.
+    "Cluster": lambda _: iter([("cluster_enabled", 1)]),
     "Health": _health,
     "Raft": _raft,
-    "Keyspace": _keyspace,
+    "Keyspace": lambda _: iter(()),  # `leto.server.keys.key_info` adds a line for each database
 }
 
 

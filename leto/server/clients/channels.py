@@ -20,38 +20,24 @@ from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_rep
 from leto.server.clients.connections import ClientConnection, Serve
 from leto.server.clients.session import Kind
 
+_FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the commands that (un)subscribe
+
 command = CommandGroup("pubsub", kind=CommandKind.CONNECTION)
 command(
     "SUBSCRIBE channel ...",
-    "pubsub noscript loading stale no_multi; 2.0.0",
+    f"{_FLAGS}; 2.0.0",
     "Listen to channels",
     differs="Refused in transactions, like all commands that subscribe, because messages would arrive between the replies of EXEC.",
 )
-command(
-    "UNSUBSCRIBE [channel ...]",
-    "pubsub noscript loading stale no_multi; 2.0.0",
-    "Stop listening to channels",
-)
-command(
-    "PSUBSCRIBE pattern ...",
-    "pubsub noscript loading stale no_multi; 2.0.0",
-    "Listen to the channels that match patterns",
-)
+command("UNSUBSCRIBE [channel ...]", f"{_FLAGS}; 2.0.0", "Stop listening to channels")
+command("PSUBSCRIBE pattern ...", f"{_FLAGS}; 2.0.0", "Listen to the channels that match patterns")
 command(
     "PUNSUBSCRIBE [pattern ...]",
-    "pubsub noscript loading stale no_multi; 2.0.0",
+    f"{_FLAGS}; 2.0.0",
     "Stop listening to the channels that match patterns",
 )
-command(
-    "SSUBSCRIBE shardchannel ...",
-    "pubsub noscript loading stale no_multi; 7.0.0",
-    "Listen to shard channels",
-)
-command(
-    "SUNSUBSCRIBE [shardchannel ...]",
-    "pubsub noscript loading stale no_multi; 7.0.0",
-    "Stop listening to shard channels",
-)
+command("SSUBSCRIBE shardchannel ...", f"{_FLAGS}; 7.0.0", "Listen to shard channels")
+command("SUNSUBSCRIBE [shardchannel ...]", f"{_FLAGS}; 7.0.0", "Stop listening to shard channels")
 command("PUBSUB", "pubsub loading stale; 2.8.0", "Describe the subscriptions of all nodes' clients")
 command("PUBSUB CHANNELS [pattern]", "2.8.0", "List the channels that have subscribers")
 command("PUBSUB NUMPAT", "2.8.0", "Count the patterns that have subscribers")
