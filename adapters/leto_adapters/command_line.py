@@ -209,9 +209,8 @@ def _listen(flag: str, address: Address) -> Sequence[socket.socket]:
     try:
         return listen(address)
     except CannotListen as error:
-        if error.in_use:
-            raise CannotStart(f"{error}; choose another {flag}", EXIT_PORT_USED) from error
         code = EXIT_NOT_NOW if error.may_pass else EXIT_WRONG_FLAGS
+        code = EXIT_PORT_USED if error.in_use else code
         raise CannotStart(f"{error}; choose another {flag}", code) from error
 
 
@@ -354,18 +353,13 @@ def _show(options: Options) -> int:
 
 def _help() -> str:
     commands = [f"  leto {name:<10} {summary}" for name, summary in COMMANDS.items()]
-    return "\n".join(
-        [usage(), *(["", "Commands, each with a -h of its own:", *commands] if commands else [])]
-    )
+    return "\n".join([usage(), "", "Commands, each with a -h of its own:", *commands])
 
 
 def _run_command(name: str, *arguments: str) -> int:
     if name not in COMMANDS:
-        known = f"; there are {', '.join(COMMANDS)}" if COMMANDS else ""
-        print(
-            f"leto: unexpected argument {name!r}: every flag is written -flag value{known}",
-            file=sys.stderr,
-        )
+        remedy = f"every flag is written -flag value; there are {', '.join(COMMANDS)}"
+        print(f"leto: unexpected argument {name!r}: {remedy}", file=sys.stderr)
         return EXIT_WRONG_FLAGS
     command: SubcommandModule = import_module(f"leto_adapters.commands.{name}")
     return command.main(arguments)

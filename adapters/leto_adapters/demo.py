@@ -35,6 +35,15 @@ SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 _NOTABLE: Final = re.compile(rb"\S+Z (INFO|WARNING|ERROR) |leto: ")  # not the banner
 
+_NO_CLIENT: Final = """
+redis-cli is not installed. Install it with: apt-get install redis-tools
+(Debian, Ubuntu) or brew install redis (macOS)."""
+_ADVICE: Final = """
+The leader accepts writes, and every node answers reads. To see a failover, kill
+the leader (kill -9 and its process number) and ask another node. Ctrl-C stops
+all nodes. Their data stays in
+"""
+
 
 @attrs.define
 class LogTail:
@@ -151,18 +160,7 @@ class Demo:
         for node in self._nodes:
             role = "leader" if node.is_leading() else "follower"
             lines.append(f"    redis-cli -p {node.port}    # {node.name}, {role}, {_process(node)}")
-        if shutil.which("redis-cli") is None:
-            lines += [
-                "",
-                "redis-cli is not installed. Install it with: apt-get install redis-tools",
-            ]
-            lines += ["(Debian, Ubuntu) or brew install redis (macOS)."]
-        lines += [
-            "",
-            "The leader accepts writes, and every node answers reads. To see a failover, kill",
-        ]
-        lines += ["the leader (kill -9 and its process number) and ask another node. Ctrl-C stops"]
-        lines += ["all nodes. Their data stays in", ""]
+        lines += [_ADVICE] if shutil.which("redis-cli") else [_NO_CLIENT, _ADVICE]
         lines += [f"    {_data(node)}    # log: {node.log}" for node in self._nodes]
         return "\n".join([*lines, ""])
 

@@ -7,8 +7,9 @@ What the values mean together is `leto.server.settings`'s business; where they c
 import string
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
+from enum import Enum
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from leto.server import InvalidSettings, Limits, ReadMode, Settings, WriteMode
 from leto.server.addresses import Address, complete_address
@@ -21,6 +22,8 @@ from leto_adapters.version import running_version
 HTTP_PORT: Final = 9379
 WATCHDOG_MIN_US: Final = 5_000_000
 _IN_FILE: Final = "file:"
+
+ChoiceT = TypeVar("ChoiceT", bound=Enum)
 
 
 class WrongOption(Exception):
@@ -37,32 +40,14 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
     Raises:
         WrongOption: a value makes no sense.
     """
-    try:
-        reads = ReadMode(flags["reads"])
-    except ValueError:
-        raise WrongOption(
-            f"-reads {flags['reads']!r} is none of linearizable, lease, local"
-        ) from None
-    try:
-        writes = WriteMode(flags["writes"])
-    except ValueError:
-        raise WrongOption(
-            f"-writes {flags['writes']!r} is none of refuse, moved, readonly, forward"
-        ) from None
-    reserve_bytes = bytes_in(flags["diskreserve"])
-    if reserve_bytes is None:
-        raise WrongOption(
-            f"-diskreserve {flags['diskreserve']!r} is not a size: write it as 512mb or 2gb"
-        )
+    reads, writes = _choice(flags, "reads", ReadMode), _choice(flags, "writes", WriteMode)
+    reserve_bytes = _size(flags, "diskreserve", "512mb or 2gb")
     leader_wait_us = microseconds_in(flags["leader-wait"])
     if leader_wait_us is None or leader_wait_us > Limits().reply_within_us:
         raise WrongOption(
             f"-leader-wait {flags['leader-wait']!r} is not a time up to 4s: write it as 500ms or 3s"
         )
     secrets = secrets_in(flags)
-    for name in ("protected-mode", "secret-optional"):
-        if flags[name] not in {"yes", "no"}:
-            raise WrongOption(f"-{name} {flags[name]!r} is neither yes nor no")
     try:
         settings = Settings(
             name=flags["id"],
@@ -76,8 +61,8 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             writes=writes,
             secret=secrets[0] if secrets else "",
             also_secrets=secrets[1:],
-            secret_optional=flags["secret-optional"] == "yes",
-            protected_mode=flags["protected-mode"] == "yes",
+            secret_optional=_is_yes(flags, "secret-optional"),
+            protected_mode=_is_yes(flags, "protected-mode"),
             requirepass=secret_in(flags, "requirepass"),
             version=running_version(),
             pass_over=indexes_in(flags["pass-over"]),
@@ -103,6 +88,26 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
     return settings
 
 
+def _choice(flags: Mapping[str, str], name: str, choices: type[ChoiceT]) -> ChoiceT:
+    known = [choice.value for choice in choices]
+    if flags[name] not in known:
+        raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(known)}")
+    return choices(flags[name])
+
+
+def _is_yes(flags: Mapping[str, str], name: str) -> bool:
+    if flags[name] not in {"yes", "no"}:
+        raise WrongOption(f"-{name} {flags[name]!r} is neither yes nor no")
+    return flags[name] == "yes"
+
+
+def _size(flags: Mapping[str, str], name: str, examples: str) -> int:
+    size_bytes = bytes_in(flags[name])
+    if size_bytes is None:
+        raise WrongOption(f"-{name} {flags[name]!r} is not a size: write it as {examples}")
+    return size_bytes
+
+
 def indexes_in(text: str) -> tuple[int, ...]:
     """Places in the log.
 
@@ -117,7 +122,7 @@ def indexes_in(text: str) -> tuple[int, ...]:
 
 
 def secret_in(flags: Mapping[str, str], name: str) -> str:
-    """A secret as it stands there, or the first line of the file that is named.
+    """A secret as it is given, or the first line of the file that is named.
 
     Raises:
         WrongOption: the file cannot be read, or has none.
@@ -162,23 +167,14 @@ def client_limits_from(flags: Mapping[str, str]) -> dict[str, int]:
     idle_us = microseconds_in(f"{timeout}s" if timeout.isdecimal() else timeout)
     if idle_us is None:
         raise WrongOption(f"-timeout {timeout!r} is not a time: write it as 300s or 5min, or 0")
-    memory_max_bytes = 0 if _derives_memory_max(flags) else bytes_in(flags["maxmemory"])
-    if memory_max_bytes is None:
-        raise WrongOption(
-            f"-maxmemory {flags['maxmemory']!r} is not a size: write it as 512mb or 2gb, or auto"
-        )
-    clients_size = flags["maxmemory-clients"].strip()
-    percent = clients_size.removesuffix("%")
-    if percent == clients_size:
-        client_memory_max_bytes = bytes_in(clients_size)
+    memory_max_bytes = 0
+    if not _derives_memory_max(flags):
+        memory_max_bytes = _size(flags, "maxmemory", "512mb or 2gb, or auto")
+    percent, sign, rest = flags["maxmemory-clients"].strip().partition("%")
+    if sign and percent.isdecimal() and not rest:
+        client_memory_max_bytes = memory_bytes() * int(percent) // 100
     else:
-        client_memory_max_bytes = (
-            memory_bytes() * int(percent) // 100 if percent.isdecimal() else None
-        )
-    if client_memory_max_bytes is None:
-        raise WrongOption(
-            f"-maxmemory-clients {clients_size!r} is not a size: write it as 512mb or 25%"
-        )
+        client_memory_max_bytes = _size(flags, "maxmemory-clients", "512mb or 25%")
     return {
         "client_memory_max_bytes": client_memory_max_bytes,
         "clients_max": int(clients_max),
@@ -244,14 +240,8 @@ def tls_files_from(flags: Mapping[str, str]) -> TlsFiles | None:
     """
     names = ("tls-cert", "tls-key", "tls-ca")
     missing = [name for name in names if not flags[name]]
-    try:
-        auth_clients = AuthClients(flags["tls-auth-clients"])
-    except ValueError:
-        raise WrongOption(
-            f"-tls-auth-clients {flags['tls-auth-clients']!r} is none of yes, no, optional"
-        ) from None
-    if flags["tls-optional"] not in {"yes", "no"}:
-        raise WrongOption(f"-tls-optional {flags['tls-optional']!r} is neither yes nor no")
+    auth_clients = _choice(flags, "tls-auth-clients", AuthClients)
+    is_optional = _is_yes(flags, "tls-optional")
     if len(missing) == len(names):
         return None
     if missing:
@@ -262,7 +252,7 @@ def tls_files_from(flags: Mapping[str, str]) -> TlsFiles | None:
         key=key,
         authority=authority,
         auth_clients=auth_clients,
-        is_optional=flags["tls-optional"] == "yes",
+        is_optional=is_optional,
     )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import Final
 
+import attrs
 from prometheus_client import (
     CONTENT_TYPE_LATEST,
     CollectorRegistry,
@@ -30,6 +31,28 @@ from leto_adapters.http.document import members, trouble, two_clusters
 
 METRICS_TYPE: Final = CONTENT_TYPE_LATEST
 
+_GAUGES: Final = {
+    "leto_ready": "1 while the node can serve clients",
+    "leto_clients": "Connected clients",
+    "leto_keys": "Keys in all databases",
+    "leto_data_bytes": "Memory that keys and values take",
+    "leto_data_max_bytes": "The limit (-maxmemory) at which the node refuses writes that add data",
+    "leto_disk_free_bytes": "Free space on the disk of the data directory",
+    "leto_leader": "1 while the node leads",
+    "leto_has_leader": "1 while the node knows a leader",
+    "leto_term": "The current term, which grows with each election",
+    "leto_commit_index": "The index of the last committed log entry",
+    "leto_applied_index": "The index of the last log entry that the node has applied",
+    "leto_two_clusters": "1 while a node of another cluster answers where a member should be",
+    "leto_compared_timestamp_seconds": "Unix time of the last comparison of the nodes' data",
+    "leto_nodes_that_differ": "Nodes whose data differed in the last comparison",
+    "leto_disk_full_in_seconds": "Time until the disk is full, if it keeps filling as in the last hours",
+    "leto_certificate_ends_timestamp_seconds": "Unix time at which the node's certificate expires",
+    "leto_clock_off_seconds": "How far the node's clock is ahead of the clocks of the majority",
+    "leto_spare_voters": "Voters that the cluster can still lose without a stop of writes",
+    "leto_memory_max_bytes": "Memory that the process may use",
+}
+
 
 def metrics(server: ServerStatus) -> bytes:
     """The answer to a scrape."""
@@ -39,60 +62,18 @@ def metrics(server: ServerStatus) -> bytes:
     return generate_latest(registry)
 
 
+@attrs.frozen(eq=False)
 class _Node(Collector):
-    def __init__(self, server: ServerStatus) -> None:
-        self._server = server
+    _server: ServerStatus
 
     def collect(self) -> Iterator[Metric]:
-        server, raft = self._server, self._server.raft
-        yield InfoMetricFamily(
-            "leto_build", "The version of Leto", {"version": server.settings.version}
-        )
-        yield _gauge("leto_ready", "1 while the node can serve clients", not trouble(server))
-        yield _gauge("leto_clients", "Connected clients", len(server.clients))
-        yield _gauge("leto_keys", "Keys in all databases", server.key_count)
-        yield _gauge(
-            "leto_data_bytes", "Memory that keys and values take", server.machine.memory_bytes
-        )
-        yield _gauge(
-            "leto_data_max_bytes",
-            "The limit (-maxmemory) at which the node refuses writes that add data",
-            server.adjustable.memory_max_bytes or None,
-        )
-        yield _gauge(
-            "leto_disk_free_bytes",
-            "Free space on the disk of the data directory",
-            server.room.free_bytes,
-        )
-        yield from _prospects(server)
-        yield CounterMetricFamily(
-            "leto_requests",
-            "Commands received from clients",
-            value=server.clients.statistics.request_count,
-        )
+        server = self._server
+        version, requests = server.settings.version, server.clients.statistics.request_count
+        yield InfoMetricFamily("leto_build", "The version of Leto", {"version": version})
+        yield CounterMetricFamily("leto_requests", "Commands received from clients", requests)
         yield _histogram(server.commits)
-        if raft is not None:
-            yield _gauge("leto_leader", "1 while the node leads", raft.role is RoleName.LEADER)
-            yield _gauge(
-                "leto_has_leader", "1 while the node knows a leader", raft.leader is not None
-            )
-            yield _gauge(
-                "leto_term", "The current term, which grows with each election", raft.current_term
-            )
-            yield _gauge(
-                "leto_commit_index", "The index of the last committed log entry", raft.commit_index
-            )
-            yield _gauge(
-                "leto_applied_index",
-                "The index of the last log entry that the node has applied",
-                raft.last_applied,
-            )
-        yield _gauge(
-            "leto_two_clusters",
-            "1 while a node of another cluster answers where a member should be",
-            bool(two_clusters(server)),
-        )
-        yield from _comparison(server)
+        for name, value in _measured(server):
+            yield GaugeMetricFamily(name, _GAUGES[name], value)  # None: no sample
         yield from self._members()
 
     def _members(self) -> Iterator[Metric]:
@@ -112,56 +93,31 @@ class _Node(Collector):
         yield behind
 
 
-def _comparison(server: ServerStatus) -> Iterator[Metric]:
-    """Whether the nodes hold the same."""
-    compared = server.compared
-    yield _gauge(
-        "leto_compared_timestamp_seconds",
-        "Unix time of the last comparison of the nodes' data",
-        None if compared is None else compared.unix_ms / 1000,
-    )
-    yield _gauge(
-        "leto_nodes_that_differ",
-        "Nodes whose data differed in the last comparison",
-        None if compared is None else len(compared.differences),
-    )
-
-
-def _prospects(server: ServerStatus) -> Iterator[Metric]:
-    """What will hurt unless somebody does something."""
+def _measured(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
+    """List the gauges with their values; a value is None if the node does not know it now."""
+    compared, raft = server.compared, server.raft
     full_in_us, ends_ms = server.room.full_in_us, server.certificate_ends_ms
-    yield _gauge(
-        "leto_disk_full_in_seconds",
-        "Time until the disk is full, if it keeps filling as in the last hours",
-        None if full_in_us is None else full_in_us / 1_000_000,
-    )
-    yield _gauge(
-        "leto_certificate_ends_timestamp_seconds",
-        "Unix time at which the node's certificate expires",
-        None if ends_ms is None else ends_ms / 1000,
-    )
-    yield _gauge(
-        "leto_clock_off_seconds",
-        "How far the node's clock is ahead of the clocks of the majority",
-        clock_off_ms(server) / 1000,
-    )
-    yield _gauge(
-        "leto_spare_voters",
-        "Voters that the cluster can still lose without a stop of writes",
-        spare_voters(server),
-    )
-    yield _gauge(
-        "leto_memory_max_bytes",
-        "Memory that the process may use",
-        server.process_use().memory_max_bytes if server.process_use is not None else None,
-    )
-
-
-def _gauge(name: str, meaning: str, value: float | None) -> Metric:
-    """A metric; without a value if there is none now."""
-    if value is None:
-        return GaugeMetricFamily(name, meaning, labels=())
-    return GaugeMetricFamily(name, meaning, value=value)
+    use = server.process_use() if server.process_use is not None else None
+    yield "leto_ready", not trouble(server)
+    yield "leto_clients", len(server.clients)
+    yield "leto_keys", server.key_count
+    yield "leto_data_bytes", server.machine.memory_bytes
+    yield "leto_data_max_bytes", server.adjustable.memory_max_bytes or None
+    yield "leto_disk_free_bytes", server.room.free_bytes
+    yield "leto_disk_full_in_seconds", full_in_us and full_in_us / 1_000_000
+    yield "leto_certificate_ends_timestamp_seconds", ends_ms and ends_ms / 1000
+    yield "leto_clock_off_seconds", clock_off_ms(server) / 1000
+    yield "leto_spare_voters", spare_voters(server)
+    yield "leto_memory_max_bytes", use.memory_max_bytes if use else None
+    yield "leto_two_clusters", bool(two_clusters(server))
+    yield "leto_compared_timestamp_seconds", compared.unix_ms / 1000 if compared else None
+    yield "leto_nodes_that_differ", len(compared.differences) if compared else None
+    if raft is not None:
+        yield "leto_leader", raft.role is RoleName.LEADER
+        yield "leto_has_leader", raft.leader is not None
+        yield "leto_term", raft.current_term
+        yield "leto_commit_index", raft.commit_index
+        yield "leto_applied_index", raft.last_applied
 
 
 def _histogram(commits: CommitTimes) -> Metric:
