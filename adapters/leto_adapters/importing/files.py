@@ -64,7 +64,6 @@ class DataFiles:
     def __init__(self, path: Path) -> None:
         self.read_bytes = 0
         self.notes: list[str] = []  # what was left out of the end, as redis-server would
-        self._opened = ExitStack()
         paths, self._is_whole = _files_of(path)
         with ExitStack() as opened:
             self._files = [_open(one, opened) for one in paths]
@@ -183,11 +182,8 @@ def _named_in(manifest: Path) -> list[Path]:
         try:
             words = shlex.split(line)
             fields = dict(zip(words[::2], words[1::2], strict=True))
-            path, number, kind = (
-                manifest.parent / fields["file"],
-                int(fields["seq"]),
-                fields["type"],
-            )
+            path = manifest.parent / fields["file"]
+            number, kind = int(fields["seq"]), fields["type"]
         except (KeyError, ValueError) as error:
             raise Failed(f"{manifest} has a line that Redis does not write: {line!r}") from error
         if kind == "b":

@@ -32,8 +32,8 @@ class Followed:
     def __init__(self, server: Server, *, has_all_keys: bool) -> None:
         self.server = server
         self._has_all_keys = has_all_keys
-        self._spool = Spool()
-        self._link = Link(server.connect, self._spool)
+        self.spool = Spool()
+        self.link = Link(server.connect, self.spool)
         self._writes = WriteStream()
         self._parser = RequestParser()
         self._read_bytes = 0  # of the writes
@@ -45,32 +45,17 @@ class Followed:
             NotToBeFollowed: the server does not let us.
             Failed: it cannot be reached, or does not let us in.
         """
-        self._link.start()
+        self.link.start()
 
     def close(self) -> None:
         """Hang up."""
-        self._link.close()
-        self._spool.close()
-
-    @property
-    def waiting_bytes(self) -> int:
-        """How much has come that the cluster has not got."""
-        return self._spool.waiting_bytes
-
-    @property
-    def came_at(self) -> float:
-        """When the bytes came that are next: Unix time."""
-        return self._spool.came_at
-
-    @property
-    def broken_count(self) -> int:
-        """How often the link broke."""
-        return self._link.broken_count
+        self.link.close()
+        self.spool.close()
 
     @property
     def offset(self) -> int:
         """Up to which byte of the server's history all was written."""
-        return self._link.first_offset + self._read_bytes - self._parser.buffered_bytes
+        return self.link.first_offset + self._read_bytes - self._parser.buffered_bytes
 
     # --- the dump ------------------------------------------------------------------------
 
@@ -80,7 +65,7 @@ class Followed:
         Raises:
             Failed: it cannot be read.
         """
-        self._spool.is_kept = True
+        self.spool.is_kept = True
         try:
             source = Input(self._pieces())
             for _ in read_dump(source):
@@ -90,7 +75,7 @@ class Followed:
                 f"the dump of {self.server.address} cannot be read, and nothing was written:"
                 f" {malformed}"
             ) from malformed
-        self._spool.read_again()
+        self.spool.read_again()
 
     def read_dump(self) -> Iterator[Item]:
         """Read the dump, which was checked; what has come behind it is next."""
@@ -104,7 +89,7 @@ class Followed:
 
     def _pieces(self) -> Iterator[bytes]:
         while True:
-            piece = self._spool.read(_WAITED_S)
+            piece = self.spool.read(_WAITED_S)
             if piece:
                 yield piece
 
@@ -116,8 +101,8 @@ class Followed:
         Raises:
             BegunAnew: it must be copied once more.
         """
-        sent_ms = int(self._spool.came_at * 1000)
-        self._feed(self._spool.read(within_s))
+        sent_ms = int(self.spool.came_at * 1000)
+        self._feed(self.spool.read(within_s))
         while requests := self._parser.take(_REQUESTS_AT_ONCE):
             for request in requests:
                 if not self._has_all_keys and request[0].upper() in _OF_ALL_KEYS:
@@ -125,9 +110,9 @@ class Followed:
                 self._writes.do(request, sent_ms, target, report)
         if self._parser.error is not None:
             raise Failed(f"the server's writes cannot be read: {self._parser.error}")
-        if not self._spool.waiting_bytes:
+        if not self.spool.waiting_bytes:
             target.flush()
-        self._link.taken_offset = self.offset
+        self.link.taken_offset = self.offset
 
     def _feed(self, data: bytes) -> None:
         if data:

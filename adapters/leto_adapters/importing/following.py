@@ -84,26 +84,28 @@ class Following:
                 try:
                     self._copy(all_followed)
                     is_asked.clear()  # it was too early
-                    self._say(
+                    self._report.say(
                         f"{self._report.key_count} keys copied; now the cluster follows."
                         " Press Enter to switch (or send SIGUSR1)"
                     )
                     return self._go_on_until_switched(all_followed, layout, is_asked)
                 except BegunAnew as anew:
-                    self._say(f"{anew}: all is copied once more")
+                    self._report.say(f"{anew}: all is copied once more")
                     if len(all_followed) > 1:
                         return False
-                    self._broken_count = all_followed[0].broken_count
+                    self._broken_count = all_followed[0].link.broken_count
 
     def _go_on_until_switched(
         self, all_followed: Sequence[Followed], layout: Layout, is_asked: Event
     ) -> bool:
         while True:
             self._take_writes(all_followed)
-            waiting_bytes = sum([followed.waiting_bytes for followed in all_followed])
+            waiting_bytes = sum([followed.spool.waiting_bytes for followed in all_followed])
             is_ready = is_asked.is_set() and waiting_bytes < _SWITCHED_BELOW_BYTES
             if len(layout.slots) > 1 and self._has_changed(layout, at_once=is_ready):
-                self._say("the slots of the Redis Cluster have moved: all is copied once more")
+                self._report.say(
+                    "the slots of the Redis Cluster have moved: all is copied once more"
+                )
                 return False
             if is_ready:
                 is_asked.clear()
@@ -188,7 +190,7 @@ class Following:
                     raise
                 self._tell_switched(masters, time.monotonic() - began, paused_s)
         except _NotSwitched as failed:
-            self._say(f"not switched: {failed}. The cluster still follows")
+            self._report.say(f"not switched: {failed}. The cluster still follows")
             return False
         return True
 
@@ -198,7 +200,7 @@ class Following:
         if self._warned_of.issuperset(remedies):
             return True
         self._warned_of.update(remedies)
-        self._say(
+        self._report.say(
             "not switched: Sentinel would promote a replica while the old server lets writers wait,"
             " and what applications write there would be missing here. Run this first:\n  "
             + "\n  ".join(remedies)
@@ -244,7 +246,7 @@ class Following:
 
     def _tell_switched(self, masters: Sequence[Master], took_s: float, paused_s: int) -> None:
         refuse = all(master.refuses_writes for master in masters)
-        self._say(
+        self._report.say(
             f"switched in {took_s:.2f} s: let applications use the cluster now. The old server lets"
             f" writers wait for {paused_s} s{', and then refuses them' if refuse else ': stop it before'}"
         )
@@ -257,20 +259,17 @@ class Following:
             self._target.write(0, b"*", words_of("HOLDEXPIRY", HELD_MS))
 
     def _tell_lag(self, all_followed: Sequence[Followed]) -> None:
-        broken_count = sum([followed.broken_count for followed in all_followed])
+        broken_count = sum([followed.link.broken_count for followed in all_followed])
         if broken_count > self._broken_count:
-            self._say("the link broke, and goes on where it stood")
+            self._report.say("the link broke, and goes on where it stood")
         self._broken_count = broken_count
-        behind_s = max(time.time() - min([followed.came_at for followed in all_followed]), 0)
-        waiting_bytes = sum([followed.waiting_bytes for followed in all_followed])
+        behind_s = max(time.time() - min([followed.spool.came_at for followed in all_followed]), 0)
+        waiting_bytes = sum([followed.spool.waiting_bytes for followed in all_followed])
         lag = f"{behind_s:.1f} s behind ({waiting_bytes} bytes)"
         self._report.show(lag)
         if not sys.stderr.isatty() and time.monotonic() - self._told_at > TOLD_EVERY_S:
             self._told_at = time.monotonic()
-            self._say(lag)
-
-    def _say(self, text: str) -> None:
-        self._report.say(text)
+            self._report.say(lag)
 
 
 class _NotSwitched(Exception):

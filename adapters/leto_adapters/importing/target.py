@@ -35,8 +35,8 @@ _PASSING: Final = frozenset(
 _FINAL: Final = frozenset(["MISCONF", "OOM", "NOAUTH", "NOPERM", "NOSESSION"])
 
 
-class _LeaderLost(Exception):
-    """It is not certain what has been written; the reason is the message."""
+class _LeaderLost(Unreachable):
+    """The node answers, but cannot take writes now; the message is its error."""
 
 
 @attrs.define
@@ -121,27 +121,21 @@ class Target:
         self._under_way.append(batch)
         try:
             self._transmit(batch)
-        except _LeaderLost as lost:
+        except Unreachable as lost:
             self._repeat(lost)
 
     def _transmit(self, batch: _Batch) -> None:
-        try:
-            self._client.send([words_of("SELECT", batch.database), *batch.requests])
-        except Unreachable as unreachable:
-            raise _LeaderLost(str(unreachable)) from unreachable
+        self._client.send([words_of("SELECT", batch.database), *batch.requests])
 
     def _settle(self) -> None:
         """Wait for the oldest batch."""
         try:
             self._receive(self._under_way[0])
-        except _LeaderLost as lost:
+        except Unreachable as lost:
             self._repeat(lost)
 
     def _receive(self, batch: _Batch) -> None:
-        try:
-            replies = self._client.receive(1 + len(batch.requests))[1:]
-        except Unreachable as unreachable:
-            raise _LeaderLost(str(unreachable)) from unreachable
+        replies = self._client.receive(1 + len(batch.requests))[1:]
         refused = [reply.message for reply in replies if isinstance(reply, ErrorReply)]
         for error in refused:
             code = error.partition(" ")[0]
@@ -155,7 +149,7 @@ class Target:
         self._under_way.popleft()
         self._answered += len(batch.requests)
 
-    def _repeat(self, lost: _LeaderLost) -> None:
+    def _repeat(self, lost: Unreachable) -> None:
         """Have all that is under way done by whichever node leads next."""
         patience_ends = time.monotonic() + LEADER_WITHIN_S
         while self._under_way:
@@ -167,10 +161,8 @@ class Target:
                 while self._under_way:
                     self._transmit(self._under_way[0])
                     self._receive(self._under_way[0])
-            except _LeaderLost as again:
+            except Unreachable as again:
                 lost = again
-            except Unreachable as unreachable:
-                lost = _LeaderLost(str(unreachable))
 
     def _begin_session(self) -> int:
         """Find the leader, though the cluster may still be electing one, and begin a session there."""

@@ -5,6 +5,7 @@ has left, and that counts from when it was said.
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from leto.kv import DATABASE_COUNT
@@ -53,20 +54,14 @@ class WriteStream:
         return request if absolute is None else absolute(request, sent_ms)
 
 
-def _expire(unit_ms: int) -> Callable[[Request, int], Request]:
-    def absolute(request: Request, sent_ms: int) -> Request:
-        _, key, time, *rest = request
-        return (b"PEXPIREAT", key, _due(time, unit_ms, sent_ms), *rest)
-
-    return absolute
+def _expire(unit_ms: int, request: Request, sent_ms: int) -> Request:
+    _, key, time, *rest = request
+    return (b"PEXPIREAT", key, _due(time, unit_ms, sent_ms), *rest)
 
 
-def _setex(unit_ms: int) -> Callable[[Request, int], Request]:
-    def absolute(request: Request, sent_ms: int) -> Request:
-        _, key, time, value = request
-        return b"SET", key, value, b"PXAT", _due(time, unit_ms, sent_ms)
-
-    return absolute
+def _setex(unit_ms: int, request: Request, sent_ms: int) -> Request:
+    _, key, time, value = request
+    return b"SET", key, value, b"PXAT", _due(time, unit_ms, sent_ms)
 
 
 def _set(request: Request, sent_ms: int) -> Request:
@@ -92,10 +87,10 @@ def _due(time: bytes, unit_ms: int, sent_ms: int) -> bytes:
 
 
 _ABSOLUTE: Final[Mapping[bytes, Callable[[Request, int], Request]]] = {
-    b"EXPIRE": _expire(_SECOND_MS),
-    b"PEXPIRE": _expire(1),
-    b"SETEX": _setex(_SECOND_MS),
-    b"PSETEX": _setex(1),
+    b"EXPIRE": partial(_expire, _SECOND_MS),
+    b"PEXPIRE": partial(_expire, 1),
+    b"SETEX": partial(_setex, _SECOND_MS),
+    b"PSETEX": partial(_setex, 1),
     b"SET": _set,
     b"RESTORE": _restore,
 }
