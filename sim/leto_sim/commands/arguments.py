@@ -42,13 +42,17 @@ def add_size(parser: ArgumentParser) -> None:
         metavar="N",
         help="nodes at the start (the seed chooses 1 to 9, or 1 to 5 servers)",
     )
-    parser.add_argument(
-        "--events",
-        type=positive,
-        default=DEFAULT_EVENTS,
-        metavar="N",
-        help=f"end the faults after this many events ({DEFAULT_EVENTS})",
-    )
+    add_count(parser, "--events", "end the faults after this many events", DEFAULT_EVENTS)
+
+
+def add_count(parser: ArgumentParser, flag: str, meaning: str, default: int | None = None) -> None:
+    """Add a flag that takes a positive number; the help shows the default, if there is one."""
+    shown = meaning if default is None else f"{meaning} ({default})"
+    parser.add_argument(flag, type=positive, default=default, metavar="N", help=shown)
+
+
+def add_path(parser: ArgumentParser, flag: str, meaning: str, metavar: str = "FILE") -> None:
+    parser.add_argument(flag, type=Path, metavar=metavar, help=meaning)
 
 
 def add_time(parser: ArgumentParser, *, default: float | None) -> None:

@@ -42,27 +42,11 @@ def add_flags(parser: ArgumentParser) -> None:
     )
     shared.add_size(parser)
     shared.add_time(parser, default=None)
-    add(
-        "--jobs",
-        type=shared.positive,
-        default=2,
-        metavar="N",
-        help="how many seeds to run at once (2)",
-    )
+    shared.add_count(parser, "--jobs", "how many seeds to run at once", 2)
     shared.add_executor(parser)
-    add(
-        "--maxfail",
-        type=shared.positive,
-        metavar="N",
-        help="stop after this many failed seeds",
-    )
+    shared.add_count(parser, "--maxfail", "stop after this many failed seeds")
     shared.add_report(parser)
-    add(
-        "--state",
-        type=Path,
-        metavar="FILE",
-        help="save the progress in this file, and continue from there",
-    )
+    shared.add_path(parser, "--state", "save the progress in this file, and continue from there")
     add(
         "--enforce-sometimes",
         action="store_true",

@@ -8,7 +8,7 @@ import attrs
 
 from leto.raft import Config
 from leto.raft.leases import DRIFT_TOLERANCE
-from leto_sim.commands.arguments import positive
+from leto_sim.commands.arguments import add_count
 from leto_sim.faults import LEADER, Direction, DriftClock, Isolate, PlannedFault
 from leto_sim.habits import Habits
 from leto_sim.node_level.disk import DiskSpeed
@@ -28,9 +28,7 @@ _HABITS = Habits(
 
 
 def add_flags(parser: ArgumentParser) -> None:
-    parser.add_argument(
-        "--seeds", type=positive, default=4, metavar="N", help="runs for each drift (4)"
-    )
+    add_count(parser, "--seeds", "runs for each drift", 4)
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 
 
@@ -53,7 +51,7 @@ class Measured:
     broken: int  # runs in which a lease was answered by after another leader was elected
 
 
-def drift_scenario(seed: int, drift: float, *, nodes: int = 3) -> Scenario:
+def drift_scenario(seed: int, drift: float) -> Scenario:
     """Leaders whose clocks are slower by that share are cut off, one after the other."""
     slow = int(TRUE_RATE * (1 - drift))
     plan: list[PlannedFault] = []
@@ -65,7 +63,6 @@ def drift_scenario(seed: int, drift: float, *, nodes: int = 3) -> Scenario:
         plan.append(PlannedFault(at_us + ELECTION_US, cut))
     return Scenario(
         seed=seed,
-        nodes=nodes,
         events_max=_FOREVER_US,
         duration_us=(_ROUNDS + 1) * _ROUND_US,
         config=Config(

@@ -35,18 +35,12 @@ def add_flags(parser: ArgumentParser) -> None:
     add = parser.add_argument
     add("--only", nargs="+", metavar="ID", help="only these bugs, by id or name")
     add("--level", metavar="LEVEL", help="only the bugs of this level")
-    add("--directory", type=Path, metavar="FOLDER", help="the folder with the bugs")
+    shared.add_path(parser, "--directory", "the folder with the bugs", "FOLDER")
     shared.add_time(parser, default=None)
     add("--time-each", type=shared.duration, metavar="T", help="the longest search for each bug")
-    add(
-        "--jobs",
-        type=shared.positive,
-        default=1,
-        metavar="N",
-        help="how many searches to run at once (1)",
-    )
+    shared.add_count(parser, "--jobs", "how many searches to run at once", 1)
     shared.add_executor(parser)
-    add("--seeds", type=shared.positive, metavar="N", help="the most seeds for each bug")
+    shared.add_count(parser, "--seeds", "the most seeds for each bug")
     add(
         "--without-asserts",
         action="store_true",
@@ -54,12 +48,7 @@ def add_flags(parser: ArgumentParser) -> None:
     )
     add("--list", action="store_true", help="only list the bugs")
     shared.add_report(parser)
-    add(
-        "--markdown",
-        type=Path,
-        metavar="FILE",
-        help="a page in which to update the table of results",
-    )
+    shared.add_path(parser, "--markdown", "a page in which to update the table of results")
 
 
 def run(arguments: Namespace) -> int:

@@ -26,13 +26,7 @@ def add_flags(parser: ArgumentParser) -> None:
         metavar="N",
         help="the seed that chooses the commands (0)",
     )
-    parser.add_argument(
-        "--every",
-        type=shared.positive,
-        default=100,
-        metavar="N",
-        help="break the connections at one of this many commands (100)",
-    )
+    shared.add_count(parser, "--every", "break the connections at one of this many commands", 100)
 
 
 def run(arguments: Namespace) -> int:

@@ -21,13 +21,7 @@ def add_flags(parser: ArgumentParser) -> None:
         metavar="NAME",
         help="print the state of this node (repeatable)",
     )
-    parser.add_argument(
-        "--lines",
-        type=shared.positive,
-        default=30,
-        metavar="N",
-        help="how many of the last events to print (30)",
-    )
+    shared.add_count(parser, "--lines", "how many of the last events to print", 30)
 
 
 def run(arguments: Namespace) -> int:

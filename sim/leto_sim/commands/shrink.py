@@ -6,7 +6,6 @@ Ctrl-C ends the search with what it has found.
 import time
 from argparse import ArgumentParser, Namespace
 from math import inf
-from pathlib import Path
 
 import attrs
 
@@ -19,12 +18,11 @@ from leto_sim.shrinking import shrink
 
 
 def add_flags(parser: ArgumentParser) -> None:
-    add = parser.add_argument
     shared.add_scenario(parser)
     shared.add_time(parser, default=None)
-    add("--attempts", type=shared.positive, default=2_000, metavar="N", help="the most runs (2000)")
-    add("--output", type=Path, metavar="FILE", help="write the scenario to this file")
-    add("--pytest", type=Path, metavar="FILE", help="write a failing test to this file")
+    shared.add_count(parser, "--attempts", "the most runs", 2_000)
+    shared.add_path(parser, "--output", "write the scenario to this file")
+    shared.add_path(parser, "--pytest", "write a failing test to this file")
 
 
 def run(arguments: Namespace) -> int:
