@@ -10,6 +10,7 @@ It knows no log, no network and no clock. Reading order:
 - `users` (who may do what), `events` (what clients hear of keys), `errors`, `digests` (XXH3)
 """
 
+# ruff: noqa: F401 - a module that nothing else imports is imported here to declare its commands
 from leto.kv.commands.introspection import command_reply
 from leto.kv.commands.key_places import keys_with_flags
 from leto.kv.commands.table import (
@@ -23,8 +24,6 @@ from leto.kv.commands.table import (
     help_or_error,
     subcommand_for,
 )
-from leto.kv.events import KeyspaceEvents
-from leto.kv.holdings import SNAPSHOT_CHUNK_BYTES
 from leto.kv.keys import across, objects, scan, sorting
 from leto.kv.lua import commands as scripting
 from leto.kv.machine import KeyValueMachine, lean
@@ -46,27 +45,6 @@ from leto.kv.types import bits, bounded_counters, field_expiry, hyperloglog, mat
 from leto.kv.types.sorted_sets import algebra, geo, ranges
 from leto.kv.types.streams import claims, consumer_groups, info
 
-# What nothing else imports declares its commands by being imported.
-_DECLARING = (
-    across,
-    algebra,
-    bits,
-    bounded_counters,
-    claims,
-    consumer_groups,
-    field_expiry,
-    geo,
-    hyperloglog,
-    info,
-    matching,
-    objects,
-    ranges,
-    scan,
-    scripting,
-    sorting,
-    subsequences,
-)
-
 __all__ = [
     "AS_USER",
     "CHANGE_SETTINGS",
@@ -75,14 +53,12 @@ __all__ = [
     "DATABASE_COUNT",
     "FORWARDED",
     "REDIS_VERSION",
-    "SNAPSHOT_CHUNK_BYTES",
     "TRANSACTION",
     "WATCH",
     "Blocking",
     "Command",
     "CommandGroup",
     "KeyValueMachine",
-    "KeyspaceEvents",
     "Kind",
     "Noted",
     "command_for",
