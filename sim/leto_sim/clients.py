@@ -29,27 +29,19 @@ class OpenRequest:
     is_settled: bool = False
 
 
+@attrs.define(eq=False)
 class Client(ABC, Generic[NodeT, LeaderT]):
     """One client. `NodeT` is what it asks, and `LeaderT` how it is told which one leads."""
 
-    def __init__(
-        self,
-        name: str,
-        scheduler: Scheduler,
-        workload: Workload,
-        habits: Habits,
-        rng: Random,
-        history: list[Seen],
-    ) -> None:
-        self.is_stopped = False
-        self.name = name
-        self._scheduler = scheduler
-        self._workload = workload
-        self._habits = habits
-        self._rng = rng
-        self._history = history  # it grows there
-        self._leader: LeaderT | None = None  # as far as it believes
-        self._open: list[OpenRequest] = []
+    name: str
+    _scheduler: Scheduler
+    _workload: Workload
+    _habits: Habits
+    _rng: Random
+    _history: list[Seen]  # it grows there
+    is_stopped: bool = False
+    _leader: LeaderT | None = None  # as far as it believes
+    _open: list[OpenRequest] = attrs.field(factory=list)
 
     @property
     def is_idle(self) -> bool:

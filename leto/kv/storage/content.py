@@ -9,6 +9,8 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Final, TypeAlias
 
+import attrs
+
 from leto.kv.storage.databases import FrozenDatabases, let_go
 from leto.kv.storage.keyspace import SHARD_COUNT, Value
 from leto.kv.storage.snapshot import write_snapshot
@@ -25,15 +27,13 @@ KeyDigest: TypeAlias = tuple[int, bytes, bytes]
 """The number of a database, a key, and what its value and expiry are known by."""
 
 
+@attrs.define(eq=False)
 class Content:
     """What a machine held; costs nothing until that changes."""
 
-    def __init__(
-        self, databases: FrozenDatabases, sessions: FrozenSessions, command_level: int
-    ) -> None:
-        self._databases = databases
-        self._sessions = sessions
-        self._command_level = command_level
+    _databases: FrozenDatabases
+    _sessions: FrozenSessions
+    _command_level: int
 
     def digests(self) -> Steps[bytes]:
         """The digest of each part, and of the rest."""

@@ -146,24 +146,16 @@ class State:
     chance: int = 0
 
 
+@attrs.define(eq=False)
 class FrozenKeyspace:
     """A keyspace as it was; costs nothing until the keyspace changes."""
 
-    def __init__(
-        self,
-        keyspace: "Keyspace",
-        rows: list[_Row],
-        stamp_ms: int,
-        held_until_ms: int,
-        key_count: int,
-        state: State,
-    ) -> None:
-        self.stamp_ms = stamp_ms
-        self.held_until_ms = held_until_ms
-        self.key_count = key_count
-        self.state = state
-        self._keyspace = keyspace
-        self._rows = rows
+    _keyspace: "Keyspace"
+    _rows: list[_Row]
+    stamp_ms: int
+    held_until_ms: int
+    key_count: int
+    state: State
 
     def let_go(self) -> None:
         """Show nothing any more: what no other sees is freed a little later."""

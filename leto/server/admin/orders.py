@@ -4,7 +4,10 @@ Responsible for carrying out an order at the leader, and for passing it on to th
 commands. JOIN is not passed on: a node that joins needs the leader's address.
 """
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
+
+import attrs
 
 from leto.raft.types import NodeId
 from leto.resp import (
@@ -26,28 +29,20 @@ from leto.server.log.member import Member
 from leto.server.log.objections import Objections
 from leto.wire import ForwardedOrder, OrderAnswered
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 _FORGOTTEN_AFTER_US: Final = 5_000_000
 
 
+@attrs.define(eq=False)
 class Orders:
     """Carries out orders, and passes requests on to other nodes."""
 
-    def __init__(
-        self,
-        status: ServerStatus,
-        objections: Objections,
-        timers: Timers,
-    ) -> None:
-        self._status = status
-        self._objections = objections
-        self._timers = timers
-        # Requests that other nodes may send to the leader beside orders, by the first word; written by doors.
-        self.answers: dict[bytes, Callable[[Request, Answer], None]] = {}
-        self._given: dict[int, Answer] = {}  # to other nodes, without an answer
-        self._count = 0
+    _status: ServerStatus
+    _objections: Objections
+    _timers: Timers
+    # Requests that other nodes may send to the leader beside orders, by the first word; written by doors.
+    answers: dict[bytes, Callable[[Request, Answer], None]] = attrs.field(factory=dict)
+    _given: dict[int, Answer] = attrs.field(factory=dict)  # to other nodes, without an answer
+    _count: int = 0
 
     def perform(self, request: Request, answer: Answer) -> None:
         """Carry an order out, here or at the leader. There may be no answer."""

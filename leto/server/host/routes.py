@@ -41,6 +41,7 @@ class Route:
     suspect_until: Micros | None = None  # the member has closed its link: is its process dead?
 
 
+@attrs.define(eq=False)
 class Routes:
     """The routes to all members but this node.
 
@@ -49,22 +50,13 @@ class Routes:
         dial: called with a route when its member is to be dialled.
     """
 
-    def __init__(
-        self,
-        turn: Turn,
-        timers: Timers,
-        limits: Limits,
-        dice: Dice,
-        is_up: Callable[[NodeId], bool],
-        dial: Callable[[Route], None],
-    ) -> None:
-        self._turn = turn
-        self._timers = timers
-        self._limits = limits
-        self._dice = dice
-        self._is_up = is_up
-        self._dial = dial
-        self._routes: dict[NodeId, Route] = {}
+    _turn: Turn
+    _timers: Timers
+    _limits: Limits
+    _dice: Dice
+    _is_up: Callable[[NodeId], bool]
+    _dial: Callable[[Route], None]
+    _routes: dict[NodeId, Route] = attrs.field(factory=dict)
 
     def follow(self, members: Iterable[Member], ourselves: NodeId) -> None:
         """Keep routes to these members from now on, and to no other node."""

@@ -9,6 +9,8 @@ it, the change is refused.
 
 from typing import Final
 
+import attrs
+
 from leto.kv import CHANGE_SETTINGS, KeyValueMachine
 from leto.log_words import internal
 from leto.resp import OK, ErrorReply, Reply, Request
@@ -26,24 +28,16 @@ _PASSWORD: Final = b"requirepass"
 _SETTINGS_LEVEL: Final = 3  # nodes with this command level know settings in the log
 
 
+@attrs.define(eq=False)
 class SharedSettings:
     """Serves CONFIG, and uses the settings that the log has for all nodes."""
 
-    def __init__(
-        self,
-        status: ServerStatus,
-        machine: KeyValueMachine,
-        timers: Timers,
-        objections: Objections,
-        router: Router,
-        acl: AclCommands,
-    ) -> None:
-        self._status = status
-        self._machine = machine
-        self._timers = timers
-        self._objections = objections
-        self._router = router
-        self._acl = acl
+    _status: ServerStatus
+    _machine: KeyValueMachine
+    _timers: Timers
+    _objections: Objections
+    _router: Router
+    _acl: AclCommands
 
     def settings_changed(self) -> None:
         """The settings in the state machine have changed."""

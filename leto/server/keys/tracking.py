@@ -12,6 +12,8 @@ Invariants:
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+import attrs
+
 from leto.kv import Command, KeyValueMachine, Kind, Noted, command_for, command_in, keys_with_flags
 from leto.resp import RESP3, Push, Reply, Request, encode_reply
 from leto.server.adjustable import Adjustable
@@ -22,21 +24,18 @@ from leto.server.world import ConnectionId
 _CHANNEL: Final = b"__redis__:invalidate"
 
 
+@attrs.define(eq=False)
 class Tracking:
     """The clients of this node that use tracking."""
 
-    def __init__(
-        self,
-        adjustable: Adjustable,
-        connected: Mapping[ConnectionId, ClientConnection],
-        machine: KeyValueMachine,
-    ) -> None:
-        self.changed: Noted = {}  # written by the state machine; None: all keys were deleted
-        self._machine = machine
-        self._adjustable = adjustable
-        self._connected = connected
-        self.clients: dict[ClientConnection, Tracked] = {}
-        self._readers: dict[bytes, dict[ClientConnection, None]] = {}
+    _adjustable: Adjustable
+    _connected: Mapping[ConnectionId, ClientConnection]
+    _machine: KeyValueMachine
+    changed: Noted = attrs.field(
+        factory=dict
+    )  # written by the state machine; None: all keys were deleted
+    clients: dict[ClientConnection, Tracked] = attrs.field(factory=dict)
+    _readers: dict[bytes, dict[ClientConnection, None]] = attrs.field(factory=dict)
 
     def counts(self) -> dict[str, int]:
         """The fields about tracking in INFO."""
