@@ -46,7 +46,7 @@ class Rope:
         return b"".join(self.parts)
 
     def joined_in_steps(self) -> Steps[Summed]:
-        """The same, if it is long."""
+        """Join the parts of a long string in steps, and compute its checksum."""
         growing = Growing(self._size_bytes)
         checksum = taken_bytes = 0  # of these in this step
         for part in self.parts:
@@ -68,7 +68,7 @@ Body: TypeAlias = bytes | Rope
 class Growing:
     """A string of a known length that comes in pieces: each is copied once, as it comes.
 
-    The memory for all of it is asked for when a small part is there: so nobody gets it by a promise.
+    The memory for all of it is asked for when a small part is there: so a sender cannot take it by only announcing a size.
     """
 
     __slots__ = ("_buffer", "_first", "_size_bytes", "missing_bytes")
@@ -102,7 +102,7 @@ class Growing:
         self._first.append(piece)
         if self.held_bytes * _PROMISED_MAX >= self._size_bytes:
             # Zeros take no memory before something is written over them. `BytesIO` does so in
-            # place, since nobody else has them, and hands out the very object in the end.
+            # place, since no other object refers to them, and hands out the very object in the end.
             self._buffer = BytesIO(bytes(self._size_bytes))
             self._buffer.writelines(self._first)
             self._first.clear()

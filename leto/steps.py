@@ -65,7 +65,7 @@ def _with_early_result(steps: Steps[Result]) -> Steps[Result]:
 
 
 def unseen(container: Container) -> Container:
-    """The same, into which Python's garbage collector does not look any more.
+    """Hide a container from Python's garbage collector, and return the container.
 
     That takes up to 100 ms for a million elements, each time. None of them may lead back to it.
     """
@@ -150,7 +150,7 @@ def pieces(elements: Iterable[Element], size: int = ELEMENTS_AT_ONCE) -> Iterato
 
 
 def small_pieces(elements: Iterable[Element]) -> Iterator[list[Element]]:
-    """The same of elements that go into a set or a sorted set, or out of it."""
+    """Cut elements into the smaller pieces that a set or a sorted set handles in one step."""
     return pieces(elements, ELEMENTS_PER_STEP)
 
 

@@ -239,7 +239,7 @@ def _banner(settings: Settings, directory: DataDirectory, tls: Tls | None) -> st
 
 
 def _described(settings: Settings, directory: DataDirectory) -> tuple[tuple[str, str | int], ...]:
-    """The same for programs."""
+    """The facts of the banner, as fields of a JSON log line."""
     return (
         ("version", settings.version),
         ("node", settings.name),

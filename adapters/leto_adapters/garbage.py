@@ -1,6 +1,6 @@
 """When Python looks for garbage: between two turns, and never twice at the same data.
 
-Responsible for one thing: nobody waits because a node holds much. What a node lets go of is freed
+Responsible for one thing: no client waits because a node holds much. What a node lets go of is freed
 at once; garbage that refers to itself comes from scripts and from dials that fail, and is young.
 Python would look for it in everything that the node holds, some 100 ms for a million elements of a
 sorted set, whenever a quarter more is there. So what was there when it has looked is taken out of

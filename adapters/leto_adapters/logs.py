@@ -67,7 +67,7 @@ class LineFormatter(logging.Formatter):
 
 
 class JsonFormatter(LineFormatter):
-    """The same as one object; a field of an event's is one of it."""
+    """Writes a log line as one JSON object, with a key for each field of the event."""
 
     def format(self, record: logging.LogRecord) -> str:
         """Put the record into words."""

@@ -193,7 +193,7 @@ class Runtime:
             if self._dials.pop(dial, None) is not None:
                 self.tell(DialFailed(dial, str(failure), refused=failure.refused))
             elif connection.id in self._connections:
-                # Its time was up as it succeeded: uvloop has closed it, and tells nobody.
+                # The dial timed out as it succeeded: uvloop closes the connection silently.
                 connection.close(abort=True)
                 connection.connection_lost(failure)
 

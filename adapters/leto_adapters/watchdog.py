@@ -2,7 +2,7 @@
 
 Responsible for noticing that from outside the loop, and for ending the process. No call of the loop
 takes longer than milliseconds. If one never returns, the node would hold its ports and its lock, and
-answer nobody, not even SIGTERM.
+react to no client, and not even to SIGTERM.
 
 A thread counts how often it has looked and the loop has not moved. It does not compare times: while
 the whole process is stopped, by a debugger or with its machine, the thread does not look either. A call

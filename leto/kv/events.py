@@ -113,7 +113,7 @@ class KeyspaceEvents:
         """Execute one committed request, and tell what it has done."""
         is_elsewhere = request[0] == DATABASE
         number, inner = (int(request[1]), request[2:]) if is_elsewhere else (0, request)
-        if inner[0] == b"COMPARE":  # the same: it may wait for other nodes
+        if inner[0] == b"COMPARE":  # not applied at once: COMPARE may wait for other nodes
             return self._machine.begin(request, stamp_ms)
         if inner[0] == CLOCK:
             self._note_expired(stamp_ms + int(inner[1]))

@@ -26,7 +26,7 @@ _DIGEST_BYTES: Final = 16
 
 
 def _to_the_end(pieces: Iterator[bytes], at_the_end: Callable[[], None]) -> Iterator[bytes]:
-    """The same pieces; what they are made of is let go of behind the last one."""
+    """Yield the pieces, and call `at_the_end` after the last one to free their source."""
     yield from pieces
     at_the_end()
 

@@ -15,7 +15,7 @@ Responsible for what an entry holds instead of its scripts. The fork is the mach
 (`KeyValueMachine.fork`), as is doing an outcome.
 
 Invariants:
-    1. Whoever applies the requests that `decide` returns, in order, to the machine that was forked, at
+    1. A node that applies the requests that `decide` returns, in order, to the machine that was forked, at
        the same stamp, gives it the state that the fork has.
     2. No request that it returns has a script in it.
 """
@@ -32,14 +32,7 @@ from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, OUTCOME, command_
 from leto.kv.requests.sessions import place_of
 from leto.kv.requests.transactions import TRANSACTION, requests_in
 from leto.log_words import DATABASE, internal
-from leto.resp import (
-    RESP3,
-    ErrorReply,
-    Reply,
-    Request,
-    encode_reply,
-    encode_requests,
-)
+from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
 from leto.steps import Long, Steps
 
 if TYPE_CHECKING:

@@ -22,12 +22,7 @@ import attrs
 
 from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.key_places import keys_with_access
-from leto.kv.commands.table import (
-    NEWEST_OPTIONS_LEVEL,
-    Command,
-    command_for,
-    find_command,
-)
+from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, Command, command_for, find_command
 from leto.kv.keys.glob import compile_glob
 from leto.kv.requests.effects import performed_by
 from leto.kv.storage.databases import USERS, Databases
@@ -96,7 +91,7 @@ class Denied:
 
 
 class WrongRule(ValueError):
-    """A rule that nobody can follow; the text is Redis's."""
+    """An ACL rule is not valid; the text is Redis's."""
 
 
 @attrs.frozen(kw_only=True)
@@ -114,7 +109,7 @@ class Selector:
         return (self.commands, self.keys, self.channels) == _EVERYTHING
 
     def with_rule(self, rule: bytes) -> Selector:
-        """The same after one more rule.
+        """Return the selector that results from one more rule.
 
         Raises:
             WrongRule: it is none.
@@ -240,7 +235,7 @@ class User:
         return any(one.allows_channel(channel, is_pattern=is_pattern) for one in self.selectors)
 
     def with_rules(self, rules: Sequence[bytes]) -> User | ErrorReply:
-        """The same after these rules, or what is wrong with one of them."""
+        """Return the user that results from these rules, or the error about a wrong rule."""
         merged = _merged(rules)
         if isinstance(merged, ErrorReply):
             return merged
@@ -306,7 +301,7 @@ class User:
 
 
 def name_objection(name: bytes) -> ErrorReply | None:
-    """Why nobody can be called so."""
+    """Return why a user cannot have this name, or None."""
     return _NO_NAME if _SPACE.search(name) else None
 
 
@@ -316,7 +311,7 @@ def hashed(password: bytes) -> bytes:
 
 
 def without_passwords(rules: Iterable[bytes]) -> tuple[bytes, ...]:
-    """The same rules, with hashes in place of passwords."""
+    """Replace each password in these rules with its hash."""
     kinds = {b">": b"#", b"<": b"!"}
     return tuple(
         kinds[rule[:1]] + hashed(rule[1:]) if rule[:1] in kinds else rule for rule in rules
@@ -382,7 +377,7 @@ class Users:
 
     @property
     def fingerprint(self) -> int:
-        """The same at nodes that know the same users."""
+        """A hash of all users, which is equal on nodes that have equal users."""
         if self._fingerprint is None:
             text = b"\n".join([b"%b %b" % (name, bytes(user)) for name, user in self])
             self._fingerprint = int.from_bytes(blake2b(text, digest_size=8).digest(), "big")
@@ -397,7 +392,7 @@ class Users:
         return copy
 
     def restored(self) -> None:
-        """They are those of a snapshot."""
+        """A snapshot has replaced the users: forget their fingerprint."""
         self._fingerprint = None
 
     @property

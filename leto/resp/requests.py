@@ -255,7 +255,7 @@ def encode_request(arguments: Sequence[bytes]) -> bytes:
 
 
 def encode_request_in_steps(arguments: Sequence[bytes]) -> Steps[Rope]:
-    """The same for a request with very many arguments."""
+    """Encode a request with very many arguments in steps."""
     parts = [b"*%d\r\n" % len(arguments)]
     for at in range(0, len(arguments), _ENCODED_PER_STEP):
         parts += _bulks_in_parts(arguments[at : at + _ENCODED_PER_STEP])
@@ -268,7 +268,7 @@ def _encode_bulks(arguments: Sequence[bytes]) -> bytes:
 
 
 def _bulks_in_parts(arguments: Sequence[bytes]) -> list[bytes]:
-    """The same bytes; long arguments are parts of their own, and not copied."""
+    """Encode arguments as parts; a long argument is a part of its own, and is not copied."""
     if max(map(len, arguments)) <= LONG_BYTES:
         return [_encode_bulks(arguments)]
     parts: list[bytes] = []
@@ -283,7 +283,7 @@ def encode_requests(requests: Iterable[Sequence[bytes]]) -> bytes:
 
 
 def encode_long_requests(requests: Sequence[Sequence[bytes]]) -> Body:
-    """The same; long arguments are not copied."""
+    """Write a pipeline of requests without copying long arguments."""
     if max([max(map(len, arguments)) for arguments in requests], default=0) <= LONG_BYTES:
         return encode_requests(requests)
     parts: list[bytes] = []

@@ -31,7 +31,7 @@ class NamedAnswers:
         return self._answers[name][1]
 
     def settle(self, name: str, stamp_ms: int) -> bytes | None:
-        """The same; if there is no answer yet, the call is given up."""
+        """Return the answer to the call of this name; without an answer yet, give the call up."""
         if name not in self._answers:
             self._remember(name, stamp_ms, None)
         return self._answers[name][1]

@@ -69,7 +69,7 @@ class LiveSession:
     results: dict[int, bytes] = attrs.field(factory=dict[int, bytes])  # by number
 
     def copy(self, generation: int) -> "LiveSession":
-        """The same, to be changed while a frozen table shows this one."""
+        """Return a copy that may be changed while a frozen table shows this session."""
         return attrs.evolve(self, generation=generation, results=self.results.copy())
 
 

@@ -39,7 +39,7 @@ class Objection:
 
     @property
     def as_corrupt(self) -> Corrupt:
-        """The same, as the operator is told."""
+        """Describe the bad frame as corruption, for the operator."""
         return Corrupt(segment_name(self.at.segment), self.at.offset, self.reason)
 
 
@@ -53,7 +53,7 @@ class Chain:
     last_sequence: int = 0  # the number of its last frame
     end: Position = NOWHERE  # of the last segment that was closed
     damage: Objection | None = None  # the first bad frame since the last good head
-    torn: Objection | None = None  # the same, if something was written there
+    torn: Objection | None = None  # the first of those bad frames that is not blank
     furthest: Position = NOWHERE  # the furthest sync mark since then
     places: Places = attrs.field(factory=Places)  # where the entries are
 

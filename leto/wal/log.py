@@ -91,7 +91,7 @@ class WriteAheadLog:
         self._segment_bytes = segment_bytes
         self._frame_bytes = 0  # of the last frame
         self._file_bytes = 0  # of the newest segment
-        self._next_bytes = recovered.next_bytes  # the same of the one after it
+        self._next_bytes = recovered.next_bytes  # of the file that is prepared for the next segment
         self.snapshots = SnapshotFiles.found(head.snapshot, recovered.part)
 
     @property

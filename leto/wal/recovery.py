@@ -56,7 +56,7 @@ from leto.wal.steps import ReadAt
 
 LOG_PIECE_BYTES: Final = 256 << 10
 """How much is read at a time: some 20 ms of parsing, if every write was small. A node that reads
-its log serves nobody yet."""
+its log serves no client yet."""
 
 
 @attrs.frozen(kw_only=True)

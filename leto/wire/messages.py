@@ -101,7 +101,7 @@ def frame_for(word: Word) -> Body:
 
 
 def encode(word: Word) -> bytes:
-    """The same, ready to transmit."""
+    """Encode a word as a whole frame, ready to transmit."""
     frame = frame_for(word)
     return frame.joined() if isinstance(frame, Rope) else frame
 

@@ -108,7 +108,7 @@ class Reader:
         return self.number(U8) != 0
 
     def blob(self, size_bytes: int) -> bytes:
-        """That many bytes."""
+        """Read `size_bytes` bytes."""
         if self._long is not None:
             part = self.part(size_bytes)
             return part.data if isinstance(part, Summed) else part
@@ -119,7 +119,7 @@ class Reader:
         return self._data[start : self._offset]
 
     def part(self, size_bytes: int) -> Part:
-        """The same, with their checksum if it is known."""
+        """Read `size_bytes` bytes, with their checksum if it is known."""
         long, self._long = self._long, None
         if long is not None and self._offset == self._long_at and size_bytes == len(long):
             return long

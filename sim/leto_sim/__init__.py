@@ -88,7 +88,7 @@ def __getattr__(name: str) -> object:
 
 
 def missing_extra(error: ModuleNotFoundError) -> ModuleNotFoundError:
-    """The same error, which says how to install what is missing; itself if that is Leto's own."""
+    """Return an error that says how to install the missing package; `error` if Leto itself is missing."""
     package = str(error.name).partition(".")[0]
     if package in {"leto", "leto_sim"}:
         return error

@@ -146,7 +146,7 @@ class ClusterView:
 
     @property
     def leader(self) -> NodeView | None:
-        """Who leads the latest term that has a leader."""
+        """The leader of the latest term that has one."""
         leader = self._level.cluster.leader
         return None if leader is None else self.node(leader.name)
 
@@ -170,12 +170,12 @@ class ClusterView:
         self._level.cluster.start(self._level.machine(name))
 
     def pause(self, name: str) -> None:
-        """It gets no processor; what happens meanwhile waits for it."""
+        """The node gets no processor; its events wait until it is resumed."""
         if process := self._level.process(name):
             process.pause()
 
     def resume(self, name: str) -> None:
-        """It goes on, late."""
+        """A paused node continues, and handles its events late."""
         if process := self._level.process(name):
             process.resume()
 
@@ -266,7 +266,7 @@ class ClusterView:
         self._level.cluster.network.heal()
 
     def heal_node(self, name: str) -> None:
-        """It runs, and its processor, clock and disk are well."""
+        """Start or resume the node, and repair its processor, clock and disk."""
         self._level.heal_node(name)
 
     # --- members ------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from leto_sim.commands import CommandLineError
 
 WRONG_COMMAND_LINE = 2
 INTERRUPTED = 128 + 2  # as a shell says of SIGINT
-NOBODY_READS = 128 + 13  # the same, of SIGPIPE
+NOBODY_READS = 128 + 13  # as a shell says of SIGPIPE
 
 
 class SimulatorCommand(Protocol):

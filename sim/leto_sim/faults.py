@@ -129,7 +129,7 @@ class Swizzle:
     """Nodes are isolated one after the other, and come back in another order."""
 
     victims: tuple[Victim, ...]
-    healed: tuple[Victim, ...]  # the same ones
+    healed: tuple[Victim, ...]  # the victims again, in the order in which they come back
     step_us: Micros  # between two of them
 
 
@@ -370,7 +370,7 @@ class CutPower(EndsProcess):
 
 
 class CutPowerWhileSaving(EndsProcess):
-    """The same, as soon as the server renames or deletes files: between two steps of that."""
+    """The power fails between two steps of the server's next rename or deletion of files."""
 
 
 class StopServer(EndsProcess):

@@ -85,7 +85,7 @@ class Report:
         told = (
             f"{render(smallest, replay, shrink=smaller)}\n{files}\n{_line('shrunk', shrunk.effort)}"
         )
-        # One screen is enough, but where nobody will find the file: it has the same text.
+        # One screen is enough if the file with the whole text is kept; in CI it is not.
         is_kept = Path(file).is_file() and "CI" not in os.environ
         return told if is_kept else f"{told}\n\n{text}"
 
@@ -108,7 +108,7 @@ def _line(title: str, text: str) -> str:
 
 
 def _from_the_beginning(result: SimulatedResult) -> SimulatedResult:
-    """The same run, with contents compared after each command: it may have gone wrong earlier."""
+    """Repeat the run, and compare contents after each command: they may have differed earlier."""
     parts = attrs.evolve(result.parts, compares_every_content=True)
     found = level_of(result.scenario).with_parts(parts).begin(result.scenario).run()
     is_found = found.violation is not None

@@ -28,7 +28,7 @@ class AnyScenario:
     seed: int
     nodes: int = 3
     events_max: int = 10_000  # of the stormy part; the calm that follows is short
-    duration_us: Micros = 60_000 * MS  # the same, in time
+    duration_us: Micros = 60_000 * MS  # of the stormy part, in simulated time
     config: Config = attrs.field(factory=Config)
     plan: tuple[Hashable, ...] = ()  # the faults
 
@@ -38,7 +38,7 @@ def draw_fields(rng: Random, kind: Callable[..., ValueT], choices: Choices) -> V
 
 
 def changed(value: AttrsT, changes: Mapping[str, object]) -> AttrsT:
-    """The same value but for these fields; a mapping stands for changes of a field's own fields."""
+    """Copy a value with these fields changed; a mapping changes the fields of a field."""
     fields: dict[str, object] = {
         name: changed(cast("attrs.AttrsInstance", getattr(value, name)), change)
         if isinstance(change, dict)

@@ -220,7 +220,7 @@ class Standing(NamedTuple):
     commit_index: Index = 0
     last_applied: Index = 0
     log: tuple[Index, Runs] = (0, ())  # it begins behind this index
-    on_disk: tuple[Index, Runs] = (0, ())  # the same of what a power cut would leave
+    on_disk: tuple[Index, Runs] = (0, ())  # the log that a power cut would leave
 
 
 def standing_of(machine: "MachineNow", name_of: NameOf) -> Standing:

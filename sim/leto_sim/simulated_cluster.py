@@ -40,7 +40,7 @@ class NotApplied(Exception):
 
 
 class MaybeApplied(Exception):
-    """It is not known whether the command was, or will be, applied."""
+    """The command may have been applied, or may be applied later."""
 
 
 Answer: TypeAlias = bytes | NotApplied | MaybeApplied
@@ -71,7 +71,7 @@ class DidNotHappen(AssertionError):
 
 
 class SimulatedCluster(ClusterView):
-    """Nodes, founded and started. At node level nobody leads yet; whole servers have joined.
+    """Nodes, founded and started. At node level no node leads yet; whole servers have joined.
 
     Args:
         machine: makes a state machine; its class will do. Without it there are registers at

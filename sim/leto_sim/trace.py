@@ -38,7 +38,7 @@ _BATCH = 256
 # no references, and so the same for equal values, in every process and Python.
 _MARSHAL_VERSION = 2
 _ENTRY: Final = re.compile(r"\b(?:entry |(?=\d+@))(\d+)(?:@(\d+))?\b")  # as violations name them
-_KEY: Final = re.compile(r"'([^']+)' of database \d")  # the same
+_KEY: Final = re.compile(r"'([^']+)' of database \d")  # as violations name keys
 _TOKEN: Final = re.compile(r"<[a-z0-9]+\.\d+>")  # in what a client writes
 
 

@@ -44,7 +44,7 @@ class Propose:
     first: int | None = None  # the number of the first attempt, once there was one
 
     def begun(self, number: int) -> "Propose":
-        """The same, whose first attempt has that number."""
+        """Return this request with the number of its first attempt."""
         return attrs.evolve(self, first=number)
 
 

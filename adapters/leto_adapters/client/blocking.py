@@ -1,4 +1,4 @@
-"""The same for programs without asyncio.
+"""The client of a cluster, for programs without asyncio.
 
 Responsible for the beginning and the end of the connection; `leto_adapters.threads` knows the rest.
 """

@@ -1,6 +1,6 @@
 """The disk of a node with a driver of your own: `leto.wal` says which steps, this performs them.
 
-Everything here blocks until it is durable. So whoever must not block gives a `Disk` a
+Everything here blocks until it is durable. So a driver that must not block gives a `Disk` a
 thread of its own; one is enough, because orders are performed in their order anyway.
 """
 

@@ -75,7 +75,7 @@ class Inbox:
         """The messages that these bytes complete.
 
         Raises:
-            ConnectionError: this is nobody to talk to; close the connection.
+            ConnectionError: the other end is not an acceptable peer; close the connection.
         """
         received: list[MessageReceived] = []
         for frame in self._frames.feed(data):

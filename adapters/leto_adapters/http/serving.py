@@ -4,7 +4,7 @@
     /metrics   for Prometheus               /healthz  200 while the node answers
     /readyz    200 while it can serve clients, else 503 and the reason
 
-Responsible for answering in threads of its own: a slow reader holds nobody up, and a node that
+Responsible for answering in threads of its own: a slow reader delays no client, and a node that
 is stuck is seen to be. The node is looked at in its own loop, between two turns.
 """
 
@@ -26,7 +26,7 @@ from leto_adapters.http.document import SAMPLE_INTERVAL_S, Memory, document, not
 from leto_adapters.http.metrics import METRICS_TYPE, metrics
 
 ANSWER_WITHIN_S: Final = 2  # the node; then it is called stuck
-REQUEST_WITHIN_S: Final = 5  # whoever asks
+REQUEST_WITHIN_S: Final = 5  # for an HTTP client to send its request
 REQUESTS_MAX: Final = 32  # at once
 
 _HERE: Final = files("leto_adapters.http")
@@ -128,7 +128,7 @@ class _HttpServer(ThreadingHTTPServer):
             self._free.release()
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Whoever asked has gone: no concern of the node's log."""
+        """The HTTP client has disconnected, which the node's log need not report."""
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -291,7 +291,7 @@ def _switch_asked() -> Iterator[Event]:
     is_asked = Event()
 
     def listen() -> None:
-        with suppress(ValueError, OSError):  # there may be nobody to listen to
+        with suppress(ValueError, OSError):  # standard input may be closed
             while sys.stdin.readline():
                 is_asked.set()
 

@@ -1,7 +1,7 @@
-"""A running redis-server, read key by key: for services that let nobody follow (`PSYNC`).
+"""A running redis-server, read key by key: for services that allow no replicas (`PSYNC`).
 
 Responsible for taking each key as it is at some time during the copy: what changes later may be
-missed. The server answers nobody else while it answers us, so it is asked for little at a time: a
+missed. The server answers no other client while it answers us, so it is asked for little at a time: a
 small value by DUMP, a large one in pieces, by the commands of its type. What cannot be taken is told
 with its reason, never left out in silence.
 """
@@ -18,13 +18,7 @@ from leto.resp import ErrorReply, Reply, Request, Simple
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.subcommand import Client, words_of
 from leto_adapters.importing.dumps import DumpWriter
-from leto_adapters.importing.replies import (
-    as_bytes,
-    as_integer,
-    as_strings,
-    as_tuple,
-    fields_of,
-)
+from leto_adapters.importing.replies import as_bytes, as_integer, as_strings, as_tuple, fields_of
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.target import Target
 from leto_adapters.importing.users import copy_users

@@ -30,7 +30,7 @@ def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> boo
     """Read everything, and tell if there are writes behind the keys.
 
     Raises:
-        Failed: a file is damaged, or holds what Leto does not know, and nobody has agreed to that.
+        Failed: a file is damaged, or holds what Leto does not know, and --skip-unknown was not given.
     """
     stream = WriteStream()
     has_writes = False

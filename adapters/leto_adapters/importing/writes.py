@@ -42,7 +42,7 @@ class WriteStream:
     def as_done(self, request: Request, sent_ms: int) -> Request | None:
         """The write that a request asks for, sent at that Unix time; None if it asks for none.
 
-        What stood in a transaction is done one by one: nobody reads here before all is done.
+        What stood in a transaction is done one by one: no client reads here before all is done.
         """
         name = request[0].upper()
         if name == b"SELECT":

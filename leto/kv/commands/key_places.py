@@ -128,7 +128,7 @@ def keys_with_flags(command: Command, request: Request) -> list[tuple[bytes, Rep
 
 
 def keys_with_access(command: Command, request: Request) -> list[tuple[bytes, str]] | None:
-    """The same in Redis's words, such as `RW access update`."""
+    """The keys of a request, each with its access in Redis's words, such as `RW access update`."""
     command = command.asked(request)
     lengths = _option_lengths(command)
     found: list[tuple[bytes, str]] = []

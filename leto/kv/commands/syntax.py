@@ -44,7 +44,7 @@ class Argument:
 
     @property
     def words(self) -> int:
-        """The same if it is there."""
+        """How many words the argument takes at least, if it is given."""
         if self.kind == "oneof":
             return min(part.least for part in self.parts) + bool(self.token)
         if self.kind == "block":

@@ -155,12 +155,12 @@ class Command:
         return declare
 
     def draws(self, function: AnyDrawing) -> AnyDrawing:
-        """The same of one that draws chance."""
+        """Declare the function of a read that makes random choices."""
         self.drawing = function
         return function
 
     def spans(self, function: AnyAcross) -> AnyAcross:
-        """The same of one on several databases."""
+        """Declare the function of a command that uses several databases."""
         self.across = function
         return function
 
@@ -178,7 +178,7 @@ COMMANDS: Final[ValuesView[Command]] = _BY_NAME.values()
 
 
 def commands_by_name() -> list[Command]:
-    """The same in the order of their names: the other one is that in which modules were imported."""
+    """List the commands by name; `COMMANDS` has the order in which modules were imported."""
     return sorted(COMMANDS, key=lambda command: command.name)
 
 

@@ -83,7 +83,7 @@ class Key:
     due_ms: int | None
 
 
-@attrs.define  # the same
+@attrs.define  # not frozen: made for every few keys
 class Strings:
     """Keys that hold strings and do not expire, each with its value behind it."""
 

@@ -267,7 +267,7 @@ def write_value(value: Value) -> Iterator[bytes]:
         yield encode_length(len(value))
         strings = value.dump()
         for member, score in zip(strings, strings, strict=True):
-            yield encode_string(member) + score[::-1]  # the same number, its lowest byte first
+            yield (encode_string(member) + score[::-1])  # the lowest byte first
     elif isinstance(value, ExpiringHash):
         yield from _write_expiring_hash(value)
     else:

@@ -103,7 +103,7 @@ class Blocking:
 
 
 def undo_with_expiry(undo: Request, due_ms: int, command_level: int) -> Request:
-    """The same as `undo` for a key that has gone with its last element: it expires as before.
+    """Rewrite `undo` for a key that was deleted with its last element, so that the key keeps its expiry.
 
     If the key is there again this changes nothing, and its answer is `BUSY_KEY`.
     """

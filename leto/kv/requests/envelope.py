@@ -44,5 +44,5 @@ def command_in(request: Request) -> Request:
 
 
 def in_database(number: int, request: Request) -> Request:
-    """The same request of a client that has selected that database."""
+    """Wrap a request so that the machine executes it in the database of this number."""
     return (DATABASE, b"%d" % number, *request) if number else request

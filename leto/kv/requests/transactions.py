@@ -72,7 +72,7 @@ def requests_in(argument: bytes) -> Iterator[Request]:
 
 
 def parts_in(argument: bytes) -> Iterator[list[Request]]:
-    """The same, a piece at a time: perhaps none of the requests ends in it."""
+    """Decode an argument of TRANSACTION a piece at a time; a piece may complete no request."""
     parser = RequestParser()
     for at in range(0, len(argument), PIECE_BYTES):
         parser.feed(argument[at : at + PIECE_BYTES])

@@ -141,7 +141,7 @@ class Buckets(Generic[Value]):
         return 0, found
 
     def copy(self) -> "Buckets[Value]":
-        """The same elements in the same order; either may change without the other."""
+        """Return an independent copy, with the elements in their order."""
         copy: Buckets[Value] = Buckets()
         copy._buckets = self._buckets.copy()
         copy._count = self._count

@@ -1,7 +1,7 @@
 """Chance that is the same on every node: for SPOP and its like.
 
 Responsible for numbers that look random to clients and follow from nothing but the
-replicated state. Nobody should keep a secret with them.
+replicated state. Do not use them for secrets.
 """
 
 from typing import Final

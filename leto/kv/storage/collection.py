@@ -63,7 +63,7 @@ class Collection(ABC):
 
     @abstractmethod
     def copy(self) -> Self:
-        """The same elements in the same order; either may change without the other."""
+        """Return an independent copy, with the elements in their order."""
 
     @abstractmethod
     def dump(self) -> Iterator[bytes]:

@@ -69,7 +69,7 @@ class Content:
         return write_snapshot(self._databases, self._sessions, chunk_bytes, self._command_level)
 
     def let_go(self) -> None:
-        """Nobody asks any more."""
+        """Release the frozen data: the comparison is over."""
         let_go(self._databases)
 
     def _pieces_of(self, part: int) -> Iterator[bytes]:

@@ -79,10 +79,10 @@ _DATABASE_BITS: Final = 0xFF << 56  # in which a keyspace was made: see `Databas
 _FORKED: Final = 1 << 40  # generations of forks: what any other keyspace has, they copy
 
 Value: TypeAlias = bytes | Collection
+"""What a key holds: a string, or a collection."""
 
 Noted: TypeAlias = dict[bytes | None, None]
 """Keys that have changed; None: all of them, at once."""
-"""What a key holds: a string, or a collection."""
 
 AnyCollection = TypeVar("AnyCollection", bound=Collection)
 
@@ -111,7 +111,7 @@ class _Row:
     shards: list[_Shard]
 
 
-# They stand for everything that was never written to: copied on the first write.
+# Shared placeholders for shards that were never written to; the first write copies them.
 _EMPTY_SHARD: Final = _Shard(-1, {}, {})
 _EMPTY_ROW: Final = _Row(-1, [_EMPTY_SHARD] * _ROW_LENGTH)
 _EMPTY_ROWS: Final = [_EMPTY_ROW] * (SHARD_COUNT // _ROW_LENGTH)
@@ -167,7 +167,7 @@ class FrozenKeyspace:
         return self._entries_in(_shards_in(self._rows))
 
     def entries_of(self, shards: Iterable[int]) -> Iterator[Entry]:
-        """The same of the shards with these numbers."""
+        """List the visible entries of the shards with these numbers."""
         rows = self._rows
         return self._entries_in(
             [rows[number >> _ROW_BITS].shards[number & _PLACE_MASK] for number in shards]
@@ -201,7 +201,7 @@ class Keyspace:
             SharedOrder() if elements_due is None else elements_due
         )
         self.expired_count = 0  # at this node, since it started
-        self.freed_count = 0  # the same: large collections that were freed a little later
+        self.freed_count = 0  # large collections that this node has freed in the background
         self._key_count = 0  # with the overdue
         self._stored_bytes = 0
         self._flushed: list[_Shard] = []
@@ -739,7 +739,7 @@ class Keyspace:
                 self._due.add((due_ms, key))
 
     def _own_copy(self, value: AnyCollection) -> AnyCollection:
-        """The same collection, to be changed: a frozen view may show the other one."""
+        """Copy a collection before a change, because a frozen view may show the original."""
         copy = value.copy()
         copy.generation = self._generation
         copy.undo = self.undo

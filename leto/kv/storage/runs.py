@@ -105,7 +105,7 @@ class Runs:
         self._count += len(elements)
 
     def copy(self) -> "Runs":
-        """The same elements; either may change without the other."""
+        """Return an independent copy."""
         copy = Runs()
         copy._runs, copy._count = self._runs.copy(), self._count
         if self._runs:

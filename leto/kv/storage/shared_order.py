@@ -41,7 +41,7 @@ class SharedOrder(SortedList[Element]):
             self.update(elements)
 
     def copy(self) -> "SharedOrder[Element]":
-        """The same elements."""
+        """Return an independent copy."""
         copy: SharedOrder[Element] = SharedOrder()
         copy._lists, copy._maxes = self._lists.copy(), self._maxes.copy()
         copy._index, copy._offset = self._index.copy(), self._offset

@@ -84,7 +84,7 @@ class ExpiringHash(Hash):
             yield
 
     def copy(self) -> Self:
-        """The same fields, which expire at the same times."""
+        """Return an independent copy, whose fields keep their expiry."""
         copy = super().copy()
         copy.due_times, copy.due_order = self.due_times.copy(), self.due_order.copy()
         copy.next_due_ms = self.next_due_ms

@@ -73,7 +73,7 @@ class Hash(Scannable):
         return True
 
     def copy(self) -> Self:
-        """The same fields."""
+        """Return an independent copy."""
         copy = type(self)()
         copy.fields = self.fields.copy()
         copy.size_bytes = self.size_bytes

@@ -206,7 +206,7 @@ def _raise_sparse(ranks: _Ranks, seen: list[tuple[int, int]]) -> bytes | None:
 
 
 def _raise_dense(value: bytes, seen: list[tuple[int, int]]) -> bytes | None:
-    """The same where the registers are: reading all would take a hundred times as long."""
+    """Raise registers inside a dense string: decoding all would take a hundred times as long."""
     data: bytearray | None = None
     for index, rank in seen:
         at, shift = divmod(index * 6, 8)

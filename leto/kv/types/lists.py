@@ -67,7 +67,7 @@ class List(Collection):
         self.size_bytes += len(element) - len(self.elements.replace(index, element))
 
     def copy(self) -> Self:
-        """The same elements."""
+        """Return an independent copy."""
         copy = type(self)()
         copy.elements = self.elements.copy()
         copy.size_bytes = self.size_bytes
@@ -179,7 +179,7 @@ def pop_elements(
 
 
 def _pop_many(keyspace: Keyspace, key: bytes, count: int, *, left: bool) -> Steps[Reply] | None:
-    """The same if they are so many that it takes steps, else None."""
+    """Return the steps that pop very many elements; None if `pop_elements` is fast enough."""
     found = keyspace.find(key, List)
     if found is None or min(count, len(found)) <= ELEMENTS_AT_ONCE:
         return None

@@ -72,7 +72,7 @@ class Set(Scannable):
         return True
 
     def copy(self) -> Self:
-        """The same members."""
+        """Return an independent copy."""
         copy = type(self)()
         copy.members = self.members.copy()
         copy.size_bytes = self.size_bytes

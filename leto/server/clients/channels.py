@@ -82,7 +82,7 @@ class Channels:
         )
 
     def publish(self, channel: bytes, message: bytes, is_sharded: bool) -> int:  # noqa: FBT001 - `Publish`
-        """Tell a message to whoever has subscribed; return how many clients that are."""
+        """Send a message to the channel's subscribers; return how many there are."""
         kind = Kind.SHARD if is_sharded else Kind.CHANNEL
         word = kind.value.encode() + b"message"
         told = _tell(self.hearers[kind].get(channel, {}), (word, channel, message))

@@ -191,7 +191,7 @@ def _nothing() -> None:
 
 
 def _end(_name: bytes, _ours: int, _quorum: bytes) -> None:
-    """The same: without a vote, the leader is right."""
+    """Stop a node that differs, until `Comparing` listens: without a vote, the leader is right."""
     raise _differ("at the leader", "the leader has")
 
 

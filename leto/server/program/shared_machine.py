@@ -75,7 +75,7 @@ class Follower(Protocol):
         ...
 
     def restored(self) -> None:
-        """It has become what a snapshot said."""
+        """The program's object has been restored from a snapshot."""
         ...
 
 

@@ -99,7 +99,7 @@ def _orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anomaly:
 def _misread(
     history: Sequence[Transaction], writers: Mapping[tuple[str, Value], int]
 ) -> Anomaly | None:
-    """Values that nobody has appended, and transactions that were seen in part."""
+    """Values that no transaction has appended, and transactions that were seen in part."""
     for number, key, read, own in _reads(history):
         one = history[number]
         if read[len(read) - len(own) :] != own:

@@ -49,7 +49,7 @@ def read_values(text: str) -> Iterator[Edn]:
 
 
 def read_items(text: str) -> Iterator[tuple[int, Edn]]:
-    """The same with the line where each begins; or the items of a vector, if that comes first."""
+    """The values of the text, each with its first line; if a vector comes first, its items."""
     reader = _Reader(text)
     if (first := reader.peek()) and first["open"] in {"[", "("}:
         yield from reader.items()

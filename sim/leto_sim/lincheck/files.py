@@ -1,4 +1,4 @@
-"""Histories in files, whoever wrote them: which format it is, and which model is meant.
+"""Histories in files, from any tool: which format it is, and which model is meant.
 
 Lines of JSON (`leto_sim.lincheck.history`), events as Jepsen has them (`events`), or a table
 (`tables`). Everything becomes records of our own format, and one place says what is wrong with them.

@@ -153,7 +153,7 @@ def with_states(
 
 @attrs.frozen
 class _WithFound(Generic[CommandT, ResultT]):
-    """The same model but for this: what was found is the only one of its `States`."""
+    """Wraps a model, and makes the state that a read has found the only one of its `States`."""
 
     _model: Model[CommandT, ResultT]
 

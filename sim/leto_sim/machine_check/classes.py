@@ -40,7 +40,7 @@ def in_bytes(factory: AnyFactory) -> Factory:
 
 
 def class_of(factory: AnyFactory) -> ClassFactory | None:
-    """The same factory if it makes machines with commands."""
+    """Return the factory if it makes machines with commands, else None."""
     return cast("ClassFactory", factory) if isinstance(factory(), Machine) else None
 
 

@@ -1,4 +1,4 @@
-"""The same commands in other processes, where strings hash differently.
+"""Applies a machine's commands again in other processes, where strings hash differently.
 
 Within one process, what depends on the order of a set, on `hash()` or on `id()` always agrees with
 itself. The machine must be found by its name there: a class in a module, not inside a function.

@@ -1,4 +1,4 @@
-"""The same commands, applied, snapshotted and restored in every way a cluster could.
+"""One sequence of commands, applied, snapshotted and restored in every way a cluster could.
 
 Without a cluster this is quick, and gives the shortest list of commands, in whose length it is
 quadratic.

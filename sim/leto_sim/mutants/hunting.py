@@ -56,7 +56,7 @@ class Finding:
 class Outcome:
     bug: PlantedBug
     finding: Finding
-    is_red_without_bug: bool = False  # the same seed: then it proves nothing
+    is_red_without_bug: bool = False  # the seed fails without the bug too, so it proves nothing
     without_asserts: Finding | None = None  # if it was an assertion that failed
 
     @property

@@ -206,7 +206,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.cluster.scheduler.after(after_us, unless_over)
 
     def _later(self, after_us: Micros, act: Callable[[str], None], name: str) -> None:
-        """The same, to a node, unless that is gone by then."""
+        """Act on a node after this time, unless the node is gone by then."""
         self.after(after_us, self._if_there, act, name)
 
     def _if_there(self, act: Callable[[str], None], name: str) -> None:
@@ -248,7 +248,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             self.heal_node(name)
         leader, others = self.pick(f.LEADER), [name for name in self._names if name not in core]
         if leader in others and not self.is_changing and rng.random() < _SHARE_OF_STARVED_LEADERS:
-            # It hears others without room, and one of the core: it is to hand over.
+            # The leader hears full nodes and one node of the core, so the leader must hand over.
             for name in others:
                 self.heal_node(name)
                 self.fill_disk(name, is_full=name != leader)
@@ -309,7 +309,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         """Gives the process of a node, if it lives."""
 
     def ends_of(self, links: Iterable[Link]) -> Sequence[tuple[object, object]]:
-        """The same links as the network of the level calls them."""
+        """Translate links between names into the ends that this level's network uses."""
         return [(self._end(source), self._end(target)) for source, target in links]
 
     @abstractmethod

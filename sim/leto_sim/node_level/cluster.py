@@ -192,7 +192,7 @@ class Cluster:
                 self.scheduler.after(delay_us, self._notice_death, host, dead)
 
     def _notice_death(self, host: Host, dead: Host) -> None:
-        # The dial that proves it is refused only while nobody listens there.
+        # The dial that proves it is refused only while no process listens there.
         if host.alive is not None and dead.alive is None:
             host.alive.tell(PeerGone(dead.node_id))
 

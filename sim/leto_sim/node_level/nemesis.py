@@ -148,7 +148,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             self.after(number * fault.every_us, ask)
 
     def _strand(self, leader: Process, for_us: Micros) -> None:
-        # It hears of the next leader before any node hears of it, and tells it of the new term.
+        # The old leader hears the next leader before any node hears the old one and tells it the term.
         beat_us = self.cluster.scenario.config.heartbeat_interval_us
         silent_us = for_us + _BEATS_UNHEARD * beat_us
         self._separate([leader.name], for_us)

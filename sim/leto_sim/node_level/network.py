@@ -65,7 +65,7 @@ class Mail:
     def reached(
         self, source: NodeId, target: NodeId, message: Message, *, is_taken_in: bool
     ) -> None:
-        """It is taken in by the event that now begins, or waits, as the node is paused or slow."""
+        """A message has arrived: the next event takes it in, unless the node is paused or slow."""
         passage, _ = self._under_way[source, target, id(message)]
         passage.arrivals.append(Arrival(self._journal.events + is_taken_in))
 

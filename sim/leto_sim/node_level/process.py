@@ -85,7 +85,7 @@ class Process:
         self._where = b"%d.%d" % names
         self.clock = Clock.drawn(stream(world.seed, "clock", *names), scenario.clock_drift)
         self._timer_at: Micros | None = None
-        self._armed_for: Micros | None = None  # the same by the node's clock
+        self._armed_for: Micros | None = None  # the timer's time by the node's own clock
         self._listeners: dict[RequestId, Listener] = {}
         self._steps: list[str] = []  # done at the event that is being handled
         self._performers: dict[type[act.Action], Callable[..., None]] = {

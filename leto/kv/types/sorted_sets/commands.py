@@ -83,7 +83,7 @@ class SortedSet(Scannable):
             self.size_bytes += len(member) + _ENTRY_OVERHEAD_BYTES
         else:
             self.order.remove(old)
-            member = old[1]  # the same bytes, not a second copy of them
+            member = old[1]  # keep the stored object, not a second copy of its bytes
         entry = unseen((score, member))
         self.entries.set(member, entry)
         self.order.add(entry)
@@ -94,7 +94,7 @@ class SortedSet(Scannable):
         self.order.update(self.take_in(entries))
 
     def take_in(self, entries: list[Entry]) -> list[Entry]:
-        """The same, but for their order, in which they are to be put later."""
+        """Add new members to `entries` only; the caller adds them to `order` later."""
         for entry in entries:
             self.entries.set(entry[1], unseen(entry))
             self.size_bytes += len(entry[1]) + _ENTRY_OVERHEAD_BYTES
@@ -123,7 +123,7 @@ class SortedSet(Scannable):
         return taken
 
     def copy(self) -> Self:
-        """The same members."""
+        """Return an independent copy."""
         copy = type(self)()
         copy.entries = self.entries.copy()
         copy.order = self.order.copy()
@@ -189,7 +189,7 @@ def list_members(
 def list_parts(
     keyspace: Keyspace, parts: Iterator[list[Entry]], count: int, *, with_scores: bool
 ) -> Reply | Long[Reply]:
-    """The same of the parts that steps find."""
+    """Answer members that steps find in parts, perhaps with their scores."""
     if with_scores:
         pairs = (list(map(_with_score, entries)) for entries in parts)
         return keyspace.in_parts(pairs, count, PairsReply)

@@ -84,7 +84,7 @@ class Producers:
         return sum(map(len, self.entries.values()))
 
     def copy(self) -> "Producers":
-        """The same, to be changed apart from these."""
+        """Return an independent copy."""
         entries = {producer: known.copy() for producer, known in self.entries.items()}
         return attrs.evolve(self, entries=entries)
 

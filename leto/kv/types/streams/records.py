@@ -196,7 +196,7 @@ class Records:
         return taken
 
     def copy(self) -> "Records":
-        """The same records, to be changed apart from these."""
+        """Return an independent copy."""
         copy = Records()
         copy.blocks, copy.count, copy.size_bytes = self.blocks.copy(), self.count, self.size_bytes
         return copy

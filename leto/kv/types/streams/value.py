@@ -101,7 +101,7 @@ class Group:
         return len(self.pending) - sum([len(one.pending) for one in self.consumers.values()])
 
     def copy(self) -> "Group":
-        """The same, to be changed apart from this one."""
+        """Return an independent copy."""
         consumers = {
             name: attrs.evolve(consumer, pending=consumer.pending.copy())
             for name, consumer in self.consumers.items()
@@ -288,7 +288,7 @@ class Stream(Collection):
     # As a whole.
 
     def copy(self) -> Self:
-        """The same entries and groups."""
+        """Return an independent copy of the entries and groups."""
         copy = type(self)()
         copy.entries = self.entries.copy()
         copy.groups = {name: group.copy() for name, group in self.groups.items()}
