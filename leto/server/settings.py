@@ -59,9 +59,8 @@ class Limits:
     # Requests without an answer and replies unread of all clients: Redis's maxmemory-clients.
     client_memory_max_bytes: int = 512 * MIB
     memory_max_bytes: int = 0  # of keys and values: Redis's maxmemory; 0: no limit
-    derives_memory_max: bool = (
-        False  # from the process's memory: see `leto.server.keys.memory_room`
-    )
+    # The limit follows from the process's memory: see `leto.server.keys.memory_room`.
+    derives_memory_max: bool = False
 
     pipeline_commands_max: int = 1024  # unanswered, of one connection; then it is read no more
     pipeline_bytes_max: int = 8 * MIB
@@ -116,9 +115,8 @@ class Settings:
     reads: ReadMode = ReadMode.LINEARIZABLE
     writes: WriteMode = WriteMode.REFUSE
     secret: str = attrs.field(default="", repr=False)  # which all nodes of the cluster know
-    also_secrets: tuple[str, ...] = attrs.field(
-        default=(), repr=False
-    )  # believed, while one changes
+    # Secrets that this node accepts too, while the operator changes the secret.
+    also_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
     secret_optional: bool = False  # believe nodes without it, too
     protected_mode: bool = False  # refuse other machines' clients while there is no password
     requirepass: str = attrs.field(default="", repr=False)  # of the default user, in a new cluster

@@ -102,9 +102,8 @@ class Command:
     summary: str
     differs: str  # from Redis, for the page of commands; empty: in nothing
     level: int  # of the nodes that may find it in their log; see `COMMAND_LEVEL`
-    writes_with: frozenset[
-        bytes
-    ]  # a write that has none of these words only reads; empty: it never does
+    # A write that has none of these words only reads. Empty: the command always writes.
+    writes_with: frozenset[bytes]
     # Written when it is declared, as are its subcommands, by name. With none of these functions it is
     # done by the machine or the server.
     subcommands: dict[str, Command] = attrs.field(factory=dict)

@@ -21,9 +21,8 @@ from leto.resp import Reply, Request
 command = CommandGroup("generic")
 
 _COUNT: Final = 10  # Redis's, too
-_COUNT_MAX: Final = (
-    10_000  # what takes longer would keep others waiting; the cursor says that there is more
-)
+# A larger count would keep other clients waiting; the cursor says that there is more.
+_COUNT_MAX: Final = 10_000
 _CURSOR: Final = re.compile(rb"(?:[+-]?[0-9]{1,4000})?")  # Python reads no longer numbers
 _CURSORS: Final = 2**64
 

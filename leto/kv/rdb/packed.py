@@ -19,9 +19,8 @@ from typing import Final, TypeAlias
 
 Unpack: TypeAlias = Callable[[bytes], Iterator[list[bytes]]]
 
-PIECE_STRINGS: Final = (
-    1_200  # a multiple of two and three: a field, its value and time stay together
-)
+# A multiple of two and three, so that a field, its value and its time stay together.
+PIECE_STRINGS: Final = 1_200
 
 _END: Final = 0xFF
 

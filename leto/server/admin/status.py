@@ -54,9 +54,8 @@ class ServerStatus:
     # Given by the door to keys and values, at a node that has them.
     store: KeyValueMachine | None = None
     compared: Compared | None = None  # the last comparison, as far as this node has heard
-    more_info: Callable[[str], Fields] = lambda _section: iter(
-        ()
-    )  # more fields of a section of INFO
+    # Returns more fields of a section of INFO.
+    more_info: Callable[[str], Fields] = lambda _section: iter(())
     counts_were_reset: Callable[[], None] = lambda: None
     was_adjusted: Callable[[], None] = lambda: None  # called after CONFIG SET
 

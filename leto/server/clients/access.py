@@ -207,9 +207,8 @@ class Access:
         """Check a request against the user's rules."""
         if isinstance(command, ErrorReply):
             return command, request
-        if (
-            len(request) > ARGUMENTS_MAX
-        ):  # each argument may be a key, and the check is not done in steps
+        # Each argument may be a key, and the check is not done in steps.
+        if len(request) > ARGUMENTS_MAX:
             return errors.too_many_arguments(command.name, ARGUMENTS_MAX), request
         denied = user.objection(command, request)
         if denied is not None:

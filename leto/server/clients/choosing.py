@@ -15,9 +15,8 @@ from leto.server.clients.description import flags_of
 Choice: TypeAlias = Callable[[ClientConnection], bool]
 
 _TYPES: Final = (b"normal", b"master", b"primary", b"replica", b"slave", b"pubsub")
-_FLAGS: Final = frozenset(
-    "ABIMNOPRSTUbcdeirtux"
-)  # Redis's, of which most connections here have none
+# Redis's flags of clients; connections here never have most of them.
+_FLAGS: Final = frozenset("ABIMNOPRSTUbcdeirtux")
 _SECOND_US: Final = 1_000_000
 _NOT: Final = b"NOT-"
 # The value of a connection that each filter compares.

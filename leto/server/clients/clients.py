@@ -56,12 +56,10 @@ class Clients(ConnectionOwner):
         self.greet = greet  # gives a new client its user
         self.held_bytes = 0
         self.refused_count = 0  # requests and replies for which there was no memory
-        self._held: dict[
-            ClientConnection, int
-        ] = {}  # the bytes for each client; the latest to begin is last
-        self._sent_bytes = (
-            0  # in the turn `_sent_in`: the world has not said yet how many of them wait
-        )
+        # The bytes held for each client; the client that began last is last.
+        self._held: dict[ClientConnection, int] = {}
+        # Sent in the turn `_sent_in`: the world has not said yet how many of these bytes wait.
+        self._sent_bytes = 0
         self._sent_in = 0
         self._took_much_in = 0  # the turn
         self.touched: list[ClientConnection] = []

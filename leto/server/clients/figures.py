@@ -8,21 +8,15 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from leto.kv import (
-    CHANGE_SETTINGS,
-    CHANGE_USERS,
-    command_in,
-    find_command,
-)
+from leto.kv import CHANGE_SETTINGS, CHANGE_USERS, command_in, find_command
 from leto.raft.types import Micros
 from leto.resp import Request
 from leto.server.log.slots import ReadSlot, Slot
 
 _OF_THE_SERVER: Final = {CHANGE_USERS: "acl|setuser", CHANGE_SETTINGS: "config|set"}
 _WORDS_MAX: Final = 1_000  # different spellings of commands
-_FINE_BITS: Final = (
-    3  # the leading bits of a duration that are kept: the error is less than an eighth
-)
+# The leading bits of a duration that are kept: the error is less than an eighth.
+_FINE_BITS: Final = 3
 
 PERCENTILES: Final = (50, 99, 99.9)  # Redis's
 
@@ -47,9 +41,8 @@ class Figures:
         self.hits = self.misses = 0
         self.received_bytes = self.sent_bytes = self.received_count = self.sent_count = 0
         self._took_us: dict[str, int] = defaultdict(int)
-        self._counts: dict[str, dict[int, int]] = defaultdict(
-            dict
-        )  # by command and rounded duration
+        # The number of calls, by command and rounded duration.
+        self._counts: dict[str, dict[int, int]] = defaultdict(dict)
 
     def end_turn(self, now: Micros) -> None:
         """Count the answers of this turn."""

@@ -28,9 +28,8 @@ class Identity:
     proof: bytes | None  # the hash of the client's password
     since_ms: int  # Unix time
     is_known: bool  # False: the client has to log in first, if the default user has a password
-    is_node: bool = (
-        False  # another node, which has proved the cluster's secret, and may act as any user
-    )
+    # The client is another node that has proved the cluster's secret, and may act as any user.
+    is_node: bool = False
 
 
 @attrs.define

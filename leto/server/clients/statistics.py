@@ -32,11 +32,8 @@ class Statistics:
         self.failed_calls: dict[str, int] = defaultdict(int)  # by command
         self.errors: dict[str, int] = defaultdict(int)  # by their first word
         self.figures.reset()
-        self._rate = (
-            0,
-            self._turn.now,
-            0,
-        )  # requests per second; when that was counted, at which request
+        # The requests per second, when they were counted, and `request_count` at that time.
+        self._rate = (0, self._turn.now, 0)
 
     def requests_per_second(self) -> int:
         """The average number of requests per second since the last call."""
@@ -50,9 +47,8 @@ class Statistics:
     def count_error(self, error: ErrorReply, request: Request = ()) -> None:
         """Count an error reply; `request`: the failed request, unless it was refused before."""
         kind = error.message.partition(" ")[0]
-        if (
-            kind in self.errors or len(self.errors) < _KINDS_OF_ERRORS_MAX
-        ):  # scripts can invent errors
+        # The number of kinds is limited, because scripts can invent errors.
+        if kind in self.errors or len(self.errors) < _KINDS_OF_ERRORS_MAX:
             self.errors[kind] += 1
         command = find_command(command_in(request)[0]) if request else None
         if command is not None:

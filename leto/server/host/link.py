@@ -59,9 +59,8 @@ class Link(Endpoint):
         self.seen_at = remote  # as a number, where `remote` may be a name
         self.expected: NodeId | None = None
         self.introduced: Introduced | None = None
-        self.hello: Hello | None = (
-            None  # the peer's, once this node has accepted it: the link is up
-        )
+        # The peer's handshake, once this node has accepted it: then the link is up.
+        self.hello: Hello | None = None
         self.greeting: Greeting | None = None  # the handshake, until then; written by `Links`
         self.heard_at = owner.turn.now
         self.is_over = False  # closed by this node; written by `Links`

@@ -71,9 +71,8 @@ class _Round:
     number: int
     awaited: set[NodeId]  # only compared, never iterated
     digests: dict[NodeId, bytes] = attrs.field(factory=dict)
-    asked: tuple[NodeId, int] | None = (
-        None  # the node and the part whose keys the leader has asked for
-    )
+    # The node, and the part whose keys the leader has asked for.
+    asked: tuple[NodeId, int] | None = None
 
 
 class Comparison:

@@ -43,9 +43,8 @@ class Gate:
         self._machine = machine
         self._paused_until = 0
         self._pauses_reads = False
-        self.waiting: dict[
-            ClientConnection, Slot
-        ] = {}  # the clients that wait for the end of a pause
+        # The clients that wait for the end of a pause.
+        self.waiting: dict[ClientConnection, Slot] = {}
         self._monitors: dict[ClientConnection, None] = {}
         self._is_open = True  # there is no pause, no monitor and no SLOWLOG
         self._alarm = Alarm(host.timers, self._look)  # the end of the pause

@@ -60,9 +60,8 @@ class SlowCommands:
     ) -> None:
         self._turn = turn
         self._clock = clock  # the time within a turn
-        self._transactions: dict[
-            bytes, _Progress
-        ] = {}  # those under way, by their encoded commands
+        # The transactions under way, by their encoded commands.
+        self._transactions: dict[bytes, _Progress] = {}
         self._adjustable = adjustable
         self.latencies = Latencies(adjustable)
         self._found: deque[tuple[int, Micros, _Asked]] = deque()  # number, duration, request

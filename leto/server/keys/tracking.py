@@ -31,9 +31,8 @@ class Tracking:
     _adjustable: Adjustable
     _connected: Mapping[ConnectionId, ClientConnection]
     _machine: KeyValueMachine
-    changed: Noted = attrs.field(
-        factory=dict
-    )  # written by the state machine; None: all keys were deleted
+    # Written by the state machine. The key None means that all keys were deleted.
+    changed: Noted = attrs.field(factory=dict)
     clients: dict[ClientConnection, Tracked] = attrs.field(factory=dict)
     _readers: dict[bytes, dict[ClientConnection, None]] = attrs.field(factory=dict)
 

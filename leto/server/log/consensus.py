@@ -34,9 +34,8 @@ class Consensus:
         A node needs a leader for that. Until then, writes may be missing that were acknowledged to clients.
         """
         raft = self.raft
-        return raft.last_applied >= min(
-            self.log_end, raft.last_log.index
-        )  # a leader may have cut some
+        # A leader may have cut entries off the log.
+        return raft.last_applied >= min(self.log_end, raft.last_log.index)
 
     @property
     def is_master(self) -> bool:

@@ -78,9 +78,8 @@ class Calls:
         self._last_number = 0
         self._open: dict[int, Waiting] = {}  # by number, ascending
         self._queue: deque[Waiting] = deque()  # these wait for a session, or for a number
-        self._cannot_begin: NotDone | None = (
-            None  # why the log does not say what the fields begin as
-        )
+        # Why the log does not hold the first values of the fields.
+        self._cannot_begin: NotDone | None = None
 
     def call(self, call: Call, answered: Answered) -> None:
         """Do a call once; `answered` gets its answer, or why there is none."""

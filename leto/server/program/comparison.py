@@ -78,9 +78,8 @@ class Outcomes:
         self.are_judged = False  # by votes: the log has a word with a quorum
         self.is_in_doubt = False  # whether this node or the leader is wrong
         self.tell_difference: Differs = _end
-        self._sums: dict[
-            bytes, int
-        ] = {}  # of this node, by the name of the word that compared them
+        # This node's checksums, by the name of the word that compared them.
+        self._sums: dict[bytes, int] = {}
         self._votes: dict[bytes, dict[bytes, bytes]] = {}  # the sums of voters, by word and node
         self._refuted = b""  # the life of a leader whose sums were wrong
 
@@ -242,9 +241,8 @@ class Comparing:
     def _look(self) -> None:
         if not self._outcomes.are_due:
             return
-        self._next.set_in(
-            COMPARE_EVERY_US
-        )  # until it is compared, also if another node leads by then
+        # Try again until the comparison is done, also if another node leads by then.
+        self._next.set_in(COMPARE_EVERY_US)
         if self._may_say:
             self._batches.add_first(self._say())
 

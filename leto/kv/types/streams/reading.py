@@ -107,9 +107,8 @@ class Reading:
 
     command_level: int = 1  # that the log has reached
     count: int | None = None  # None: all
-    block_ms: int | None = (
-        None  # waits so long for new entries; 0: without limit; None: does not wait
-    )
+    # How long the client waits for new entries. 0: without limit. None: it does not wait.
+    block_ms: int | None = None
     group: bytes | None = None
     consumer: bytes = b""
     is_acknowledged: bool = False  # NOACK

@@ -135,9 +135,8 @@ class Stream(Collection):
         super().__init__()
         self.entries = Records()  # to be read; written by the methods here
         self.groups: dict[bytes, Group] = {}  # as `entries`
-        self.producers: Producers | None = (
-            None  # as `entries`; None: of the usual settings, without any id
-        )
+        # None: the stream has the usual settings, and remembers no id of a producer.
+        self.producers: Producers | None = None
         self.last_id = FIRST_ID  # the greatest that was ever given, or what XSETID says
         self.max_deleted_id = FIRST_ID  # of the entries that XDEL took away
         self.added_count = 0  # of all entries there ever were
