@@ -49,11 +49,18 @@ def raised_in(said: Mapping[str, Any]) -> Exception:
     if kind is not None:
         try:
             if "made_of" in said:
-                return _made(kind, said["made_of"], ())
+                return _with_text(_made(kind, said["made_of"], ()), text)
             return _made_earlier(kind, said["arguments"], text)
         except Exception:  # noqa: BLE001, S110 - its class does something else
             pass
     return RuntimeError(f"{name}: {text}")
+
+
+def _with_text(error: Exception, text: str) -> Exception:
+    """Keep the text in a note, if `str` needs an attribute that has not arrived."""
+    if text and not _text_of(error):
+        error.add_note(f"its text was: {text}")
+    return error
 
 
 def _text_of(error: Exception) -> str:
@@ -98,7 +105,20 @@ def _write(value: Any, around: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - 
         return {_LIST if type(value) is list else _TUPLE: [_write(one, around) for one in value]}
     if type(value) is dict:
         return {_DICT: [[_write(key, around), _write(one, around)] for key, one in value.items()]}
-    return {_VALUE: _ANY.encode(value)}
+    try:
+        return {_VALUE: _ANY.encode(value)}
+    except NotPlain:
+        if _is_lazy_text(value):
+            return {_VALUE: str(value)}
+        raise
+
+
+def _is_lazy_text(value: object) -> bool:
+    """Whether an object takes the place of a text, like a result of Django's `gettext_lazy`."""
+    try:
+        return repr(value) == repr(str(value))
+    except Exception:  # noqa: BLE001 - raised by the object's own methods
+        return False
 
 
 def _write_or_show(value: Any, around: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
@@ -121,7 +141,6 @@ def _made(kind: type[Exception], parts: Sequence[Any], around: tuple[Exception, 
         object.__setattr__(error, name, _read(value, (*around, error)))
     for name in lost:
         error.add_note(f"its attribute {name!r} could not be replicated")
-    str(error)  # raises if something is missing for that
     return error
 
 
@@ -152,7 +171,9 @@ def _made_earlier(kind: type[Exception], arguments: list[Any], text: str) -> Exc
             return error
     except Exception:  # noqa: BLE001, S110 - its constructor wants something else
         pass
-    return _made(kind, [[{_VALUE: one} for one in arguments], {}, []], ())
+    error = _made(kind, [[{_VALUE: one} for one in arguments], {}, []], ())
+    str(error)  # raises if the text needs an attribute
+    return error
 
 
 def _native(kind: type[Exception]) -> type[Exception]:

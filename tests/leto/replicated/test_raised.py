@@ -8,6 +8,7 @@ from http import HTTPStatus
 import attrs
 import pytest
 from django.core.exceptions import ValidationError
+from django.utils.functional import lazystr
 
 from leto.replicated.calls import answer_of
 from leto.replicated.converters import EARLIER, NEWEST
@@ -140,6 +141,24 @@ def test_what_cannot_be_replicated_is_named_by_a_note():
 
     assert ("7 are too many", 5) == (str(again), again.code)
     assert ["its attribute 'connection' could not be replicated"] == again.__notes__
+
+
+def test_a_lazy_text_arrives_as_a_text():  # as Django's gettext_lazy makes them
+    error = ValidationError(lazystr("%(what)s is bad"), params={"what": lazystr("tea")})
+
+    again = arrived(error, NEWEST)
+
+    assert ValidationError is type(again)
+    assert ["tea is bad"] == again.messages
+
+
+def test_an_exception_keeps_its_class_if_its_text_needs_what_cannot_be_replicated():
+    error = HTTPError(409, detail=range(3).__iter__())
+
+    again = arrived(error, NEWEST)
+
+    assert (HTTPError, 409) == (type(again), again.status_code)
+    assert f"its text was: {error}" in again.__notes__
 
 
 def test_earlier_releases_can_read_it():
