@@ -104,8 +104,10 @@ def _codec_of(kind: Type, level: int) -> Codec:
         except Exception as error:  # the same
             raise NotPlain(f"{shown(value)} is not of type {named(kind)}: {error}") from error
         if not is_same(value, again):
+            part, changed = _first_difference(value, again)
+            what = shown(part) if part is value else f"{shown(part)} in {value!r:.40}..."
             raise NotPlain(
-                f"{shown(value)} would arrive as {again!r:.100}: pass that, or annotate another type"
+                f"{what} would arrive as {changed!r:.100}: pass that, or annotate another type"
             )
         return plain, again
 
@@ -203,15 +205,32 @@ def _is_same(value: Any, again: Any) -> bool:  # noqa: ANN401 - anything
     if type(value) is not kind:
         is_member = issubclass(kind, Enum) and isinstance(value, _OWN)  # it was given by its value
         return (is_member or (kind is float and type(value) is int)) and bool(value == again)
+    if _has_fields(kind) or is_model(kind):
+        return _is_same(_parts_of(value), _parts_of(again))
+    return bool(value == again)
+
+
+def _first_difference(value: object, again: object) -> tuple[object, object]:
+    """The innermost part of a value that changes on its way, and what arrives in its place."""
+    sent, arrived = _parts_of(value), _parts_of(again)
+    if len(sent) == len(arrived):
+        for one, other in zip(sent, arrived, strict=True):
+            if not _is_same(one, other):
+                return _first_difference(one, other)
+    return value, again
+
+
+def _parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
+    kind = type(value)
+    if isinstance(value, list | tuple):
+        return list(value)
+    if isinstance(value, dict):
+        return list(value.items())
     if attrs.has(kind):
-        names: list[str] = [field.name for field in attrs.fields(kind)]
-    elif is_dataclass(kind):
-        names = list(kind.__dataclass_fields__)
-    elif is_model(kind):
-        return _is_same(vars(value), vars(again))
-    else:
-        return bool(value == again)
-    return all(_is_same(getattr(value, name), getattr(again, name)) for name in names)
+        return [getattr(value, field.name) for field in attrs.fields(kind)]
+    if is_dataclass(kind):
+        return [getattr(value, name) for name in kind.__dataclass_fields__]
+    return list(vars(value).items()) if is_model(kind) else []
 
 
 # --- types that need more than cattrs has ------------------------------------------------------

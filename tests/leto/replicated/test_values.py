@@ -235,6 +235,11 @@ def test_the_annotation_decides_between_values_that_equal_each_other(kind, value
         (str | int, 1.5, r"1.5 is not of type str \| int"),
         (date, datetime(2024, 1, 1), "is not of type date"),  # noqa: DTZ001 - the same
         (Decimal, 2.5, r"2.5 would arrive as Decimal\('2.5'\): pass that"),
+        (
+            dict[str, tuple[str, Decimal]],
+            {"long" * 50: ("tea", 2.5)},
+            r"^2.5 in \{'longlong.* would arrive as Decimal\('2.5'\): pass that",
+        ),
         (Any, object(), r"^<object object at \w+> is not of type Any: it has no content$"),
     ],
 )
