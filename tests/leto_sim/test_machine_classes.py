@@ -1,9 +1,14 @@
 """Classes with commands, and two versions of them, where machines of bytes are tried."""
 
+import os
+import subprocess
+import sys
+
 import pytest
 
 from leto.replicated import Machine, command
 from leto_sim import MachineBroken, check_machine
+from leto_sim.machine_check.elsewhere import Address
 from leto_sim.machine_check.trial import DETERMINISTIC
 from tests.support.machines import Adder
 
@@ -70,3 +75,51 @@ def test_a_machine_of_bytes_names_no_commands():
         check_machine(Adder)
     with pytest.raises(TypeError, match="has no versions"):
         check_machine(Adder, [b"1"], earlier=Till)
+
+
+MODELS = """
+from django.contrib.contenttypes.models import ContentType  # only after django.setup()
+from leto.replicated import Machine, command
+
+class Tags(Machine):
+    @command
+    def first(self) -> str:
+        return "".join(set("abcdefgh"))
+"""
+TEST_OF_MODELS = """
+import django
+django.setup()
+
+from leto_sim import check_machine
+from shop import Tags
+
+check_machine(Tags, seeds=(), examples=3)
+"""
+
+
+@pytest.mark.thorough
+def test_the_other_processes_set_django_up_if_the_test_has(tmp_path):
+    (tmp_path / "settings.py").write_text("INSTALLED_APPS = ['django.contrib.contenttypes']")
+    (tmp_path / "shop.py").write_text(MODELS)
+
+    done = subprocess.run(
+        [sys.executable, "-c", TEST_OF_MODELS],
+        cwd=tmp_path,
+        env=os.environ | {"DJANGO_SETTINGS_MODULE": "settings"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert "another hash seed" in done.stderr
+
+
+@pytest.mark.thorough
+def test_a_class_that_other_processes_cannot_load_is_reported(monkeypatch):
+    nowhere = Address(__name__, __file__, "Nowhere")
+    monkeypatch.setattr("leto_sim.machine_check.check.address_of", lambda _: nowhere)
+
+    with pytest.warns(UserWarning, match="other processes cannot load Till2"):
+        report = check_machine(Till2, seeds=(), examples=1)
+
+    assert "cannot load" in report.skipped[0]

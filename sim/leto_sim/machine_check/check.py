@@ -4,6 +4,7 @@ Short lists of commands without a cluster, which Hypothesis generates and shrink
 clusters under all faults, in which nodes' contents are compared after each command.
 """
 
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -178,7 +179,8 @@ def _try_alone(
     """The lists of commands that were tried, and what could not be."""
     tried: list[Sequence[bytes]] = []
     found: list[Finding] = []  # what is wrong may show itself only sometimes
-    with Elsewhere(address_of(new_factory())) as elsewhere:
+    address = address_of(new_factory())
+    with Elsewhere(address) as elsewhere:
 
         def shows_something(commands: Sequence[bytes]) -> bool:
             tried.append(commands)
@@ -208,8 +210,13 @@ def _try_alone(
     if found:
         shortest = min(found, key=lambda finding: finding.size)
         raise MachineBroken(shortest.render(name), finding=shortest)
-    skipped = f"other hash seeds: {name} has no name in a module"
-    return tried, () if elsewhere.is_ready else (skipped,)
+    if elsewhere.is_ready:
+        return tried, ()
+    if address is None:
+        return tried, (f"other hash seeds: {name} has no name in a module",)
+    reason = f"other processes cannot load {name} (the standard error says why)"
+    warnings.warn(f"{reason}, so this test cannot see what depends on hash seeds", stacklevel=3)
+    return tried, (f"other hash seeds: {reason}",)
 
 
 def _strategy(commands: Commands) -> SearchStrategy[bytes]:

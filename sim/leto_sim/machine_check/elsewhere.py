@@ -38,8 +38,13 @@ class Address:
     module: str
     file: str
     name: str
+    needs_django: bool = (
+        False  # a module that imports models cannot be loaded before Django's setup
+    )
 
     def load(self) -> Factory:
+        if self.needs_django:
+            resolve_name("django:setup")()
         try:
             made = resolve_name(f"{self.module}:{self.name}")
         except (ImportError, AttributeError):
@@ -60,7 +65,13 @@ def address_of(machine: Factory) -> Address | None:
     # Loading a script (`__main__`) would run it again.
     if "<" in name or module == "__main__" or file is None or _IS_ELSEWHERE in os.environ:
         return None
-    return Address(module, str(Path(file).resolve()), name)
+    return Address(module, str(Path(file).resolve()), name, _is_django_set_up())
+
+
+def _is_django_set_up() -> bool:
+    """Whether this process has set Django up, with settings that another process finds too."""
+    registry = sys.modules.get("django.apps")
+    return registry is not None and registry.apps.ready and "DJANGO_SETTINGS_MODULE" in os.environ
 
 
 class Elsewhere(AbstractContextManager["Elsewhere"]):
