@@ -13,7 +13,7 @@ from typing import Final, Literal, TypeAlias
 import attrs
 
 from leto.raft.types import Micros
-from leto.resp import ReplyCutter, Request, RequestParser, Simple, read_reply
+from leto.resp import Reply, ReplyCutter, Request, RequestParser, read_reply, replies
 
 Victim: TypeAlias = Literal["leader", "node", "program", "pause"]
 
@@ -66,8 +66,7 @@ class Call:
         """What the program was told, for people; of a pipeline the last reply, which is EXEC's."""
         if self.failure or self.ended_us is None:
             return self.failure or "no reply yet"
-        reply = read_reply(self.replies[-1])
-        text = reply.text if isinstance(reply, Simple) else repr(reply)
+        text = _shown_reply(read_reply(self.replies[-1]))
         return text if len(text) <= _WORD_MAX else f"{text[:_WORD_MAX]}…"
 
 
@@ -178,6 +177,26 @@ class Calls:
                 self.struck_us = self.struck_us or self._now()
                 return strike
         return None
+
+
+def _shown_reply(reply: Reply) -> str:
+    """Like the value that a client returns, without the classes of `leto.resp`."""
+    match reply:
+        case (
+            replies.Simple(text=text)
+            | replies.BigNumber(text=text)
+            | replies.ErrorReply(message=text)
+        ):
+            return text
+        case replies.Double(number=value) | replies.Verbatim(text=value):
+            return repr(value)
+        case replies.MapReply(pairs=pairs):
+            shown = (f"{_shown_reply(key)}: {_shown_reply(one)}" for key, one in pairs[:_WORD_MAX])
+            return f"{{{', '.join(shown)}}}"
+        case (tuple() as members) | replies.SetReply(members=members):
+            return f"({', '.join(map(_shown_reply, members[:_WORD_MAX]))})"
+        case _:
+            return repr(None if isinstance(reply, replies.NullArray) else reply)
 
 
 def _shown(request: Request, left_out: "re.Pattern[str]" = _NOTHING) -> str:

@@ -26,3 +26,16 @@ def test_a_reply_is_shown_when_it_came():
     assert asked.endswith("…")
     assert float(answered.split()[0]) > 60
     assert answered.endswith("(b'jobs', b'a')")
+
+
+def test_replies_are_shown_as_python_values():
+    async def test(world):
+        client = world.redis(protocol=3)
+        await client.pipeline().set("a", 1).hset("h", "f", "v").zadd("z", {"m": 1.5}).execute()
+        await client.hgetall("h")
+        await client.zscore("z", "m")
+
+    world = World(nodes=1)
+    world.run(test)
+
+    assert ["(OK, 1, 1)", "{b'f': b'v'}", "1.5"] == [call.outcome for call in world.calls.all]
