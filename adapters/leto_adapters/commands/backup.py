@@ -39,12 +39,15 @@ def main(arguments: Sequence[str]) -> int:
     """Write a backup; 0 if the file is there and was read back."""
     parser = subcommand.Parser("backup")
     parser.add_argument(
-        "file", type=Path, metavar="FILE", help="replaced once the new one is whole"
+        "file",
+        type=Path,
+        metavar="FILE",
+        help="file to write; an old file is replaced only when the new one is complete",
     )
     parser.add_argument(
         "--local",
         action="store_true",
-        help="take what the node at --address has, though no leader can say if that is all",
+        help="save the data of the node at --address without asking a leader; recent writes may be missing",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)

@@ -42,9 +42,14 @@ _HOST: Final = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*\.?", re.ASCII)
 def main(arguments: Sequence[str]) -> int:
     """Run the command; the result is the exit code."""
     parser = Parser("certs")
-    parser.add_argument("directory", type=Path, help="made if there is none")
     parser.add_argument(
-        "names", nargs="*", type=_host, help="names and addresses of nodes, beside localhost"
+        "directory", type=Path, help="folder for the files; created if it does not exist"
+    )
+    parser.add_argument(
+        "names",
+        nargs="*",
+        type=_host,
+        help="host names and addresses of the nodes; localhost is always included",
     )
     options = parser.parse_args(arguments)
     return run("certs", lambda: _make(options.directory, options.names))
@@ -52,7 +57,9 @@ def main(arguments: Sequence[str]) -> int:
 
 def _make(directory: Path, names: Sequence[str]) -> int:
     if not HAS_LIBRARY:
-        raise Failed("this needs the library cryptography: pip install 'leto-raft[certs]'")
+        raise Failed(
+            "the package cryptography is missing: in a checkout of Leto, run `pip install '.[certs]'`"
+        )
     until = make(directory, names)
     print(
         f"Valid until {until:%Y-%m-%d}. Start every node with\n"

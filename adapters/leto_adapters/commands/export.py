@@ -31,7 +31,7 @@ def main(arguments: Sequence[str]) -> int:
         "file",
         type=Path,
         metavar="FILE",
-        help="dump.rdb to write; replaced once the new one is whole",
+        help="file to write; an old file is replaced only when the new one is complete",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)

@@ -47,44 +47,44 @@ def main(arguments: Sequence[str]) -> int:
         "origin",
         type=_origin,
         metavar="FILE|URL",
-        help="dump.rdb or append-only file (its folder) of a redis-server, or a running one:"
+        help="a dump.rdb, an append-only file or its folder, or a running server:"
         " redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// with TLS;"
-        " the password may stand in REDISCLI_AUTH instead",
+        " the password can also be set in REDISCLI_AUTH",
     )
     parser.add_argument(
         "--replace",
         action="store_true",
-        help="write though there are keys, over those of the same name; an append-only file and"
-        " --follow delete all keys that the cluster has first",
+        help="import into a cluster that has keys, and replace keys of the same name; with an"
+        " append-only file or --follow, first delete all keys of the cluster",
     )
     parser.add_argument(
         "--skip-unknown",
         action="store_true",
-        help="import a file though Leto does not know some of its types or commands",
+        help="skip the types and commands of a file that Leto does not know",
     )
     parser.add_argument(
         "--follow",
         action="store_true",
-        help="go on with what a running server writes until you switch",
+        help="keep copying the writes of a running server until you switch",
     )
     parser.add_argument(
         "--pause",
         type=int,
         default=PAUSED_S,
         metavar="SECONDS",
-        help="with --follow: for how long the old server lets writers wait after the switch, before"
+        help="with --follow: how long the old server pauses writes after the switch, before"
         f" it refuses them (at least {PAUSED_S_MIN}; default {PAUSED_S})",
     )
     parser.add_argument(
         "--from-cacert",
         type=Path,
         metavar="FILE",
-        help="certificates to trust the old server by (default: those of --cacert)",
+        help="CA certificates for the old server (default: --cacert)",
     )
     parser.add_argument(
-        "--from-cert", type=Path, metavar="FILE", help="certificate to show it, if it demands one"
+        "--from-cert", type=Path, metavar="FILE", help="client certificate for the old server"
     )
-    parser.add_argument("--from-key", type=Path, metavar="FILE", help="its private key")
+    parser.add_argument("--from-key", type=Path, metavar="FILE", help="private key of --from-cert")
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
     if options.follow and (isinstance(options.origin, Path) or options.origin.database is not None):

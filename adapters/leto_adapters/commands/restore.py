@@ -29,13 +29,13 @@ from leto_adapters.disk import Files
 def main(arguments: Sequence[str]) -> int:
     """Make the data directory; 0 if a node can start with it."""
     parser = subcommand.Parser("restore")
-    parser.add_argument("file", type=Path, metavar="FILE", help="what `leto backup` has written")
+    parser.add_argument("file", type=Path, metavar="FILE", help="a file from `leto backup`")
     parser.add_argument(
         *("-raftdir", "--raftdir"),
         type=Path,
         required=True,
         metavar="DIR",
-        help="data directory to make; there may be one that is empty",
+        help="data directory to create; it must be empty or not exist",
     )
     parser.add_argument(
         *("-id", "--id"), type=_settings, required=True, metavar="NAME", help="name of the node"

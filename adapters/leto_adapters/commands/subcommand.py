@@ -88,27 +88,27 @@ def add_client_flags(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--config",
         metavar="FILE",
-        help="a node's settings: where it and the others are, password and certificates are taken"
-        " from there, as from LETO_*, unless another flag says it",
+        help="settings of a node, from which addresses, password and certificates are read; flags"
+        " and LETO_* variables override this file",
     )
     parser.add_argument(
         *("-a", "--address"),
         type=addresses,
         metavar="HOST:PORT",
-        help=f"client address of a node, or several with commas between (default 127.0.0.1:{PORT})",
+        help=f"client addresses of nodes, separated by commas (default 127.0.0.1:{PORT})",
     )
-    parser.add_argument("--user", default="", help="name for AUTH (default: none is sent)")
+    parser.add_argument("--user", default="", help="user name for AUTH")
     parser.add_argument(
         "--password-file", type=Path, metavar="FILE", help="file that holds the password for AUTH"
     )
-    parser.add_argument("--tls", action="store_true", help="speak TLS")
+    parser.add_argument("--tls", action="store_true", help="use TLS")
     parser.add_argument(
-        "--cacert", type=Path, metavar="FILE", help="certificates to trust (default: the system's)"
+        "--cacert", type=Path, metavar="FILE", help="CA certificates (default: the system's)"
     )
     parser.add_argument(
-        "--cert", type=Path, metavar="FILE", help="certificate to show, if nodes demand one"
+        "--cert", type=Path, metavar="FILE", help="client certificate, if the nodes need one"
     )
-    parser.add_argument("--key", type=Path, metavar="FILE", help="its private key")
+    parser.add_argument("--key", type=Path, metavar="FILE", help="private key of --cert")
 
 
 def addresses(text: str) -> Sequence[Address]:
