@@ -93,7 +93,7 @@ def missing_extra(error: ModuleNotFoundError) -> ModuleNotFoundError:
     if package in {"leto", "leto_sim"}:
         return error
     return ModuleNotFoundError(
-        f"the package {package} is missing: pip install leto-raft[sim], or make"
-        " .venv/test.stamp in a checkout",
+        f"the package {package} is missing: in a checkout of Leto, run"
+        " `pip install '.[sim]'` or `make .venv/test.stamp`",
         name=package,
     )

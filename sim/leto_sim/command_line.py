@@ -78,10 +78,15 @@ def command_named(name: str) -> SimulatorCommand:
 
 def _run(name: str, words: Sequence[str]) -> int:
     command = command_named(name) if name in COMMANDS else None
-    parser = _Parser(prog="leto-sim", description="Leto in a deterministic world.")
+    parser = _Parser(
+        prog="leto-sim",
+        description="Simulate clusters of Leto with faults. Each run can be repeated exactly.",
+    )
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for known, purpose in COMMANDS.items():
-        subparser = subparsers.add_parser(known, help=purpose)
+        subparser = subparsers.add_parser(
+            known, help=purpose, description=f"{purpose.capitalize()}."
+        )
         if known == name and command is not None:
             command.add_flags(subparser)
     options, unknown = parser.parse_known_args(words)

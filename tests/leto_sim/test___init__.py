@@ -38,5 +38,5 @@ def test_without_the_extra_an_import_says_how_to_install_it(package, line):
     command = [sys.executable, "-c", program]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
 
-    told = f"the package {package} is missing: pip install leto-raft[sim]"
+    told = f"the package {package} is missing: in a checkout of Leto, run `pip install '.[sim]'`"
     assert told in done.stderr.splitlines()[-1]

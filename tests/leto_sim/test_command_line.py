@@ -78,7 +78,9 @@ def test_what_is_not_installed_is_named_with_the_remedy(package, is_ours, monkey
             command_line.main(RUN)
     else:
         assert 2 == command_line.main(RUN)
-        told = "leto-sim run: the package cattrs is missing: pip install leto-raft[sim], or make"
+        told = (
+            "leto-sim run: the package cattrs is missing: in a checkout of Leto, run `pip install"
+        )
         assert capsys.readouterr().err.startswith(told)
 
 

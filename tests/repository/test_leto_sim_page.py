@@ -1,58 +1,44 @@
 """`docs/reference/leto-sim.md` has every subcommand with its options, in the words of `--help`."""
 
-import re
 from argparse import ArgumentParser
-from pathlib import Path
-
-import pytest
+from collections import Counter
 
 from leto_sim.command_line import COMMANDS, command_named
+from tests.support.pages import assert_generated
 
-PAGE = Path(__file__).parents[2] / "docs" / "reference" / "leto-sim.md"
-
-
-def options_in(text):
-    return [line for line in text.splitlines() if line.startswith("| `")]
+HEAD = ["| Option | Meaning |", "|---|---|"]
 
 
-SECTION = re.compile(r"^## `leto-sim (\w+)`\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)
-SECTIONS: dict[str, str] = dict(SECTION.findall(PAGE.read_text(encoding="utf-8")))
-SHARED = options_in(PAGE.read_text(encoding="utf-8").partition("\n## ")[0])
-
-
-def parser_of(name):
+def options_of(name):
+    """Each option as it is typed, with its help."""
     parser = ArgumentParser(name, add_help=False)
     command_named(name).add_flags(parser)
-    return parser
+    for action in parser._actions:
+        value = action.metavar or "|".join(action.choices or ())
+        assert action.nargs == 0 or value, f"{action.dest} has no metavar"
+        yield " ".join(filter(None, (", ".join(action.option_strings), str(value)))), action.help
 
 
-def row(action):
-    value = action.metavar or "|".join(action.choices or ())
-    assert action.nargs == 0 or value, f"{action.dest} has no metavar"
-    option = " ".join(filter(None, (", ".join(action.option_strings), str(value))))
-    shown = option.replace("|", "\\|")
-    return f"| `{shown}` | {action.help} |"
+def table(options):
+    return [*HEAD, *(f"| `{typed}` | {told} |" for typed, told in map(escaped, options))]
 
 
-def test_the_page_has_every_subcommand():
-    assert list(COMMANDS) == list(SECTIONS)
+def escaped(option):
+    return [text.replace("|", "\\|") for text in option]
 
 
-@pytest.mark.parametrize("name", COMMANDS)
-def test_a_subcommand_has_all_its_options_and_no_others(name):
-    options = [row(action) for action in parser_of(name)._actions]
+def sections():
+    options = {name: list(options_of(name)) for name in COMMANDS}
+    counts = Counter(option for some in options.values() for option in some)
+    shared = [option for option, count in counts.items() if count > 1]
+    lines = ["## Shared options", "", *table(shared)]
+    for name, purpose in COMMANDS.items():
+        lines += ["", f"## `leto-sim {name}`", "", f"{purpose.capitalize()}."]
+        if named := [f"`{option[0]}`" for option in options[name] if option in shared]:
+            lines += [f"Shared options: {', '.join(named)}."]
+        lines += ["", *table(option for option in options[name] if option not in shared)]
+    return "\n".join(lines)
 
-    found = options_in(SECTIONS[name])
-    named = re.findall(r"`(.+?)`", re.search("Shared options: (.*)|$", SECTIONS[name])[1] or "")
 
-    assert [option for option in options if option not in SHARED] == found
-    assert [re.search(r"[^\s`]+", option[2:])[0] for option in options if option in SHARED] == [
-        option.replace("|", "\\|") for option in named
-    ]
-
-
-@pytest.mark.parametrize("name", COMMANDS)
-def test_a_subcommand_says_what_it_is_for(name):
-    first = SECTIONS[name].strip().splitlines()[0].rstrip(".?")
-
-    assert COMMANDS[name].rstrip("?").casefold() == first.casefold()
+def test_the_page_has_every_subcommand_with_its_options(request):
+    assert_generated(request, "reference/leto-sim.md", sections())

@@ -15,6 +15,7 @@ from leto.server.settings import ReadMode
 from leto_adapters.commands import COMMANDS as COMMANDS_BESIDE_THE_SERVER
 from leto_adapters.http.metrics import metrics
 from leto_adapters.options import FLAGS
+from tests.support.pages import assert_generated
 from tests.support.sims import Servers
 
 ESCAPED_BAR = "\\|"
@@ -66,6 +67,11 @@ def said_of(command):
     return (command.differs or f"{command.summary}.").replace("|", ESCAPED_BAR)
 
 
+def table_of_other_commands():
+    rows = [f"| `leto {name}` | {told} |" for name, told in COMMANDS_BESIDE_THE_SERVER.items()]
+    return "\n".join(["| Command | What it does |", "|---|---|", *rows])
+
+
 def table_of_alerts():
     alerts = (ROOT / "examples" / "monitoring" / "alerts.yaml").read_text()
     told = re.findall(r'alert: (\w+).*?summary: "(.*?)"\n *remedy: "(.*?)"\n', alerts, re.DOTALL)
@@ -97,20 +103,13 @@ def table_of_metrics():
     "page, table",
     [
         ("reference/commands.md", table_of_commands),
+        ("reference/command-line.md", table_of_other_commands),
         ("reference/metrics.md", table_of_metrics),
         ("how-to/troubleshooting.md", table_of_alerts),
     ],
 )
 def test_generated_tables_are_those_of_the_code(request, page, table):
-    page = ROOT / "docs" / page
-    before, mark, rest = page.read_text().partition("<!-- generated")
-    mark += rest[: rest.index("\n") + 1]
-    _, end, after = rest.partition("<!-- the end of it -->\n")
-    whole = f"{before}{mark}\n{table()}\n\n{end}{after}"
-    if request.config.getoption("--update"):
-        page.write_text(whole)
-
-    assert whole == page.read_text()
+    assert_generated(request, page, table())
 
 
 def test_the_page_of_log_lines_has_every_warning():
@@ -176,11 +175,3 @@ def test_the_page_of_the_command_line_has_every_flag_and_its_default():
         default = f"`{flag.default}`" if flag.default else ""
         assert f"| `-{flag.name}` | {default} |".replace("|  |", "| |") in page
     assert all(f"`{mode.value}`" in page for mode in ReadMode)
-
-
-def test_the_page_of_the_command_line_has_every_command_beside_the_server():
-    page = (REFERENCE / "command-line.md").read_text()
-
-    found = dict(re.findall(r"^\| `leto (\w+)` \| (.*) \|$", page, re.MULTILINE))
-
-    assert COMMANDS_BESIDE_THE_SERVER == found

@@ -34,20 +34,20 @@ def add_size(parser: ArgumentParser) -> None:
         "--level",
         choices=sorted(LEVELS),
         default=DEFAULT_LEVEL,
-        help=f"what to simulate: the consensus core (node) or whole servers ({DEFAULT_LEVEL})",
+        help=f"node: simulate the consensus core; server: whole servers (default {DEFAULT_LEVEL})",
     )
     parser.add_argument(
         "--nodes",
         type=partial(positive, most=9),
         metavar="N",
-        help="nodes at the start (the seed chooses 1 to 9, or 1 to 5 servers)",
+        help="nodes at the start (by default the seed chooses: 1 to 9, or 1 to 5 servers)",
     )
     add_count(parser, "--events", "end the faults after this many events", DEFAULT_EVENTS)
 
 
 def add_count(parser: ArgumentParser, flag: str, meaning: str, default: int | None = None) -> None:
     """Add a flag that takes a positive number; the help shows the default, if there is one."""
-    shown = meaning if default is None else f"{meaning} ({default})"
+    shown = meaning if default is None else f"{meaning} (default {default})"
     parser.add_argument(flag, type=positive, default=default, metavar="N", help=shown)
 
 
@@ -56,7 +56,7 @@ def add_path(parser: ArgumentParser, flag: str, meaning: str, metavar: str = "FI
 
 
 def add_time(parser: ArgumentParser, *, default: float | None) -> None:
-    usual = "" if default is None else f" ({default:g}s)"
+    usual = "" if default is None else f" (default {default:g}s)"
     told = f"stop after this time, such as 90s or 10m{usual}"
     parser.add_argument("--time", type=duration, default=default, metavar="T", help=told)
 
@@ -179,7 +179,7 @@ def add_report(parser: ArgumentParser) -> None:
         nargs="?",
         const="-",
         metavar="FILE",
-        help="write the report to this file; - means standard output (-)",
+        help="write the report as JSON to this file, or without FILE to standard output",
     )
 
 

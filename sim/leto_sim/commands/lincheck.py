@@ -30,20 +30,22 @@ VERDICTS: Final = {  # what each is called, and the exit code
 
 def add_flags(parser: ArgumentParser) -> None:
     parser.add_argument(
-        "file", metavar="FILE", help="JSON, EDN, CSV or a log of Jepsen's; - for standard input"
+        "file", metavar="FILE", help="JSON, EDN, CSV or a log from Jepsen; - for standard input"
     )
     parser.add_argument(
         "--model",
         metavar="MODEL",
-        help=f"{', '.join(MODELS)}, or your own, module:Model (the file names it)",
+        help=f"{', '.join(MODELS)}, or your own as module:Model (by default the content of the file decides)",
     )
-    parser.add_argument("--initial", metavar="VALUE", help="the first value of each key (none)")
+    parser.add_argument(
+        "--initial", metavar="VALUE", help="the first value of each key (by default no key exists)"
+    )
     parser.add_argument(
         "--budget",
         type=positive,
         default=DEFAULT_STEP_BUDGET,
         metavar="STEPS",
-        help=f"give up after this many steps ({DEFAULT_STEP_BUDGET})",
+        help=f"give up after this many steps (default {DEFAULT_STEP_BUDGET})",
     )
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 

@@ -37,10 +37,15 @@ def add_flags(parser: ArgumentParser) -> None:
     add("--level", metavar="LEVEL", help="only the bugs of this level")
     shared.add_path(parser, "--directory", "the folder with the bugs", "FOLDER")
     shared.add_time(parser, default=None)
-    add("--time-each", type=shared.duration, metavar="T", help="the longest search for each bug")
+    add(
+        "--time-each",
+        type=shared.duration,
+        metavar="T",
+        help="search at most this long for each bug",
+    )
     shared.add_count(parser, "--jobs", "how many searches to run at once", 1)
     shared.add_executor(parser)
-    shared.add_count(parser, "--seeds", "the most seeds for each bug")
+    shared.add_count(parser, "--seeds", "try at most this many seeds for each bug")
     add(
         "--without-asserts",
         action="store_true",

@@ -17,14 +17,14 @@ def add_flags(parser: ArgumentParser) -> None:
         type=address,
         default=("127.0.0.1", 6380),
         metavar="HOST:PORT",
-        help="the address for the clients (127.0.0.1:6380)",
+        help="the address for the clients (default 127.0.0.1:6380)",
     )
     parser.add_argument(
         "--seed",
         type=shared.seed,
         default=0,
         metavar="N",
-        help="the seed that chooses the commands (0)",
+        help="the seed that chooses the commands (default 0)",
     )
     shared.add_count(parser, "--every", "break the connections at one of this many commands", 100)
 

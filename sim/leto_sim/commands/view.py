@@ -10,7 +10,10 @@ from leto_sim.view.document import document, render_page
 def add_flags(parser: ArgumentParser) -> None:
     shared.add_scenario(parser)
     parser.add_argument(
-        "-o", "--output", metavar="FILE", help="write the page to this file (leto-run-SEED.html)"
+        "-o",
+        "--output",
+        metavar="FILE",
+        help="write the page to this file (default leto-run-SEED.html)",
     )
 
 

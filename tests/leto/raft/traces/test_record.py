@@ -1,7 +1,6 @@
 """What a node did and why: records of a stable shape, documented one by one."""
 
 import re
-from pathlib import Path
 from typing import get_args
 
 import attrs
@@ -13,8 +12,8 @@ from leto.raft.traces.reads import ReadStep
 from leto.raft.traces.reasons import Reason
 from leto.raft.traces.record import Record
 from leto.raft.traces.snapshots import SnapshotStep
+from tests.support.pages import assert_generated
 
-PAGE = Path(__file__).parents[4] / "docs" / "reference" / "trace-records.md"
 SUBJECTS = {
     "Elections": ElectionStep,
     "The log": LogStep,
@@ -42,13 +41,7 @@ def tables():
 
 
 def test_the_page_has_every_record_with_its_fields(request):
-    before, mark, rest = PAGE.read_text().partition("<!-- generated from leto.raft.traces -->\n")
-    _, end, after = rest.partition("<!-- the end of it -->\n")
-    whole = f"{before}{mark}\n{tables()}\n\n{end}{after}"
-    if request.config.getoption("--update"):
-        PAGE.write_text(whole)
-
-    assert whole == PAGE.read_text()
+    assert_generated(request, "reference/trace-records.md", tables())
 
 
 def test_the_page_has_a_table_for_every_kind_of_record():
