@@ -20,6 +20,8 @@ BLOCK = re.compile(r"<!-- (?P<source>.*?) -->\n```(?P<kind>\w+)\n(?P<code>.*?)``
 BLOCKS = [match for page in PAGES for match in BLOCK.finditer(page.read_text())]
 QUOTES = [(block["source"], block["code"]) for block in BLOCKS if "/" in block["source"]]
 TESTS = [block["code"] for block in BLOCKS if block["source"] == "a test"]
+(IMPORTS,) = [block["code"] for block in BLOCKS if block["source"] == "the imports"]
+TESTS += [IMPORTS + one["code"] for one in BLOCKS if one["source"] == "a test, after the imports"]
 FAILING = [block["code"] for block in BLOCKS if block["source"] == "a test that fails"]
 
 
@@ -52,7 +54,7 @@ def test_the_bug_is_found_in_a_cluster_too_and_is_mended():
 
     failing = [seed for seed in seeds if tickets.run(tickets.TicketOffice, seed).violation]
 
-    assert failing
+    assert len(failing) > len(seeds) / 2, "the tutorial says: with most seeds"
     tickets.run(tickets.BetterOffice, failing[0]).raise_if_violated()
 
 

@@ -22,9 +22,9 @@ def blocks(page):
     return [(found["name"], found["code"]) for found in BLOCK.finditer(page.read_text())]
 
 
-def run(code, folder, *, text=True):
-    command = [sys.executable, "-c", code]
-    ran = subprocess.run(command, cwd=folder, capture_output=True, text=text, check=False)
+def run(code, folder, *arguments):
+    command = [sys.executable, "-c", code, *arguments]
+    ran = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert 0 == ran.returncode, ran.stderr
     return ran.stdout.splitlines()
 
@@ -89,9 +89,9 @@ def test_threads_do_the_same(how_to, tmp_path, address):
 
 
 def test_every_name_is_in_the_program_of_the_reference(tmp_path, address):
-    ((_, code),) = blocks(ROOT / "docs" / "reference" / "replicated.md")
+    code = (ROOT / "examples" / "replicated_shop.py").read_text()
 
-    said = run(code.replace("127.0.0.1:7001", address), tmp_path)
+    said = run(code, tmp_path, address)
 
     assert set() == {
         name for name in replicated.__all__ if len(re.findall(rf"\b{name}\b", code)) < 2

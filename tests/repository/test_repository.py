@@ -186,8 +186,27 @@ def test_constraints_pin_every_dependency_with_hashes():
     assert set() == missing
 
 
-@pytest.mark.parametrize("page", sorted((ROOT / "docs").rglob("*.md")), ids=relative)
-def test_links_between_pages_lead_somewhere(page):
-    targets = re.findall(r"\]\((?!\w+://)([^)#\s]+)[^)]*\)", page.read_text())
+def leads_somewhere(page, link):
+    file, _, anchor = link.partition("#")
+    target = page.parent / file if file else page
+    if not anchor or not target.exists():
+        return target.exists()
+    headings = re.findall(r"^#+ (.*)", target.read_text(), re.MULTILINE)
+    return anchor in {re.sub(r"[^\w -]", "", text).lower().replace(" ", "-") for text in headings}
 
-    assert [] == [target for target in targets if not (page.parent / target).exists()]
+
+@pytest.mark.parametrize(
+    "page", sorted([*ROOT.glob("[A-Z]*.md"), *(ROOT / "docs").rglob("*.md")]), ids=relative
+)
+def test_links_between_pages_lead_somewhere(page):
+    links = re.findall(r"\]\((?!\w+://)([^)\s]+)\)", page.read_text())
+
+    assert [] == [link for link in links if not leads_somewhere(page, link)]
+
+
+def test_no_text_says_to_install_leto_from_the_package_index():
+    texts = (*MODULES, ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
+
+    found = [path for path in texts if re.search(r"install ['\"]?leto-raft", path.read_text())]
+
+    assert [] == found
