@@ -1,8 +1,7 @@
 """Answers that are remembered by a name which the caller has chosen.
 
 Responsible for one rule: what was called by a name is done once, or never. A session ends with its client;
-a name is known for a week, and to the client's next life.
-
+a name is known for a week, and to the client's next life. `tests/leto/server/program/test_calls.py` tests it.
 Invariants:
     1. Names are in the order in which they came, and their stamps never fall.
     2. A name that was given up is never done.

@@ -97,7 +97,7 @@ class _LongFrame:
         return Frame(self.type, self._head + self._tail, long, len(self._head))
 
     def take_from(self, data: bytes) -> bytes:
-        """Take in what of this belongs to the frame; return what comes behind it."""
+        """Consume the bytes that belong to this frame; return the bytes that follow the frame."""
         rest = self._long.take_from(data)
         piece = data[: len(data) - len(rest)] if rest else data
         self._long_checksum = crc32(piece, self._long_checksum)

@@ -76,7 +76,7 @@ def _named(words: Request) -> Iterator[Command | None]:
 
 
 def _list(words: Request) -> Reply:
-    """LIST [FILTERBY ACLCAT category | PATTERN pattern | MODULE name]."""
+    """Answer COMMAND LIST: the names of all commands, or of those that FILTERBY selects."""
     match [word.upper() for word in words[:2]], words[2:]:
         case [], ():
             return tuple(command.name.encode() for command in all_commands())

@@ -159,7 +159,7 @@ class _Pattern:
         return cls(before, after if field else rest, field, bool(star), pattern == _ITSELF)
 
     def look_up(self, keyspace: Keyspace, element: bytes) -> bytes | None:
-        """Return the value for an element, None if there is none."""
+        """Return the value that the pattern names for an element, or None if there is none."""
         if self.is_itself:
             return element
         if not self.leads_somewhere:

@@ -6,4 +6,6 @@ numbers, `floats`; `hashes`, `expiring_hashes`
 tells apart in snapshots.
 
 Every command is total: an error is a reply, found before the first change.
+
+Tests: `tests/properties/test_redis_*.py` compare each type with a real redis-server, and `tests/leto/kv` covers the rest.
 """

@@ -123,7 +123,7 @@ class NodeOperator(Operator[Host]):
             self._queue.append(tuple(changes))
 
     def blunder(self, impossible: Impossible) -> None:
-        """Asks the leader for what cannot be, and must be refused."""
+        """Ask the leader for invalid changes of members, and check that the leader refuses each."""
         leader = self._cluster.leader
         if leader is not None and leader.status.configuration.members:
             for changes in _impossible_changes(leader.status.configuration, impossible):
