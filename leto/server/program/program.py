@@ -149,11 +149,8 @@ class Program:
     def _put(
         self, request: Request, body: bytes, then: Callable[[Reply], None], since: Micros
     ) -> None:
-        def told(result: Reply) -> None:
-            then(result)
-
         slot = WriteSlot(NoClient(), [request], since)
-        slot.then = told
+        slot.then = then
         bytes_max = self._status.settings.limits.write_bytes_max
         objection = self._objections.to_writes()
         if objection is None and len(body) > bytes_max:
