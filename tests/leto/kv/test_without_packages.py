@@ -36,3 +36,17 @@ leto.kv.KeyValueMachine()
 assert "lupa" in sys.modules
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_the_server_of_a_program_creates_no_key_value_store():
+    program = """
+import gc, random, sys
+from leto.kv import KeyValueMachine
+from leto.server import Server, Settings
+from leto.server.program import ObjectMachine
+from leto_sim.workloads import Registers
+server = Server(Settings(name="a"), random.Random(1), machine=ObjectMachine(Registers()))
+assert not any(isinstance(one, KeyValueMachine) for one in gc.get_objects())
+assert "lupa" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
