@@ -114,7 +114,7 @@ class Growing:
 
 
 def join_short(bodies: Sequence[Body]) -> list[bytes]:
-    """The same bytes: what lies between long strings is joined, these stay as they are."""
+    """Join the short bodies between long strings; the long strings stay parts of their own."""
     if len(bodies) == 1 and isinstance(bodies[0], bytes):  # as most often
         return [bodies[0]]
     rope = Rope(bodies)
