@@ -38,7 +38,7 @@ command = CommandGroup("stream")
     "XREAD [COUNT count] [BLOCK milliseconds] STREAMS key ... id ...",
     "readonly blocking; 5.0.0",
     "Return the entries after an id, or wait for new ones",
-    differs="With `BLOCK`, only nodes that accept writes accept the command.",
+    differs="With `BLOCK`, a follower needs `-writes forward` or `-writes readonly`.",
 )
 def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
     reading = Reading()
