@@ -187,7 +187,7 @@ class Configuration:
         """
         if not self.voters:
             return 0
-        reached = _reached_by_majority([value_of(voter) for voter in self.voters])
+        reached = _reached_by_majority(map(value_of, self.voters))
         if not self.outgoing:
             return reached
         return min(reached, _reached_by_majority(map(value_of, self._outgoing_voters)))

@@ -69,8 +69,8 @@ from leto.raft.types import Dice, Micros, NodeId, Term
 
 _APPLIED_WITHIN_US: Final = 5_000_000
 _GATHERED: Final = frozenset({Applied, CommandsProposed, MessageReceived, Written})
-_OWN_WORK: Final = frozenset({Applied, Written})
-"""Followers need not hear of it, unless it commits something."""
+_OWN_WORK: Final = frozenset({Applied, ReadRequested, Written})
+"""These events give a leader nothing to replicate, unless they commit an entry."""
 
 
 def _may_wait(role: Role, kind: type[Event]) -> bool:
@@ -219,7 +219,8 @@ class Node:
     def _on_written(self, event: Written) -> None:
         state = self._state
         state.actions.extend(state.lane.complete(event.seq))
-        snapshots.on_naming_written(state)
+        if state.snapshots.naming is not None:
+            snapshots.on_naming_written(state)
         if state.snapshots.to_compact:
             self._has_news = True  # a follower may need the snapshot now
         match state.role:
@@ -335,8 +336,9 @@ class Node:
                 self._trace_commit()
         if leader.is_changing:
             membership.leave_joint(state, leader)
-        if leader.confirmation is not None or leader.waiting_reads:
+        if leader.confirmation is not None:
             reads.finish_confirmed_reads(state, leader)
+        if leader.confirmation is not None or leader.waiting_reads:
             reads.confirm_reads(state, leader)
         if self._has_news or state.commit_index > commit_index or leader.is_changing:
             self._has_news = False

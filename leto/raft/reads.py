@@ -106,19 +106,20 @@ def confirm_reads(state: State, leader: Leader) -> None:
     if not leader.waiting_reads:
         return
     coming_round, delay_us = leader.round + 1, state.config.commit_delay_us
-    asked: tuple[NodeId, ...] = ()
-    if delay_us and leader.confirmers:
-        # A follower that reads is to hear the commit index, too.
-        remote = [one.node_id for one in leader.waiting_reads if isinstance(one, RemoteReader)]
-        asked = (*leader.confirmers, *remote)
-    others_due = state.now + delay_us if asked else None
-    leader.confirmation = Confirmation(
-        coming_round, state.commit_index, leader.waiting_reads, others_due
-    )
-    readers, leader.waiting_reads = len(leader.waiting_reads), []
-    state.trace(ReadsIssued, coming_round, state.commit_index, readers)
+    readers, leader.waiting_reads = leader.waiting_reads, []
+    asked = leader.confirmers if delay_us else ()
+    others_due = None
+    if asked:
+        others_due = state.now + delay_us
+        for reader in readers:
+            if isinstance(reader, RemoteReader):  # it is to hear the commit index, too
+                asked += (reader.node_id,)
+    leader.confirmation = Confirmation(coming_round, state.commit_index, readers, others_due)
+    if state.is_traced:
+        state.trace(ReadsIssued, coming_round, state.commit_index, len(readers))
     heartbeat(state, leader, asked)
-    finish_confirmed_reads(state, leader)  # of a cluster of one
+    if len(state.configurations.effective.voters) == 1:  # only then may the leader be a quorum
+        finish_confirmed_reads(state, leader)
 
 
 def finish_confirmed_reads(state: State, leader: Leader) -> None:
@@ -133,8 +134,9 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
             for progress in leader.progress.values()
             if progress.acked_round >= confirmation.round
         )
-    readers = len(confirmation.readers)
-    state.trace(ReadsConfirmed, confirmation.round, confirmation.index, readers)
+    if state.is_traced:
+        readers = len(confirmation.readers)
+        state.trace(ReadsConfirmed, confirmation.round, confirmation.index, readers)
     for reader in confirmation.readers:
         if isinstance(reader, RemoteReader):
             response = ReadIndexResponse(
@@ -164,7 +166,8 @@ def answer_readable(state: State) -> None:
         return
     for read in state.readable:
         if read.index <= state.last_applied:
-            state.trace(ReadReleased, read.request_id, read.index)
+            if state.is_traced:
+                state.trace(ReadReleased, read.request_id, read.index)
             state.actions.append(Answer(read.request_id, Readable(read.index)))
     state.readable.clear()
     state.readable.extend(still_ahead)

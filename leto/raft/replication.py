@@ -111,9 +111,7 @@ def _uncommitted_bytes(state: State) -> int:
 
 def replicate(state: State, leader: Leader) -> None:
     """Send every follower what its window takes, and in time the commit index to the idle ones."""
-    last_index, commit_index = state.log.last.index, state.commit_index
-    due, delay_us = leader.commit_due, state.config.commit_delay_us
-    is_due = not delay_us if due is None else state.now >= due
+    last_index, commit_index, due = state.log.last.index, state.commit_index, leader.commit_due
     is_owed = False
     for progress in leader.progress.values():
         if progress.mode is not _REPLICATE:
@@ -121,16 +119,19 @@ def replicate(state: State, leader: Leader) -> None:
             continue
         if progress.next_index <= last_index:
             replicate_to(state, leader, progress)
-        sent_index = min(commit_index, progress.next_index - 1)
-        if progress.commit_sent < progress.awaited_commit <= sent_index:
+        if progress.commit_sent >= commit_index:
+            continue
+        awaited = progress.awaited_commit
+        if progress.commit_sent < awaited <= commit_index and awaited < progress.next_index:
             _send_heartbeat(state, leader, progress)
-        elif progress.commit_sent < commit_index and not progress.in_flight:
+        elif not progress.in_flight:
+            is_due = not state.config.commit_delay_us if due is None else state.now >= due
             if is_due:
                 _send_heartbeat(state, leader, progress)
             else:
                 is_owed = True
     if is_owed != (due is not None):
-        leader.commit_due = state.now + delay_us if is_owed else None
+        leader.commit_due = state.now + state.config.commit_delay_us if is_owed else None
 
 
 def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
