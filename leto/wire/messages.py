@@ -148,7 +148,7 @@ def _read_append(reader: Reader) -> AppendEntries:
         leader_commit=commit,
         lease_us=lease_us,
         entries=read_entries(reader),
-        makes_room=bool(reader.remaining) and reader.flag(),
+        makes_room=reader.last_flag(),
     )
 
 
@@ -165,12 +165,13 @@ def _put_appended(message: AppendEntriesResponse) -> Parts:
 
 def _read_appended(reader: Reader) -> AppendEntriesResponse:
     term, round_, match_index, has_conflict = reader.unpack(_APPENDED)
+    bounded(term | match_index)  # too large if one of them is
     return AppendEntriesResponse(
-        term=bounded(term),
+        term=term,
         round=round_,
-        match_index=bounded(match_index),
+        match_index=match_index,
         conflict=_read_conflict(reader) if has_conflict else None,
-        lags=bool(reader.remaining) and reader.flag(),
+        lags=reader.last_flag(),
     )
 
 

@@ -107,6 +107,10 @@ class Reader:
         """A truth value."""
         return self.number(U8) != 0
 
+    def last_flag(self) -> bool:
+        """The truth value that comes last; False if it is missing, as in words of older nodes."""
+        return self._offset < len(self._data) and self._data[self._offset] != 0
+
     def blob(self, size_bytes: int) -> bytes:
         """Read `size_bytes` bytes."""
         if self._long is not None:

@@ -22,6 +22,7 @@ class Timers:
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
         self._waiting: list[tuple[Micros, int, Alarm]] = []  # a heap
+        self.deadline: Micros | None = None  # call `run` no later than this; None: no alarm is set
         self._count = 0  # of all alarms so far
         self._sweep_at = IDLE_MAX  # the length of the heap at which cancelled alarms are removed
 
@@ -30,21 +31,19 @@ class Timers:
         """The time of this turn."""
         return self._turn.now
 
-    @property
-    def deadline(self) -> Micros | None:
-        """Call `run` no later than this; None: no alarm is set."""
-        return self._waiting[0][0] if self._waiting else None
-
     def call_in(self, delay_us: Micros, function: Callable[[], None]) -> None:
         """Call a function after a delay; 0: in the next turn, which comes at once."""
         Alarm(self, function).set_in(delay_us)
 
     def run(self) -> None:
         """Call the functions whose time has come."""
+        if self.deadline is None or self.deadline > self._turn.now:
+            return
         waiting, now, last = self._waiting, self._turn.now, self._count
         while waiting and waiting[0][0] <= now and waiting[0][1] <= last:
             time, _, alarm = heappop(waiting)
             alarm.ring(time)
+        self._note_deadline()
 
     def wake(self, time: Micros, alarm: "Alarm") -> None:
         """Put an alarm into the heap; `run` rings the alarm at that time."""
@@ -54,6 +53,10 @@ class Timers:
             self._waiting = [one for one in self._waiting if one[2].awaits(one[0])]
             heapify(self._waiting)
             self._sweep_at = 2 * len(self._waiting) + IDLE_MAX
+        self._note_deadline()
+
+    def _note_deadline(self) -> None:
+        self.deadline = self._waiting[0][0] if self._waiting else None
 
 
 class Alarm:

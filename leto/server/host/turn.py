@@ -48,10 +48,10 @@ class Turn:
 
     def take(self) -> list[Order]:
         """The orders of this call, which ends with it."""
-        orders = self._orders
-        orders += self._last_orders
-        self._orders = []
-        self._last_orders.clear()
+        orders, self._orders = self._orders, []
+        if self._last_orders:
+            orders += self._last_orders
+            self._last_orders.clear()
         return orders
 
     def _log(self, level: LogLevel, event: str, fields: dict[str, str | int]) -> None:

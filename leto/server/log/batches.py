@@ -190,8 +190,8 @@ class Batches:
 
     def wait_until(self, now: Micros) -> Micros | None:
         """The time until which the waiting batch should grow; None: send it now."""
-        on_their_way = sum([batch.quick for batch in self._sent.values()])
-        if not self.is_full and self._returning.misses_many(len(self.waiting.slots), on_their_way):
+        on_their_way = sum([batch.quick for batch in self._sent.values()]) if self._sent else 0
+        if self._returning.misses_many(len(self.waiting.slots), on_their_way) and not self.is_full:
             if self._grows_since is None:
                 self._grows_since = now
             if now < self._grows_since + GROWS_US:

@@ -124,6 +124,8 @@ class Proposer:
             if self._next_step.at is None:
                 self._go_on_making()
             return
+        if not (self._batches.waiting.commands or self._forwarded or self._timekeeper.is_entry_due):
+            return  # as in most calls
         if not self._timekeeper.is_leading:
             return  # until it has applied the entries of earlier terms, it may not know the log's time
         if self._forwarded:
