@@ -253,19 +253,20 @@ class Interpreter:
     ) -> Ran | Long[Ran]:
         """Run a function that the library of this code registers; the rest is as for a script."""
         self._begin(text_of(name), "@user_function", seed, caller)
+        self.registration = Registration(self)
         function = self._function(code, is_library=True)
         return self._run(partial(self._run_function, function, name), keys, arguments)
 
     def run_library(self, code: bytes) -> Ran | Long[Ran]:
         """Let a library register its functions: see `registration`."""
         self._begin("", "@user_function", 0, _NO_CALLER)
+        self.registration = Registration(self)
         return self._settle(partial(self._run_library, self._function(code, is_library=True)))
 
     # --- a run ---------------------------------------------------------------------------
 
     def _begin(self, name: str, source_name: str, seed: int, caller: Caller) -> None:
         self._name, self._source_name = name, source_name
-        self.registration = Registration(self)
         self._caller, self._excess = caller, None
         self._lua_steps = self._other_steps = self._steps_before = self._looks = 0
         self._alike.clear()
@@ -334,6 +335,8 @@ class Interpreter:
             return to_array(self, values)
         if kind == _DONE:
             (value,) = values
+            if type(value) is int:
+                return to_integer(value)
             return value if isinstance(value, bytes) else self._unlimited(to_reply, self, value)
         text, line = values
         if text == b"ERR not enough memory":
@@ -443,8 +446,11 @@ class Interpreter:
             self._excess = _TOO_MUCH_MEMORY
             return None
         if isinstance(reply, bytes):
-            self._look_for_alike((reply,))
+            if len(reply) >= SAMPLED_BYTES:
+                self._look_for_alike((reply,))
             return reply
+        if reply is None:
+            return to_lua(self, reply, is_new=self._sees_resp3)  # takes no memory
         value = self._unlimited(partial(to_lua, is_new=self._sees_resp3), self, reply)
         if not self._has_room(b""):
             self._excess = _TOO_MUCH_MEMORY
@@ -550,7 +556,7 @@ class Interpreter:
     ) -> Value:
         """Make a table; an empty one if the script has exceeded what it may use."""
         self._look_for_alike(values)
-        if isinstance(values, Mapping):
+        if not isinstance(values, (list, tuple)) and isinstance(values, Mapping):  # slow to test
             self._look_for_alike(values.values())
         made: Value = self._lua.table_from(values if self._excess is None else ())
         return made

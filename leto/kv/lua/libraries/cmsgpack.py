@@ -95,6 +95,8 @@ def _unpacking(lua: Tables) -> Library:
         if at >= len(data):
             raise ValueError("Missing bytes in input.")
         mark, at = data[at], at + 1
+        if 0xA0 <= mark < 0xC0 and (end := at + mark - 0xA0) <= len(data):
+            return data[at:end], end  # a short string, as most values are
         if mark in _CONSTANTS:
             return _CONSTANTS[mark], at
         if mark < 0x80 or mark >= 0xE0:
