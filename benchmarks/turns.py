@@ -13,6 +13,7 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
+from hashlib import sha1
 from itertools import count
 from pathlib import Path
 from types import CodeType, FrameType
@@ -21,6 +22,7 @@ from typing import TypeAlias
 import attrs
 
 from benchmarks.report import parser, run, table
+from benchmarks.throughput import SCRIPT
 from leto.machine import StateMachine
 from leto.resp import Request, encode_request
 from leto.server import Server, Settings, WriteMode
@@ -66,6 +68,7 @@ Executed: TypeAlias = Counter[CodeType]
 
 SET: Request = (b"SET", b"key", b"x" * 64)
 GET: Request = (b"GET", b"key")
+EVALSHA: Request = (b"EVALSHA", sha1(SCRIPT.encode()).hexdigest().encode(), b"1", b"rate")  # noqa: S324
 
 
 def _no() -> None:
@@ -138,17 +141,18 @@ class Machine:
         self.facts.append(ConnectionAccepted(connection, port, "here:1", "there:1"))
         return connection
 
-    def take_turn(self, now: int) -> None:
-        """Have the server take in what has happened."""
+    def take_turn(self, now: int, executed: Executed | None = None) -> None:
+        """Give the server what has happened; count in `executed` what the server executes."""
+        sys.settrace(None if executed is None else _count_in(executed))
         deadline = self.server.deadline
         if deadline is not None and deadline <= now:
             self.facts.append(ClockTicked())
-        if self.facts:
-            facts, self.facts = self.facts, []
-            self.counts.update(map(type, facts))
-            for order in self.server.handle_all(facts, now, now // 1000):
-                self.counts[type(order)] += 1
-                self._perform(order)
+        facts, self.facts = self.facts, []
+        orders = self.server.handle_all(facts, now, now // 1000) if facts else ()
+        sys.settrace(None)
+        self.counts.update(map(type, [*facts, *orders]))
+        for order in orders:
+            self._perform(order)
 
     def _perform(self, order: Order) -> None:
         match order:
@@ -230,9 +234,7 @@ class Cluster:
             while len(asked.replied) < clients:
                 self.now += TURN_US
                 for machine in self.machines.values():
-                    sys.settrace(_count_in(executed) if machine in counted else None)
-                    machine.take_turn(self.now)
-                    sys.settrace(None)
+                    machine.take_turn(self.now, executed if machine in counted else None)
         return executed
 
     def propose(self) -> Executed:
@@ -245,9 +247,7 @@ class Cluster:
             while len(answers) <= number:
                 self.now += TURN_US
                 for machine in self.machines.values():
-                    sys.settrace(_count_in(executed) if machine is self.leader else None)
-                    machine.take_turn(self.now)
-                    sys.settrace(None)
+                    machine.take_turn(self.now, executed if machine is self.leader else None)
         return executed
 
 
@@ -255,7 +255,8 @@ def measure() -> Turns:
     """Count."""
     cluster = Cluster(WriteMode.REFUSE)
     bytecodes: dict[str, dict[str, float]] = {}
-    for command in (SET, GET):
+    cluster.ask(cluster.leader, (b"SCRIPT", b"LOAD", SCRIPT.encode()), 1)
+    for command in (SET, GET, EVALSHA):
         for clients in CLIENTS:
             executed = cluster.ask(cluster.leader, command, clients, cluster.leader)
             label = f"{command[0].decode()}, {_clients(clients)}"
