@@ -119,8 +119,7 @@ class KeyValueMachine(Holdings):
         self.show_progress: ShowProgress | None = None  # of transactions
         self._take_part: TakePart | None = None
         self._events: KeyspaceEvents | None = None  # while clients of this node hear of keys
-        # What executes a request out of another one.
-        self._execute_inner: Execute = self._execute_whole
+        self._is_noting = False  # what scripts change: on a fork
 
     @property
     def prepares(self) -> bool:
@@ -162,6 +161,14 @@ class KeyValueMachine(Holdings):
         except CommandError as error:
             return error.reply
 
+    def _execute_inner(self, number: int, request: Request) -> Reply | Long[Reply]:
+        """Execute a request out of another one."""
+        if self._is_noting:
+            return self._execute_noted(number, request)
+        if self._events is not None:
+            return self._events.execute(number, request)
+        return self._execute_whole(number, request)
+
     def _execute_whole(self, number: int, request: Request) -> Reply:
         command = find_command(request[0])
         if command is not None and command.function is not None and command.accepts(len(request)):
@@ -202,7 +209,7 @@ class KeyValueMachine(Holdings):
             return self._repeat(request)
         if request[0] == COMPARE:
             return Long(self._compare(request))
-        execute = self._execute_inner
+        execute: Execute = self._execute_inner
         if self.command_level < NEWEST_OPTIONS_LEVEL:
             execute = partial(self._execute_known, execute)
         if request[0] == LEAN:
@@ -271,7 +278,7 @@ class KeyValueMachine(Holdings):
         """The machine as it is now, to be changed and thrown away before this one changes again."""
         fork = KeyValueMachine(self._databases.fork(), self.users, self._sandbox)
         fork.correction_ms, fork.command_level = self.correction_ms, self.command_level
-        fork._execute_inner = fork._execute_noted
+        fork._is_noting = True
         fork._origin = self._sessions
         fork._chance = self._chance
         return fork
@@ -311,9 +318,9 @@ class KeyValueMachine(Holdings):
         """Execute a session's command, and note it whole: what it performs is done again with it."""
         if runs_script(request):
             return self._execute_whole(number, request)
-        self._execute_inner = self._execute_whole
+        self._is_noting = False
         reply = self._execute_whole(number, request)
-        self._execute_inner = self._execute_noted
+        self._is_noting = True
         self.script_record.add(number, request)
         return reply
 
@@ -520,7 +527,6 @@ class KeyValueMachine(Holdings):
         From now on the log is to be applied through what is returned.
         """
         self._events = KeyspaceEvents(self, self._execute_whole, classes) if classes else None
-        self._execute_inner = self._execute_whole if self._events is None else self._events.execute
         return self._events or self
 
     def only_reads(self, request: Request) -> bool:

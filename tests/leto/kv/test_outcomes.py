@@ -1,5 +1,6 @@
 """What scripts do is decided once: whoever applies the outcome has the same state."""
 
+import gc
 from itertools import chain
 
 import pytest
@@ -193,3 +194,18 @@ def test_a_script_reads_long_replies_in_steps(cluster):
         assert next(steps) is None  # others are served
     assert cluster.apply(finish(steps)) == [(4_000, 4_000, 3_999)]
     assert cluster.leader.read((b"EVAL_RO", read.encode(), b"0"), 0) == (4_000, 4_000, 3_999)
+
+
+def test_a_fork_is_freed_without_a_search_for_garbage(cluster):
+    incr = script("return redis.call('incr', 'count')")
+    cluster.do(incr)  # makes the Lua, which is kept
+    gc.collect()
+    gc.disable()
+
+    try:
+        finish(Outcomes(cluster.leader, cluster.stamp_ms, ROOM_BYTES).decide([incr]))
+        garbage_count = gc.collect()
+    finally:
+        gc.enable()
+
+    assert 0 == garbage_count
