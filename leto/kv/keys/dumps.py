@@ -44,7 +44,7 @@ from leto.kv.types.by_code import COLLECTIONS
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.log_words import COMMAND_LEVEL
 from leto.resp import INTEGER_MAX, OK, Reply, Request
-from leto.steps import Long, Steps, begin, finish, pieces
+from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, begin, finish, pieces
 
 command = CommandGroup("generic")
 
@@ -69,6 +69,7 @@ _VERSIONS: Final = {STREAM: _NEW, EXPIRING_HASH: 12}  # 12: of 7.4
 
 _BYTES_LIKE_AN_ELEMENT: Final = 64  # of a string, whose checksum takes as long
 _ELEMENT_BYTES: Final = 50  # that an element takes beside its own, at the least
+_OVERHEAD_BYTES_MAX: Final = 300  # that an element takes beside its own, at the most
 _AT_ONCE_BYTES_MAX: Final = 32 * 1024 * 1024  # of a value with 600,000 elements
 _LIBRARY_BYTES_MAX: Final = 64 * 1024 * 1024  # of all sources of one dump
 
@@ -80,6 +81,8 @@ def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
         return None
     if keyspace.command_level >= REDIS_FORM_LEVEL:
         count = len(value) // _BYTES_LIKE_AN_ELEMENT if isinstance(value, bytes) else len(value)
+        if dump_bytes_min(value) > _BYTES_LIKE_AN_ELEMENT * ELEMENTS_AT_ONCE:
+            count = max(count, ELEMENTS_AT_ONCE + 1)  # a few large elements need steps, too
         return keyspace.result_of(_dump_for_redis(value), count)
     keyspace.look_at(len(value) // BYTES_AT_A_LOOK if isinstance(value, bytes) else 10 * len(value))
     if isinstance(value, bytes):
@@ -88,6 +91,13 @@ def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
     if not value.accepts(strings):
         return errors.NOT_DUMPED  # rather than bytes that RESTORE would refuse
     return dump_strings(value.code, strings)
+
+
+def dump_bytes_min(value: Value | None) -> int:
+    """A low estimate of the size of a value's dump."""
+    if value is None or isinstance(value, bytes):
+        return len(value or b"")
+    return value.size_bytes - len(value) * _OVERHEAD_BYTES_MAX
 
 
 def _dump_for_redis(value: Value) -> Steps[Reply]:

@@ -5,6 +5,7 @@ from leto.kv import KeyValueMachine
 from leto.kv.rdb.checksum import crc64
 from leto.log_words import COMMAND_LEVEL
 from leto.resp import OK, ErrorReply
+from leto.steps import Long
 
 WRITES = [
     b"SET k text",
@@ -28,6 +29,13 @@ def new_machine():
     machine = KeyValueMachine()
     machine.apply((b"DATABASE", b"0", b"LEVEL", b"%d" % COMMAND_LEVEL), 0)
     return machine
+
+
+def test_a_few_large_elements_are_dumped_in_steps():
+    machine = new_machine()
+    machine.apply((b"RPUSH", b"k", *[bytes(2**20)] * 2), 0)
+
+    assert isinstance(machine.begin_read((b"DUMP", b"k"), 0), Long)
 
 
 def test_a_node_that_speaks_an_older_level_refuses_what_its_cluster_cannot_read():
