@@ -8,6 +8,7 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.log_words import COMMAND_LEVEL, LEVEL, internal
 from leto.resp import RESP2, RESP3
+from tests.leto.kv.test_scripts import Leader
 from tests.support.random_requests import random_request
 from tests.support.redis_agreement import Redis, agree, as_read, execute
 
@@ -118,6 +119,38 @@ def test_places_in_polygons_are_those_of_todays_valkey(todays_valkey, protocol):
         area = (b"BYPOLYGON", b"%d" % count, *vertices, b"ASC", b"WITHDIST")
         request = (b"GEOSEARCH", b"places", *area)
         assert server.call(*request) == as_read(machine.read(request, 0), protocol), request
+
+    server.close()
+
+
+@pytest.mark.parametrize("protocol", [RESP2, RESP3])
+def test_a_scan_without_scores_is_that_of_todays_valkey(todays_valkey, protocol):
+    server, machine, rng = Redis(todays_valkey, protocol), KeyValueMachine(), random.Random(1)
+    server.call(b"FLUSHALL")
+    options = [b"NOSCORES", b"noscores", b"MATCH a*", b"COUNT 100", b"COUNT 0", b"MATCH"]
+
+    for _ in range(100):
+        write = (b"ZADD", b"z", b"%d" % rng.randrange(9), bytes(rng.choices(b"ab", k=2)))
+        assert server.call(*write) == machine.apply(write, 0)
+        words = b" ".join(rng.choices(options, k=rng.randint(1, 3))).split()
+        request = (b"ZSCAN", rng.choice([b"z", b"z", b"missing"]), b"0", *words)
+        expected, actual = server.call(*request), as_read(machine.read(request, 0), protocol)
+        assert agree(b"ZSCAN", expected, actual), (request, expected, actual)
+
+    server.close()
+
+
+def test_a_script_may_call_blocking_pops_which_do_not_wait(todays_redis):
+    server, leader = Redis(todays_redis, RESP2), Leader(COMMAND_LEVEL)
+    server.call(b"FLUSHALL")
+    pops = b"""BLPOP l 0, BRPOP none l 0, BLMOVE l m LEFT RIGHT 0, BRPOPLPUSH l m 0, BLMPOP 0 1 l LEFT,
+        BZPOPMIN z 0, BZPOPMAX z 0, BZMPOP 0 1 z MIN"""
+    fill = b"RPUSH l a b c d e f, ZADD z 1 a 2 b 3 c 4 d"
+    lines = b",".join([pops, fill, pops, b"LRANGE l 0 -1, LRANGE m 0 -1, ZRANGE z 0 -1"])
+
+    for line in lines.split(b","):
+        request = (b"EVAL", b"return redis.call(unpack(ARGV))", b"0", *line.split())
+        assert server.call(*request) == as_read(leader.do(*request), RESP2), line
 
     server.close()
 

@@ -19,8 +19,9 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.table import Command, Kind, find_command, help_or_error
 from leto.kv.errors import CommandError, reply_of, required
+from leto.kv.keys.dumps import dump_bytes_min
 from leto.kv.lua import FLAGS, Exceeded, Ran, Sandbox, compile_script
-from leto.kv.lua.interpreter import TOO_MANY_ALIKE, Interpreter
+from leto.kv.lua.interpreter import MEMORY_BYTES_MAX, TOO_MANY_ALIKE, Interpreter
 from leto.kv.lua.sandbox import Compiled
 from leto.kv.lua.sources import Sources
 from leto.kv.requests.blocking import has_to_wait
@@ -44,6 +45,7 @@ _UNKNOWN: Final = ErrorReply("ERR Unknown Redis command called from script")
 _WRONG_ARITY: Final = ErrorReply("ERR Wrong number of args calling Redis command from script")
 _NOT_ALLOWED: Final = ErrorReply("ERR This Redis command is not allowed from script")
 _READ_ONLY: Final = ErrorReply("ERR Write commands are not allowed from read-only scripts.")
+_TOO_LARGE_TO_DUMP: Final = ErrorReply("ERR the value is too large for DUMP in a script")
 _NO_SCRIPT: Final = ErrorReply("NOSCRIPT No matching script. Please use EVAL.")
 _NO_SUCH_SCRIPT: Final = ErrorReply("NOSCRIPT No matching script.")
 
@@ -265,11 +267,13 @@ class Running:
             return _WRONG_ARITY
         if command.name in _ANSWERED_HERE:
             return self._answer(command.name, request)
-        if not command.is_executed or "noscript" in command.flags:
+        # As in a transaction, a blocking pop does not wait. Earlier releases, like Redis 7.0, refuse it.
+        is_pop = command.is_blocking and command.group != "stream" and not self.is_logged
+        if not command.is_executed or ("noscript" in command.flags and not is_pop):
             return _NOT_ALLOWED
         if command.name == "session" and not self.is_logged and runs_script(request):
             return _NOT_ALLOWED
-        if command.is_blocking and has_to_wait(request):
+        if command.is_blocking and not is_pop and has_to_wait(request):
             name = request[0].decode("utf-8", "surrogateescape")
             return ErrorReply(f"ERR {name} command is not allowed with BLOCK option from scripts")
         if command.kind is Kind.WRITE and not self._may_write:
@@ -280,6 +284,9 @@ class Running:
         if self._databases.show_call is not None:
             self._databases.show_call(self._number, request)
         keyspace = self._databases[self._number]
+        is_dump = command.name == "dump" and not self.is_logged
+        if is_dump and dump_bytes_min(keyspace.get(request[1])) > MEMORY_BYTES_MAX:
+            return _TOO_LARGE_TO_DUMP  # now, and not after seconds of work on its checksum
         before = keyspace.looked_at
         reply = self._execute(self._number, request)
         if not self.is_logged:

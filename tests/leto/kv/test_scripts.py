@@ -79,6 +79,15 @@ def test_a_script_that_reads_much_gets_its_answer_or_an_error(leader, kind, coun
     assert leader.eval("return 'served'") == b"served"
 
 
+def test_a_script_is_refused_a_dump_that_it_could_not_hold_before_the_dump_is_made():
+    leader = Leader()
+    leader.do("RPUSH", "list", *[bytes(MIB)] * 500)
+
+    answer = leader.eval("return redis.pcall('DUMP', 'list')")
+
+    assert ErrorReply("ERR the value is too large for DUMP in a script") == answer
+
+
 @pytest.mark.parametrize("size", [63 * MIB, 100 * MIB, 200 * MIB])
 def test_a_script_with_large_arguments_gets_its_answer_or_an_error(leader, size):
     answer = leader.eval("return #ARGV[1]", bytes(size))
