@@ -4,8 +4,8 @@ Reading order: `types`, `entries`, `configuration`, `messages`, `events`, `trace
 `actions`, `config`, `errors` say what there is; `log`, `write_lane`, `progress`, `read_queue`,
 `snapshot_work`, `roles`, `state` hold it; `reception`, `role_changes`, `appending`,
 `election`, `replication`, `commitment`, `snapshots`, `snapshot_sending`,
-`snapshot_receiving`, `membership`, `transfer`, `reads`, `leases`, `recovery`, `failure`
-are the rules; `boot` is the beginning, `node` the door, `status` the window.
+`snapshot_receiving`, `membership`, `transfer`, `reads`, `leases`, `recovery`, `division`,
+`failure` are the rules; `boot` is the beginning, `node` the door, `status` the window.
 """
 
 from leto.raft.config import Config

@@ -29,6 +29,9 @@ class MemberRole(Enum):
     VOTER = "voter"
     LEARNER = "learner"  # receives the log, has no vote (§4.2.1 "non-voting")
     JOINING = "joining"  # a learner that the leader promotes once it has caught up
+    DIVIDING = (
+        "dividing"  # a learner that is about to leave for a new cluster: `leto.raft.division`
+    )
 
 
 @attrs.frozen(kw_only=True)
@@ -125,6 +128,7 @@ class Configuration:
     voters: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     everyone: tuple[Member, ...] = attrs.field(init=False, eq=False, repr=False)
     """The members, and the voters that are leaving."""
+    dividing: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     _outgoing_voters: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     _by_id: dict[NodeId, Member] = attrs.field(init=False, eq=False, repr=False)
     _priorities_above: dict[NodeId, int] = attrs.field(init=False, eq=False, repr=False)
@@ -135,6 +139,8 @@ class Configuration:
         leaving = (member for member in self.outgoing if member.node_id not in staying)
         object.__setattr__(self, "voters", _voters_of(self.members))
         object.__setattr__(self, "everyone", (*self.members, *leaving))
+        dividing = [m.node_id for m in self.members if m.role is MemberRole.DIVIDING]
+        object.__setattr__(self, "dividing", tuple(dividing))
         object.__setattr__(self, "_outgoing_voters", _voters_of(self.outgoing))
         object.__setattr__(self, "_by_id", by_id)
         priorities = {member.priority for member in self.members}

@@ -179,8 +179,21 @@ class EntriesRead:
     entries: tuple[Entry, ...]
 
 
+@attrs.define(kw_only=True)
+class Divided:
+    """In place of `Applied`: the entry at `index` has made this node a voter of a new cluster.
+
+    The driver has applied no later entry. It passes no more messages between this node and the old cluster, and none to
+    the new one before the next `Write` is durable. See `leto.raft.division`.
+    """
+
+    index: Index
+    cluster_id: int
+    first_command: bytes  # of the new cluster's log; equal on all its nodes
+
+
 AnswerToOrder: TypeAlias = (
-    Written | Applied | SnapshotTaken | SnapshotRestored | SnapshotChunkRead | EntriesRead
+    Written | Applied | Divided | SnapshotTaken | SnapshotRestored | SnapshotChunkRead | EntriesRead
 )
 """What a driver tells only when the node has ordered it."""
 
@@ -198,6 +211,7 @@ Event: TypeAlias = (
     | Written
     | WriteFailed
     | Applied
+    | Divided
     | SnapshotTaken
     | SnapshotRestored
     | SnapshotChunkRead

@@ -157,6 +157,8 @@ def _misfit(
         refusal = _misfit_of_one(configuration, change)
         if refusal is not None:
             return refusal
+        if isinstance(change, ChangeRole) and not _may_take_role(configuration, change):
+            return Refusal.DIVISION_PENDING
         configuration = configuration.with_change(change)
     if not configuration.voters:
         return Refusal.LAST_VOTER
@@ -184,6 +186,11 @@ def _misfit_of_one(configuration: Configuration, change: ConfigurationChange) ->
             return Refusal.NOT_A_MEMBER if configuration.member(node_id) is None else None
         case _:
             assert_never(change)
+
+
+def _may_take_role(configuration: Configuration, change: ChangeRole) -> bool:
+    """A dividing member never gets a vote: it may drop entries that it has acknowledged."""
+    return change.node_id not in configuration.dividing or change.role is MemberRole.LEARNER
 
 
 def _clashes(configuration: Configuration, new: Member) -> bool:

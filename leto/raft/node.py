@@ -11,7 +11,7 @@ Responsible for the order in which things are considered, which is fixed:
 It holds no rule of its own beyond that order. Reading order of the rules:
 `reception`, `role_changes`, `election`, `replication`, `commitment`, `snapshots`,
 `snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`, `reads`, `leases`,
-`recovery`, `failure`.
+`recovery`, `division`, `failure`.
 """
 
 import warnings
@@ -21,6 +21,7 @@ from typing import Final
 
 from leto.raft import (
     commitment,
+    division,
     election,
     failure,
     membership,
@@ -44,6 +45,7 @@ from leto.raft.events import (
     CommandsProposed,
     ConfigurationForced,
     DiskRoomChanged,
+    Divided,
     EntriesRead,
     Event,
     MessageReceived,
@@ -209,6 +211,7 @@ class Node:
             ChangeRequested: partial(membership.on_change_requested, state),
             TransferRequested: partial(transfer.on_transfer_requested, state),
             ConfigurationForced: partial(recovery.on_configuration_forced, state),
+            Divided: partial(division.on_divided, state),
             PeerGone: partial(election.on_peer_gone, state),
             DiskRoomChanged: self._on_disk_room_changed,
             WriteFailed: partial(failure.fall_silent, state),

@@ -184,6 +184,12 @@ def give_up_leading(state: State, leader: Leader) -> None:
             _refuse(state, reader, Refusal.NOT_LEADER)
 
 
+def give_up_readable(state: State) -> None:
+    """Refuse the reads that wait until their index is applied."""
+    while state.readable:
+        _refuse(state, state.readable.popleft().request_id, Refusal.NOT_LEADER)
+
+
 def follow_another(state: State) -> None:
     """The leader changed: ask the new one, or refuse while there is none."""
     reads = state.follower_reads

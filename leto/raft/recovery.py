@@ -96,15 +96,21 @@ def _objection(state: State, survivors: tuple[NodeId, ...]) -> Refusal | None:
     members = _known(state, survivors)
     if len(members) < len(set(survivors)):
         return Refusal.NOT_A_MEMBER
+    if any(member.role is MemberRole.DIVIDING for member in members):
+        return Refusal.DIVISION_PENDING  # it may drop entries that it has acknowledged
     if not Configuration(members).has_distinct_members:
         return Refusal.ALREADY_MEMBER  # one is to take the other's place
     return Refusal.CANNOT_LEAD if state.node_id not in survivors else None
 
 
 def _configuration_of(state: State, survivors: tuple[NodeId, ...]) -> Configuration:
-    """Each has a vote, even a learner, or a voter on its way out: they may be all there is."""
-    members = _known(state, survivors)
-    return Configuration(tuple(_restored(state, member) for member in members), is_forced=True)
+    """Each has a vote, even a learner, or a voter on its way out: they may be all there is.
+
+    Dividing members stay as they are: they may still have to hear that their entry is committed.
+    """
+    voters = [_restored(state, member) for member in _known(state, survivors)]
+    dividing = [m for m in state.configuration.members if m.role is MemberRole.DIVIDING]
+    return Configuration((*voters, *dividing), is_forced=True)
 
 
 def _known(state: State, survivors: tuple[NodeId, ...]) -> tuple[Member, ...]:

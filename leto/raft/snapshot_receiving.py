@@ -42,6 +42,10 @@ def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) 
         work.receiving = None
         attest_installed(state, sender, message.transfer, mark)
         return
+    if state.node_id in state.configuration.dividing and not mark.configuration.member(
+        state.node_id
+    ):
+        return  # the cluster has given this node up, and the snapshot may replace the dividing entry
     if work.naming is not None or not state.has_disk_room:
         return  # one at a time, and while there is room; the leader asks again
     if work.receiving is None or work.receiving.snapshot != mark:

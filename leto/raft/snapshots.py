@@ -90,6 +90,10 @@ def _take(state: State) -> None:
         # would take the removal for an admission that was lost, and ask for another one.
         _refuse_requests(state, Refusal.NOT_A_MEMBER)
         return
+    if configuration.dividing:
+        # Dividing members need the log's entries: see `leto.raft.division`.
+        _refuse_requests(state, Refusal.DIVISION_PENDING)
+        return
     state.snapshots.taking = Taking(last_included, configuration)
     state.applied_bytes = 0
     state.trace(SnapshotOrdered, last_included)

@@ -86,6 +86,10 @@ class WriteLane:
         """A snapshot is to be named."""
         self._write().snapshot = mark
 
+    def record_cluster(self, cluster_id: int) -> None:
+        """The log belongs to another cluster from now on."""
+        self._write().cluster_id = cluster_id
+
     def issue(self, last_index: Index, now: Micros) -> Write | None:
         """What has been recorded, as one write; None if nothing was."""
         write = self.coming

@@ -16,6 +16,7 @@ from leto.wal.frames import SegmentReader, segment_name
 from leto.wal.image import LogImage
 from leto.wal.old_entries import Places
 from leto.wal.records import NOWHERE, ClusterJoined, Position, SegmentHead
+from leto.wire.values import ClusterId
 
 
 @attrs.define
@@ -84,8 +85,9 @@ class Chain:
         assert self.head is not None, "a segment begins with a head"
         assert self.image is not None, "a head begins an image"
         self.last_sequence += 1
+        if record.cluster_id is not None:
+            self.head = attrs.evolve(self.head, cluster_id=ClusterId(record.cluster_id))
         if isinstance(record, ClusterJoined):
-            self.head = attrs.evolve(self.head, cluster_id=record.cluster_id)
             return None
         reason = self.image.replay(record)
         self.places.note(record, at.segment, at.offset)

@@ -288,6 +288,8 @@ class WriteAheadLog:
             self._hard_state = write.hard_state
         if write.truncate_from is not None:
             self._last_index = write.truncate_from - 1
+        if write.cluster_id is not None:
+            self._head = attrs.evolve(self._head, cluster_id=ClusterId(write.cluster_id))
         if write.entries:
             self._last_index = write.entries[-1].id.index
             newest = self._segments[-1]

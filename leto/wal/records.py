@@ -110,6 +110,7 @@ _WRITE_NUMBERS: Final = Struct(">BQBQ")  # kind, seq, what it has, truncate from
 _HAS_HARD_STATE: Final = 1
 _HAS_TRUNCATION: Final = 2
 _HAS_SNAPSHOT: Final = 4
+_HAS_CLUSTER: Final = 8
 
 
 def encode_record(record: Record) -> Parts:
@@ -145,6 +146,7 @@ def _put_write(write: Write) -> Parts:
         _HAS_HARD_STATE * (write.hard_state is not None)
         | _HAS_TRUNCATION * (write.truncate_from is not None)
         | _HAS_SNAPSHOT * (write.snapshot is not None)
+        | _HAS_CLUSTER * (write.cluster_id is not None)
     )
     parts: Parts = [_WRITE_NUMBERS.pack(_WRITE, write.seq, has, write.truncate_from or 0)]
     if write.hard_state is not None:
@@ -152,6 +154,8 @@ def _put_write(write: Write) -> Parts:
     put_entries(parts, write.entries)
     if write.snapshot is not None:
         put_mark(parts, write.snapshot)
+    if write.cluster_id is not None:
+        parts.append(U64.pack(write.cluster_id))
     return parts
 
 
@@ -163,6 +167,7 @@ def _read_write(reader: Reader) -> Write:
         truncate_from=truncate_from if has & _HAS_TRUNCATION else None,
         entries=read_entries(reader),
         snapshot=read_mark(reader) if has & _HAS_SNAPSHOT else None,
+        cluster_id=reader.number(U64) if has & _HAS_CLUSTER else None,
     )
 
 

@@ -57,7 +57,7 @@ _NOOP: Final = 0
 _COMMAND: Final = 1
 _CONFIGURATION: Final = 2
 
-_ROLES: Final = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING)
+_ROLES: Final = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING, MemberRole.DIVIDING)
 _ROLE_NUMBERS: Final = {role: number for number, role in enumerate(_ROLES)}
 
 

@@ -60,7 +60,7 @@ HEAD, MEMBER = ALONE[:5], ALONE[7:-2]
         (read_hard_state, bytes(8) + b"\x04" + bytes(8), "a hard state has the flags 0x4"),
         (read_entries, U32.pack(2**32 - 1) + bytes(100), "4294967295 items announced"),
         (read_entries, NOOP[:20] + b"\x09" + NOOP[21:], "kind 9"),
-        (read_configuration, HEAD + U16.pack(1) + U64.pack(1) + b"\x03" + bytes(10), "role 3"),
+        (read_configuration, HEAD + U16.pack(1) + U64.pack(1) + b"\x04" + bytes(10), "role 4"),
         (read_configuration, HEAD + U16.pack(2) + MEMBER * 2 + U16.pack(0), "not in order"),
     ],
 )
