@@ -86,7 +86,7 @@ imports:
 ON_COMPILED := tests/released tests/scripts/test_scripts.py \
 	tests/examples/test_counters.py tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
 	tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire tests/leto/server/test_server.py \
-	tests/leto/server/clients tests/leto/server/host tests/leto/server/keys tests/leto/server/log
+	tests/leto/server/clients tests/leto/server/groups tests/leto/server/host tests/leto/server/keys tests/leto/server/log
 # tcc takes seconds where gcc takes minutes; gcc links, since tcc would ask for a stack that runs code.
 TCC := $(wildcard /usr/lib/*/tcc/libtcc1.a)
 QUICKLY := $(if $(TCC),CC=tcc LDSHARED="gcc -shared -z noexecstack -u __va_arg $(TCC)")

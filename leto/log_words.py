@@ -9,7 +9,7 @@ which command level it follows, and a leader takes a newer request only when all
 
 from typing import Final
 
-COMMAND_LEVEL: Final = 4
+COMMAND_LEVEL: Final = 5
 """The level of this version: every command of `leto.kv`, as it is there.
 
 A write that comes after a release begins a new level; so does an option of an older command
@@ -20,6 +20,12 @@ SERVER_WORDS_LEVEL: Final = 2
 """The level of the nodes that know the requests which servers make: these words, `FORWARDED`, `AS`, transactions
 and the words of `leto.kv.machine`.
 """
+
+GROUPS_LEVEL: Final = 5
+"""The level of the nodes that know groups: see `leto.kv.groups`."""
+
+PROGRAMS_LEVEL: Final = 4
+"""The last level that has changed something for the state machines of programs. Their logs need no higher one."""
 
 DATABASE: Final = b"DATABASE"
 LEVEL: Final = b"LEVEL"

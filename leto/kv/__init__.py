@@ -7,7 +7,7 @@ It knows no log, no network and no clock. Reading order:
 - `storage` (where the data is: keyspaces, databases, snapshots), `rdb` (Redis's files)
 - `requests` (what there is to a request beside its command), `lua` (scripts and functions),
   `outcomes` (what the log holds in their place)
-- `users` (who may do what), `events` (what clients hear of keys), `errors`, `digests` (XXH3)
+- `groups` (which group of nodes owns a key), `users` (who may do what), `events` (what clients hear of keys), `errors`, `digests` (XXH3)
 """
 
 # ruff: noqa: F401 - a module that nothing else imports is imported here to declare its commands

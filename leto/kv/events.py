@@ -202,7 +202,8 @@ class KeyspaceEvents:
             self._note(int(request[2]), "g", "move_to", key)
 
     def _note(self, number: int, letter: str, event: str, key: bytes) -> None:
-        if letter in self._wanted:
+        shows = self._machine.keyspace(number).shows
+        if letter in self._wanted and (shows is None or shows(key)):
             self._events.append((number, event, key))
 
     def _note_expired(self, unix_ms: int) -> None:

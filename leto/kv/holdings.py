@@ -6,12 +6,14 @@ and their snapshots. What requests do to them is known to `leto.kv.machine`.
 
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
-from typing import Final
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
+from leto.kv.groups.changes import BEGIN, StoredGroups
 from leto.kv.keys import commands as keys
 from leto.kv.rdb import write_dump
 from leto.kv.storage.content import Content
-from leto.kv.storage.databases import SETTINGS, Databases, let_go
+from leto.kv.storage.databases import LIBRARIES, SETTINGS, Databases, let_go
 from leto.kv.storage.keyspace import Keyspace, Noted
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
@@ -21,14 +23,24 @@ from leto.resp import Request, Simple
 from leto.sessions import SessionTable
 from leto.steps import ELEMENTS_AT_ONCE, Long, Steps
 
+if TYPE_CHECKING:
+    from leto.kv.groups.table import GroupTable
+
 SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024  # about 1 ms of work with small values
 _DIGEST_BYTES: Final = 16
+_SESSION_BITS: Final = (
+    39  # of the ids in one group: all ids fit into the doubles of JavaScript and Lua
+)
 
 
 def _to_the_end(pieces: Iterator[bytes], at_the_end: Callable[[], None]) -> Iterator[bytes]:
     """Yield the pieces, and call `at_the_end` after the last one to free their source."""
     yield from pieces
     at_the_end()
+
+
+def _ignore(_words: Request) -> None:
+    """No door has asked for changes of the groups."""
 
 
 class Holdings:
@@ -44,6 +56,9 @@ class Holdings:
         self._restoring: SnapshotReader | None = None
         self._users_changed: Callable[[int | None], None] = lambda _: None
         self._settings_changed: Callable[[], None] = lambda: None
+        self.groups: GroupTable | None = None  # None while there is one group
+        # Called with the words of each change of the groups; with none after a snapshot.
+        self.groups_changed: Callable[[Request], None] = _ignore
 
     @property
     def settings(self) -> dict[bytes, bytes]:
@@ -53,6 +68,30 @@ class Holdings:
             return {}
         found = {name: settings.get(name) for name in sorted(settings)}
         return {name: value for name, value in found.items() if isinstance(value, bytes)}
+
+    def shared_digests(self) -> tuple[int, ...]:
+        """Digests of the users, the functions and the settings: groups compare them."""
+        functions = settings = 0
+        libraries = self._databases.used(LIBRARIES)
+        for name in sorted(libraries or ()):
+            functions = crc32(self._databases[LIBRARIES].string(name) or b"", functions)
+        for setting in self.settings.items():
+            settings = crc32(b"%b=%b\n" % setting, settings)
+        return self.users.fingerprint, functions, settings
+
+    @property
+    def stored_groups(self) -> StoredGroups:
+        """What the log says of the last division."""
+        return StoredGroups(self._databases)
+
+    def _change_groups(self, words: Request) -> None:
+        stored = self.stored_groups
+        stored.change(self.groups, words)
+        self.groups = groups = stored.read()
+        if words[0] == BEGIN and groups is not None:
+            # No other group has this first slot, so no two groups give out the same id.
+            self._table().number_from(groups.own_slots.start << _SESSION_BITS)
+        self.groups_changed(words)
 
     @property
     def stamp_ms(self) -> int:
@@ -242,6 +281,8 @@ class Holdings:
         self.users.restored()
         self._users_changed(None)
         self._settings_changed()
+        self.groups = self.stored_groups.read()
+        self.groups_changed(())
 
     def _reach_level(self, level: int) -> None:
         self.command_level = self._databases.command_level = level
@@ -255,6 +296,7 @@ class Holdings:
         self.correction_ms = 0
         self._databases.hold_expiry(0)
         self._databases.begin_restore()
+        self.groups = self.stored_groups.read()
         self._sessions.clear()
 
     def digest(self) -> bytes:

@@ -10,6 +10,7 @@ Invariants:
        reply has changed nothing (but for time, which passes anyway).
     2. Keys expire in `apply` and `advance_time` only; a `read` changes nothing that is replicated.
     3. A restored machine behaves in all things like the one that was frozen.
+    4. With several groups, no request reads or changes a key of another group (`leto.kv.groups`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -27,6 +28,9 @@ from leto.kv.commands.table import (
 )
 from leto.kv.errors import CommandError, reply_of
 from leto.kv.events import KeyspaceEvents
+from leto.kv.groups.changes import CHANGE_GROUPS
+from leto.kv.groups.slots import slot_of_transaction
+from leto.kv.groups.table import CROSS_SLOT, GroupTable
 from leto.kv.holdings import Holdings
 from leto.kv.keys.dumps import has_large_value
 from leto.kv.lua import Sandbox
@@ -44,10 +48,11 @@ from leto.kv.requests.envelope import (
     FORWARDED,
     LEAN,
     OUTCOME,
+    RELAYED,
     WATCH,
     in_database,
 )
-from leto.kv.requests.sessions import outcome_in_session, session_reply
+from leto.kv.requests.sessions import outcome_in_session, session_reply, without_key
 from leto.kv.requests.transactions import PIECE_BYTES, TRANSACTION, parts_in, requests_in, token_of
 from leto.kv.storage.chance import Chance
 from leto.kv.storage.content import Content
@@ -61,11 +66,12 @@ from leto.kv.storage.databases import (
 )
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.users import User, Users
-from leto.log_words import CLOCK, DATABASE, LEVEL
+from leto.log_words import CLOCK, COMMAND_LEVEL, DATABASE, GROUPS_LEVEL, LEVEL
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, read_reply
 from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, finish, pieces, whole
 
 _NOT_READ: Final = "what changes the state goes through the log"
+_NOT_LOCAL: Final = ErrorReply("ERR Script attempted to access a non local key in a cluster node")
 _PUBLISHING: Final = frozenset({b"PUBLISH", b"SPUBLISH"})
 _REQUESTS_PER_STEP: Final = 1_000  # of a transaction
 _WORDS_PER_STEP: Final = 3_000  # of what a script has done
@@ -99,6 +105,7 @@ class KeyValueMachine(Holdings):
     """The databases, and the commands that act on them."""
 
     # How the log knows this machine: see `leto.server.log.machine`.
+    newest_level = COMMAND_LEVEL
     takes_levels = True
     upgrades_itself = False  # once nodes use new commands, none can go back: the operator decides
     tickets_level = 1
@@ -113,6 +120,7 @@ class KeyValueMachine(Holdings):
         super().__init__(databases, users)
         self._sandbox = sandbox or Sandbox()
         self.publish: Publish = lambda _channel, _message, _is_sharded: 0  # see `serve_clients`
+        self.tell_published: Callable[[Request], None] | None = None  # for other groups
         self._scripts = Scripts(self._databases, self._sandbox)
         self._libraries = Libraries(self._databases, self._sandbox)
         self._chance = Chance()  # of reads: not replicated
@@ -143,6 +151,8 @@ class KeyValueMachine(Holdings):
         keyspace = self._databases.first
         if stamp_ms + self.correction_ms > keyspace.stamp_ms:
             self._databases.advance_time(stamp_ms + self.correction_ms)
+        if self.groups is not None and (objection := self.groups.objection_to(request)):
+            return objection
         try:
             if request[0] == DATABASE:
                 if request[2].upper() not in _PUBLISHING:
@@ -209,7 +219,15 @@ class KeyValueMachine(Holdings):
             return self._repeat(request)
         if request[0] == COMPARE:
             return Long(self._compare(request))
+        if request[0] == CHANGE_GROUPS:
+            self._change_groups(request[1:])
+            return OK
+        if request[0] == RELAYED:
+            self.publish(request[2], request[3], request[1].upper() == b"SPUBLISH")
+            return OK
         execute: Execute = self._execute_inner
+        if self.groups is not None:
+            execute = partial(_execute_own, self.groups, execute)
         if self.command_level < NEWEST_OPTIONS_LEVEL:
             execute = partial(self._execute_known, execute)
         if request[0] == LEAN:
@@ -240,6 +258,8 @@ class KeyValueMachine(Holdings):
             return command.across(self._databases, number, request, self.unix_ms)
         if command.kind is not Kind.WRITE:
             return errors.not_for_log(command.name)
+        if self.command_level >= GROUPS_LEVEL:
+            request = without_key(request)
         return session_reply(self._table(), request, lambda inner: whole(execute(number, inner)))
 
     def _correct_time_in_steps(self, correction_ms: int) -> Steps[Reply]:
@@ -279,7 +299,7 @@ class KeyValueMachine(Holdings):
         fork = KeyValueMachine(self._databases.fork(), self.users, self._sandbox)
         fork.correction_ms, fork.command_level = self.correction_ms, self.command_level
         fork._is_noting = True
-        fork._origin = self._sessions
+        fork._origin, fork.groups = self._sessions, self.groups
         fork._chance = self._chance
         return fork
 
@@ -368,6 +388,8 @@ class KeyValueMachine(Holdings):
 
     def _publish(self, command: Command, request: Request) -> int:
         _, channel, message = request
+        if self.tell_published is not None:
+            self.tell_published(request)
         return self.publish(channel, message, command.name == "spublish")
 
     def _forwarded(self, number: int, request: Request) -> Reply | Long[Reply]:
@@ -378,6 +400,10 @@ class KeyValueMachine(Holdings):
 
     def _transact(self, watched: bytes, requests: bytes) -> Steps[Reply]:
         """Execute every command of a transaction, or none."""
+        if self.groups is not None:
+            slot = yield from slot_of_transaction(watched, requests)
+            if objection := self.groups.objection_to_slot(slot):
+                return objection
         for part in parts_in(watched):
             if not self._are_as_watched(part):
                 return NULL_ARRAY
@@ -417,6 +443,8 @@ class KeyValueMachine(Holdings):
         """As `read`, but what takes long is left to be done in steps, whatever changes meanwhile."""
         assert self._restoring is None, "half a snapshot is not read"
         unix_ms = max(unix_ms, self.unix_ms)
+        if self.groups is not None and (objection := self.groups.objection_to(request)):
+            return objection
         try:
             if request[0] == DATABASE:
                 return self._read(int(request[1]), request[2:], unix_ms)
@@ -439,6 +467,10 @@ class KeyValueMachine(Holdings):
         """Answer a read of a client whose database has that number."""
         if request[0] == TRANSACTION:
             _, watched, requests, *_ = request
+            if self.groups is not None:
+                slot = finish(slot_of_transaction(watched, requests))
+                if objection := self.groups.objection_to_slot(slot):
+                    return objection
             if not self.is_as_watched(watched):
                 return NULL_ARRAY
             # All look now: what takes steps goes on with the values as they are.
@@ -460,9 +492,9 @@ class KeyValueMachine(Holdings):
         def read(number: int, inner: Request) -> Reply:
             return whole(reply_of(self._read, number, inner, unix_ms))
 
-        execute: Execute = read
+        execute: Execute = read if self.groups is None else partial(_execute_own, self.groups, read)
         if request[0] == AS_USER:
-            execute, request = self._as_user(request[1], read), request[2:]
+            execute, request = self._as_user(request[1], execute), request[2:]
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return command
@@ -552,6 +584,16 @@ class KeyValueMachine(Holdings):
     def take_apart(self, number: int, request: Request) -> tuple[Blocking, int] | ErrorReply:
         """Read a blocking command of a client that begins to wait now: see `blocking`."""
         return reply_of(take_apart, self._databases[number], request)
+
+
+def _execute_own(
+    groups: GroupTable, execute: Execute, number: int, request: Request
+) -> Reply | Long[Reply]:
+    """Execute a command of a script, unless its keys belong to another group: the script has not declared them."""
+    objection = groups.objection_to(request)
+    if objection is None:
+        return execute(number, request)
+    return objection if objection is CROSS_SLOT else _NOT_LOCAL
 
 
 def _tokens_of(keyspace: Keyspace, keys: Request) -> Steps[Reply]:

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto.kv import errors
 from leto.kv.commands.table import command_for
+from leto.kv.groups.slots import slot_in, slot_of_transaction
 from leto.kv.lua import TOO_MANY_ALIKE
 from leto.kv.requests.effects import runs_script
 from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, OUTCOME, command_in
@@ -91,6 +92,13 @@ class Outcomes:
         number, inner = (request[1], request[2:]) if request[0] == DATABASE else (b"0", request)
         if inner[0] == FORWARDED:
             inner = inner[2:]
+        if (groups := self._fork.groups) is not None:
+            is_one = inner[0] != TRANSACTION
+            slot = slot_in(inner) if is_one else (yield from slot_of_transaction(*inner[1:3]))
+            if objection := groups.objection_to_slot(slot):
+                return _outcome(
+                    objection
+                )  # without its session, which must not remember this answer
         if inner[0] != TRANSACTION:
             return (yield from self._run((DATABASE, number, *inner)))
         name, watched, commands, *rest = inner

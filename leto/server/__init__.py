@@ -3,7 +3,8 @@
 A node has three layers, and each knows only those below it:
 
 - the doors, through which others use the log: `clients` (their connections), `admin` (questions and orders
-  for the node itself), `keys` (requests for keys and values), `program` (the program around the node)
+  for the node itself), `keys` (requests for keys and values), `groups` (the other groups of a cluster that has
+  divided), `program` (the program around the node)
 - `log`: one replicated log, from a request to its result
 - `host`: time, connections, the disk, and links to other nodes
 

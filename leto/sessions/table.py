@@ -141,6 +141,10 @@ class SessionTable:
         self._sessions[session_id] = LiveSession(session_id, self._stamp_ms, self._generation)
         return session_id
 
+    def number_from(self, first_id: int) -> None:
+        """Give later sessions ids from `first_id` on: another table goes on with the lower ones."""
+        self._registered = max(self._registered, first_id - 1)
+
     def close(self, session_id: int) -> Verdict:
         """End a session."""
         session = self._sessions.pop(session_id, None)

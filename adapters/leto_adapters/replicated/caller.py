@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
-from leto.log_words import COMMAND_LEVEL
+from leto.log_words import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
 from leto.replicated.machine import common_of
 from leto.server.program import Answered
@@ -121,7 +121,7 @@ class Caller:
 
     async def upgrade(self) -> None:
         """Let the machine hold values as this release does, if an earlier one began its log and all nodes are new."""
-        if self.machine.version and self.machine.command_level < COMMAND_LEVEL:
+        if self.machine.version and self.machine.command_level < PROGRAMS_LEVEL:
             await self.node.ask(self._calls.say_version)
 
     async def read(self, look: Callable[[], ResultT], policy: ReadPolicy) -> ResultT:

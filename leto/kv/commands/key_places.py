@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from leto.resp import MapReply, Reply, Request, SetReply, Simple
+from leto.resp import MapReply, Reply, Request, SetReply, Simple, parse_integer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -40,7 +40,7 @@ class KeyPlace:
         """Pick these keys out of a command's words; None if they cannot be there."""
         first = self._behind_keyword(words, lengths) if self.keyword else self.first
         if self.is_counted:
-            count = int(words[first]) if words[first].isdigit() else 0
+            count = max(parse_integer(words[first]) or 0, 0)
             keys = words[first + 1 : first + 1 + count * self.step : self.step]
             return keys if len(keys) == count else None
         after = len(words) + self.last + 1 if self.last < 0 else first + self.last + 1

@@ -16,7 +16,7 @@ from leto.kv.keys.glob import PATTERN_BYTES_MAX, fitting
 from leto.kv.storage.chance import Chance
 from leto.kv.storage.keyspace import Keyspace, Value
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, Simple
-from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Long, Steps
+from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Long, Steps, pieces
 
 command = CommandGroup("generic", level=1)
 server_command = CommandGroup("server", level=1)
@@ -159,8 +159,19 @@ def type_of(value: Value | None) -> Simple:
 
 
 @server_command("DBSIZE", "readonly fast @keyspace; 1.0.0", "Count the keys")
-def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply:
-    return keyspace.key_count
+def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+    if keyspace.shows is None:
+        return keyspace.key_count
+    return keyspace.result_of(_count_shown(keyspace.view()), keyspace.key_count)
+
+
+def _count_shown(keyspace: Keyspace) -> Steps[Reply]:
+    """Count the keys without those of other groups, which are not all deleted yet."""
+    count = 0
+    for piece in pieces(iter(keyspace)):
+        count += len(piece)
+        yield
+    return count
 
 
 @command("RANDOMKEY", "readonly; 1.0.0", "Return a random key").draws

@@ -61,6 +61,8 @@ def _write_parts(databases: FrozenDatabases) -> Iterator[bytes]:
 
 def _write_keys(keys: FrozenKeyspace) -> Iterator[bytes]:
     for key, value, due_ms in keys.entries():
+        if keys.shows is not None and not keys.shows(key):
+            continue  # another group has the current value
         due = b"" if due_ms is None else b"%c%b" % (Code.DUE_MS, due_ms.to_bytes(8, "little"))
         head = b"%b%c%b" % (due, form_of(value), encode_string(key))
         if isinstance(value, bytes):

@@ -13,15 +13,22 @@ from leto.kv.types.bits import NEWEST_OPERATIONS
 from leto.kv.types.matching import MATCHING
 from leto.kv.types.streams.commands import has_newest_options
 from leto.kv.types.streams.reading import claims
-from leto.log_words import SERVER_WORDS_LEVEL
+from leto.log_words import GROUPS_LEVEL, SERVER_WORDS_LEVEL
 from leto.resp import ErrorReply, Request
 
 _AGGREGATE_COUNT: Final = (b"AGGREGATE", b"COUNT")
+_LENGTHS_WITH_KEY: Final = {b"REGISTER": 4, b"CLOSE": 5}
 
 
 def performed_by(request: Request) -> Request:
     """The command that SESSION PERFORM is to perform; empty for other subcommands."""
     return request[len(("SESSION", "PERFORM", "session", "number", "waiting-from")) :]
+
+
+def key_of_session(request: Request) -> bytes | None:
+    """The key after FOR in SESSION REGISTER and SESSION CLOSE, if there is one."""
+    length = _LENGTHS_WITH_KEY.get(request[1].upper())
+    return request[-1] if len(request) == length and request[-2].upper() == b"FOR" else None
 
 
 def level_of(request: Request) -> int:
@@ -35,6 +42,8 @@ def level_of(request: Request) -> int:
     match asked.name, request:
         case "session|perform", _ if performed := performed_by(request):
             return level_of(performed)
+        case "session|register" | "session|close", _ if key_of_session(request) is not None:
+            return GROUPS_LEVEL
         case ("restore", (_, _, _, dump, *_)) | ("function|restore", (_, _, dump, *_)):
             return max(command.level, level_of_dump(dump))
         case "set", _ if len(request) > 3:  # noqa: PLR2004 - with options

@@ -33,6 +33,9 @@ CHANGE_USERS: Final = b"USERS"
 CHANGE_SETTINGS: Final = b"SETTINGS"
 """`DATABASE 0 SETTINGS name value [name value ...]`: what CONFIG SET sets for all nodes; of level 3."""
 
+RELAYED: Final = b"RELAYED"
+"""`DATABASE 0 RELAYED (PUBLISH | SPUBLISH) channel message`: a message of another group's client; of level 5."""
+
 _ALL: Final = frozenset([DATABASE, FORWARDED, LEAN, AS_USER])
 
 

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from leto.kv import errors
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
-from leto.kv.requests.effects import performed_by
+from leto.kv.requests.effects import key_of_session, performed_by
 from leto.resp import (
     OK,
     RESP3,
@@ -33,13 +33,17 @@ Execute: TypeAlias = Callable[[Request], Reply]
 
 command = CommandGroup("session", level=1)
 command("SESSION", "write; 0.1.0", "Perform commands exactly once")
-command("SESSION REGISTER", "denyoom; 0.1.0", "Open a session and return its id")
+command(
+    "SESSION REGISTER [FOR key-name]",
+    "denyoom; 0.1.0",
+    "Open a session and return its id; with FOR, in the group that owns the key",
+)
 command(
     "SESSION PERFORM session number waiting-from command [arg ...]",
     "denyoom; 0.1.0",
     "Perform a write once, however often it is sent",
 )
-command("SESSION CLOSE session", "0.1.0", "Close a session")
+command("SESSION CLOSE session [FOR key-name]", "0.1.0", "Close a session")
 command(
     "FORWARDED ticket command [arg ...]",
     "write denyoom noscript no_multi; 0.2.0",
@@ -59,6 +63,11 @@ def session_reply(table: SessionTable, arguments: Request, execute: Execute) -> 
             return _close(table, arguments[2])
         case _:
             return help_or_error(arguments)
+
+
+def without_key(arguments: Request) -> Request:
+    """SESSION REGISTER or CLOSE without `FOR key`, which only chooses the group."""
+    return arguments[:-2] if key_of_session(arguments) is not None else arguments
 
 
 def place_of(arguments: Request) -> tuple[int, int, int] | ErrorReply:

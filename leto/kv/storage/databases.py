@@ -21,6 +21,7 @@ SCRIPTS: Final = DATABASE_COUNT  # where the sources of scripts are, by their di
 LIBRARIES: Final = SCRIPTS + 1  # and those of libraries of functions, by their name
 USERS: Final = LIBRARIES + 1  # where the users are, by name
 SETTINGS: Final = USERS + 1  # and what CONFIG SET has set for the whole cluster
+GROUPS: Final = SETTINGS + 1  # and which group owns which slots: see `leto.kv.groups.changes`
 
 _DELETES: Final = frozenset({b"DEL", b"del", b"UNLINK", b"unlink"})
 _DELETED_AT_ONCE: Final = 1_000  # keys
@@ -109,10 +110,10 @@ class Databases:
         self.tell_flushed: TellFlushed = lambda _command, _key_count: None
 
     def __getitem__(self, number: int) -> Keyspace:
-        """Return the keyspace of a number; `SETTINGS` is the last."""
+        """Return the keyspace of a number; `GROUPS` is the last."""
         keyspace = self._keyspaces.get(number)
         if keyspace is None:
-            assert 0 <= number <= SETTINGS, f"there is no database {number}"
+            assert 0 <= number <= GROUPS, f"there is no database {number}"
             keyspace = self._keyspaces[number] = Keyspace()
             keyspace.restore_state(self.first.stamp_ms, _new_state(number))
             keyspace.command_level = self._command_level
@@ -120,6 +121,7 @@ class Databases:
             keyspace.undo = self._undo
             if number < DATABASE_COUNT:
                 keyspace.noted, keyspace.held_until_ms = self._noted, self.first.held_until_ms
+                keyspace.shows = self.first.shows
         return keyspace
 
     def begin_entry(self, index: int) -> None:
@@ -243,6 +245,11 @@ class Databases:
         self._noted = noted
         for keyspace in self:
             keyspace.noted = noted
+
+    def show_only(self, shows: Callable[[bytes], bool] | None) -> None:
+        """Hide the keys of clients for which `shows` is false; None: hide no keys."""
+        for keyspace in self:
+            keyspace.shows = shows
 
     def clear(self) -> None:
         """Forget every key of clients. Time stays."""

@@ -156,6 +156,7 @@ class FrozenKeyspace:
     held_until_ms: int
     key_count: int
     state: State
+    shows: Callable[[bytes], bool] | None  # see `Keyspace`
 
     def let_go(self) -> None:
         """Show nothing any more: what no other sees is freed a little later."""
@@ -215,6 +216,8 @@ class Keyspace:
         self.awaited_keys: dict[bytes, None] = {}  # written by `Databases`, for clients that wait
         self.changed_keys: dict[bytes, None] = {}  # the awaited ones, until `Databases` takes them
         self.noted: Noted | None = None  # given by `Databases` while every change is of interest
+        # Given by `Databases` while there are keys of other groups. These are hidden: no command lists them.
+        self.shows: Callable[[bytes], bool] | None = None
 
     # What is there.
 
@@ -331,9 +334,10 @@ class Keyspace:
         return every[chance.below(len(every))] if every else None
 
     def _visible_in(self, shard: _Shard) -> Iterable[bytes]:
+        keys = shard.values if self.shows is None else filter(self.shows, shard.values)
         if not self._overdue_count:
-            return shard.values
-        return [key for key in shard.values if not shard.is_due(key, self.stamp_ms)]
+            return keys
+        return [key for key in keys if not shard.is_due(key, self.stamp_ms)]
 
     # What takes long, and so is done in steps. Values that were got before stay as they are: who
     # changes one meanwhile changes a copy.
@@ -473,6 +477,14 @@ class Keyspace:
     def remove(self, key: bytes) -> bool:
         """Take a key away; True if it was visible."""
         return self._remove(self._own_shard(key), key)
+
+    def remove_hidden(self, shards: range) -> None:
+        """Take the keys of other groups out of these shards."""
+        shows = self.shows
+        assert shows is not None, "there are keys of other groups"
+        for number in shards if self._key_count else ():
+            for key in [key for key in self._shard(number).values if not shows(key)]:
+                self.remove(key)
 
     def take(self, key: bytes) -> Value | None:
         """Take a key away and return its value, which is about to get another key."""
@@ -681,6 +693,7 @@ class Keyspace:
             self.held_until_ms,
             self.key_count,
             State(self.change_count, self.chance.state),
+            self.shows,
         )
 
     def view(self) -> "Keyspace":
@@ -701,7 +714,7 @@ class Keyspace:
         copy.stamp_ms, copy.held_until_ms = self.stamp_ms, self.held_until_ms
         copy.command_level, copy.entry_index = self.command_level, self.entry_index
         copy.change_count, copy.chance.state = self.change_count, self.chance.state
-        copy._generation = _FORKED
+        copy._generation, copy.shows = _FORKED, self.shows
         copy._overdue_count = self._overdue_count
         copy._key_count, copy._stored_bytes = self._key_count, self._stored_bytes
         return copy

@@ -41,7 +41,7 @@ from typing import Final
 import attrs
 
 from leto.kv.storage.collection import Collection
-from leto.kv.storage.databases import SETTINGS, Databases, FrozenDatabases
+from leto.kv.storage.databases import GROUPS, Databases, FrozenDatabases
 from leto.kv.storage.keyspace import FrozenKeyspace, State
 from leto.kv.types.by_code import COLLECTIONS
 from leto.machine import SnapshotUnreadable
@@ -236,7 +236,7 @@ class SnapshotReader:
         if len(data) - at < _DATABASE.size:
             return at
         number, self._missing, change_count, chance = _DATABASE.unpack_from(data, at)
-        if number > SETTINGS:
+        if number > GROUPS:
             raise SnapshotUnreadable(f"there is no database {number}")
         self._keyspace = self._databases[number]
         self._keyspace.restore_state(self._stamp_ms, State(change_count, chance))

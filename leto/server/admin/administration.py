@@ -53,6 +53,18 @@ command(
     "Compare the data of all nodes, and name the first keys that differ",
 )
 command(
+    "RAFT DIVIDE (CANCEL | first-slot name ...)",
+    "0.3.0",
+    "Make these learners a group of their own, which owns the slots from this one on; `leto divide` uses"
+    " this command. CANCEL takes the slots back if all these nodes are lost before their group has begun",
+)
+command("RAFT WEIGH", "0.3.0", "Find the slot that divides the data of this group into two halves")
+command(
+    "RAFT MEET address",
+    "0.3.0",
+    "Let this group, which was restored from a backup, take its place among the groups at this address",
+)
+command(
     "RAFT FOUND WITHOUT address ...",
     "0.2.0",
     "Found a new cluster although these nodes are dead at its first start: send this to a node that"
@@ -94,6 +106,8 @@ def parse(request: Request) -> Order | Reply:
             return _role(name, text)
         case b"LEASE", [text]:
             return _lease(text)
+        case b"DIVIDE" | b"MEET" | b"WEIGH", _:
+            return Order(lambda node, answer: node.serve_groups(request, answer))
         case b"UPGRADE", []:
             return Order(lambda node, answer: node.upgrade(answer))
         case b"FOUND", [without, *named] if without.upper() == "WITHOUT" and named:
@@ -190,7 +204,21 @@ def _recover(node: Member, lost: list[str], answer: Answer) -> None:
     if unknown:
         answer(ErrorReply(f"ERR no such member '{unknown[0]}'; nothing was changed"))
         return
-    asked = {node.identity.node_id, *(m.node_id for m in status.configuration.everyone)}
+    dividing = [m for m in status.configuration.members if m.role is MemberRole.DIVIDING]
+    silent = [
+        m.name for m in dividing if not (m.name in lost or node.links.has_answered(m.node_id))
+    ]
+    if silent and node.identity.node_id not in status.configuration.dividing:
+        # This node may lack the dividing entry. A new group that runs tells this node which slots it has.
+        answer(
+            ErrorReply(
+                f"ERR {silent[0]} may have moved to a new group, and does not answer; nothing was changed."
+                " Start that node; if it is lost too, add its name"
+            )
+        )
+        return
+    staying = [m for m in status.configuration.everyone if m not in dividing]
+    asked = {node.identity.node_id, *(member.node_id for member in staying)}
     # If the removal of this node is not committed, it is still a survivor. Other nodes whose removal is not committed
     # are not: most often they have left long ago, and this node has not heard of the commit.
     survivors = tuple(
@@ -205,6 +233,10 @@ _NOT_RECOVERED: Final = {
     ),
     Refusal.CANNOT_LEAD: (
         "this node is itself among the lost, or was removed: send the command to a survivor"
+    ),
+    Refusal.DIVISION_PENDING: (
+        "this node is about to move to a new group, so it cannot continue the old one; nothing was changed."
+        " Send the command to a survivor that stays"
     ),
     Refusal.SURVIVOR_SILENT: (
         "a survivor has not voted for this node; nothing was changed. If its log is longer, send the"

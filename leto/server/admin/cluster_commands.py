@@ -1,6 +1,6 @@
 """CLUSTER: this node's cluster as clients of a Redis Cluster expect to find it.
 
-Responsible for the texts. There is one shard, which has all slots; its master is the leader. A
+Responsible for the texts. Each group is a shard, whose master is the group's leader. A
 question whose answer names the master waits until there is one: a client that was told a wrong
 one would go there.
 """
@@ -8,10 +8,11 @@ one would go there.
 from typing import Final
 
 from leto.kv import CommandGroup, Kind, help_or_error
+from leto.kv.groups.slots import SLOT_COUNT, slot_of
 from leto.resp import ErrorReply, MapReply, Reply, Request, Verbatim, parse_integer
-from leto.server.admin.leadership import Leadership, Seen, id_of
+from leto.server.admin.leadership import Leadership, Seen, Shard, id_of
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.personas import SLOT_COUNT, Persona, slot_of
+from leto.server.clients.personas import Persona
 from leto.server.log import errors
 from leto.server.log.member import Member
 from leto.server.log.slots import OrderSlot
@@ -28,14 +29,13 @@ command("CLUSTER GETKEYSINSLOT slot count", "3.0.0", "List keys of a slot")
 command("CLUSTER INFO", "3.0.0", "Describe the state of the cluster")
 command("CLUSTER KEYSLOT key-name", "3.0.0", "Return the slot of a key")
 command("CLUSTER MYID", "3.0.0", "Return the id of this node")
-command("CLUSTER MYSHARDID", "7.2.0", "Return the id of the only shard")
+command("CLUSTER MYSHARDID", "7.2.0", "Return the id of this node's shard")
 command("CLUSTER NODES", "3.0.0", "List the nodes")
 command("CLUSTER REPLICAS node-id", "admin; 5.0.0", "List the followers of the leader")
 command("CLUSTER SHARDS", "7.0.0", "List the nodes and slots of each shard")
 command("CLUSTER SLAVES node-id", "admin; 3.0.0", "List the followers of the leader")
 command("CLUSTER SLOTS", "3.0.0", "List the slots and their nodes")
 
-_LAST_SLOT: Final = SLOT_COUNT - 1
 _OF_NODES: Final = {
     b"SLOTS": 2,
     b"SHARDS": 2,
@@ -66,27 +66,34 @@ class ClusterCommands:
 
         def tell(nodes: list[Seen]) -> None:
             has_leader = any(node.leads for node in nodes)
-            slot.answer(self._described(request, nodes) if has_leader else errors.NO_LEADER)
+            shards = self._shards(nodes)
+            slot.answer(self._described(request, shards) if has_leader else errors.NO_LEADER)
 
         self._leadership.await_leader(connection.local, tell)
 
-    def _described(self, request: Request, nodes: list[Seen]) -> Reply:
+    def _shards(self, own: list[Seen]) -> list[Shard]:
+        """All groups in the order of their slots; `own` are the nodes of this one."""
+        shards = [Shard(self._leadership.own_slots(), own), *self._leadership.other_shards()]
+        return sorted(
+            [shard for shard in shards if shard.nodes], key=lambda shard: shard.slots.start
+        )
+
+    def _described(self, request: Request, shards: list[Shard]) -> Reply:
         match request[1].upper(), request[2:]:
             case b"NODES", _:
-                return Verbatim(b"".join([line + b"\n" for line in self._nodes(nodes)]))
+                lines = [line for shard in shards for line in self._nodes(shard)]
+                return Verbatim(b"".join([line + b"\n" for line in lines]))
             case b"SLOTS", _:
-                return _slots(nodes)
+                return tuple([_slots(shard) for shard in shards if shard.slots])
             case b"SHARDS", _:
-                return _shards(nodes)
+                return tuple([_shard(shard) for shard in shards])
             case _, (node_id,):
-                asked = [node for node in nodes if id_of(node.node_id) == node_id.lower()]
-                if not asked:
-                    shown = node_id.decode("utf-8", "surrogateescape")
-                    return ErrorReply(f"ERR Unknown node {shown}")
-                if not asked[0].leads:
-                    return _NO_MASTER
-                lines = zip(nodes, self._nodes(nodes), strict=True)
-                return tuple([line for node, line in lines if not node.leads])
+                for shard in shards:
+                    ids = [id_of(node.node_id) for node in shard.nodes]
+                    if node_id.lower() in ids:
+                        is_master = node_id.lower() == ids[0]
+                        return tuple(self._nodes(shard)[1:]) if is_master else _NO_MASTER
+                return ErrorReply(f"ERR Unknown node {node_id.decode('utf-8', 'surrogateescape')}")
         raise AssertionError("its length was compared")
 
     def _at_once(self, subcommand: bytes, request: Request) -> Reply:
@@ -119,54 +126,56 @@ class ClusterCommands:
         return [key for key in keys if isinstance(key, bytes) and slot_of(key) == slot]
 
     def _info(self) -> Reply:
-        raft = self._leadership.status.raft
-        has_leader = self._leadership.address is not None
+        raft, others = self._leadership.status.raft, self._leadership.other_shards()
+        own_count = len(self._leadership.own_slots())
+        assigned = own_count + sum([len(shard.slots) for shard in others])
+        failed = own_count if self._leadership.address is None else 0
+        members = len(raft.configuration.members) if raft is not None else 1
         fields = {
             "cluster_enabled": 1,
-            "cluster_state": "ok" if has_leader else "fail",
-            "cluster_slots_assigned": SLOT_COUNT,
-            "cluster_slots_ok": SLOT_COUNT if has_leader else 0,
+            "cluster_state": "ok" if assigned - failed == SLOT_COUNT else "fail",
+            "cluster_slots_assigned": assigned,
+            "cluster_slots_ok": assigned - failed,
             "cluster_slots_pfail": 0,
-            "cluster_slots_fail": 0 if has_leader else SLOT_COUNT,
-            "cluster_known_nodes": len(raft.configuration.members) if raft is not None else 1,
-            "cluster_size": 1,
+            "cluster_slots_fail": failed,
+            "cluster_known_nodes": members + sum([len(shard.nodes) for shard in others]),
+            "cluster_size": 1 + len(others),
             "cluster_current_epoch": raft.current_term if raft is not None else 0,
             "cluster_my_epoch": raft.current_term if raft is not None else 0,
         }
         return Verbatim("".join([f"{key}:{value}\r\n" for key, value in fields.items()]).encode())
 
-    def _nodes(self, nodes: list[Seen]) -> list[bytes]:
+    def _nodes(self, shard: Shard) -> list[bytes]:
         """A line for each node."""
-        raft = self._leadership.status.raft
+        raft, slots = self._leadership.status.raft, shard.slots
         term = raft.current_term if raft is not None else 0
-        leader = next(node for node in nodes if node.leads)
         lines: list[bytes] = []
-        for node in nodes:
+        for node in shard.nodes:
             flags = ["myself"] if node.is_here else []
             flags += ["master" if node.leads else "slave"] + ([] if node.is_up else ["fail"])
             words = [
                 id_of(node.node_id).decode(),
                 f"{node.address.host}:{node.address.port}@0",  # IPv6 without brackets, as in Redis
                 ",".join(flags),
-                "-" if node.leads else id_of(leader.node_id).decode(),
+                "-" if node.leads else id_of(shard.nodes[0].node_id).decode(),
                 f"0 0 {term}",
                 "connected" if node.is_up else "disconnected",
-                *([f"0-{_LAST_SLOT}"] if node.leads else []),
+                *([f"{slots[0]}-{slots[-1]}"] if node.leads and slots else []),
             ]
             lines.append(" ".join(words).encode())
         return lines
 
 
-def _slots(nodes: list[Seen]) -> Reply:
+def _slots(shard: Shard) -> Reply:
     found = tuple(
         (node.address.host.encode(), node.address.port, id_of(node.node_id), ())
-        for node in nodes
+        for node in shard.nodes
         if node.is_up
     )
-    return ((0, _LAST_SLOT, *found),)
+    return (shard.slots[0], shard.slots[-1], *found)
 
 
-def _shards(nodes: list[Seen]) -> Reply:
+def _shard(shard: Shard) -> Reply:
     described = tuple(
         MapReply.of(
             {
@@ -179,6 +188,7 @@ def _shards(nodes: list[Seen]) -> Reply:
                 b"health": b"online" if node.is_up else b"fail",
             }
         )
-        for node in nodes
+        for node in shard.nodes
     )
-    return (MapReply.of({b"slots": (0, _LAST_SLOT), b"nodes": described}),)
+    slots = (shard.slots[0], shard.slots[-1]) if shard.slots else ()
+    return MapReply.of({b"slots": slots, b"nodes": described})

@@ -29,7 +29,7 @@ _HOUR_US: Final = 3_600_000_000
 
 def health_warnings(server: ServerStatus) -> dict[str, str]:
     """All warnings: the text names the node, and the key is a short name for programs."""
-    return _of_this_node(server) | _of_the_cluster(server)
+    return _of_this_node(server) | _of_the_cluster(server) | dict(server.more_warnings())
 
 
 def _of_this_node(server: ServerStatus) -> dict[str, str]:

@@ -448,10 +448,11 @@ _SECTIONS: Final[dict[str, Callable[[ServerStatus], Fields]]] = {
     "Commandstats": _command_stats,
     "Errorstats": _error_stats,
     "Latencystats": _latency_stats,
-    # redis-cli --cluster asks for this field; there is one shard, with all slots.
+    # redis-cli --cluster asks for this field.
     "Cluster": lambda _: iter([("cluster_enabled", 1)]),
     "Health": _health,
     "Raft": _raft,
+    "Groups": lambda _: iter(()),  # `leto.server.groups.description` writes these fields
     "Keyspace": lambda _: iter(()),  # `leto.server.keys.key_info` adds a line for each database
 }
 

@@ -13,6 +13,7 @@ from typing import Final
 
 import attrs
 
+from leto.kv.groups.slots import SLOT_COUNT
 from leto.raft.types import Micros, NodeId
 from leto.server.addresses import Address, parse_address
 from leto.server.admin.status import ServerStatus
@@ -35,6 +36,14 @@ class Seen:
     last_index: int  # of the log, as far as this node knows
 
 
+@attrs.frozen
+class Shard:
+    """A group of nodes, as clients of Redis Cluster see it."""
+
+    slots: range
+    nodes: list[Seen]  # the leader first
+
+
 def id_of(node_id: NodeId | None) -> bytes:
     """A node's id with 40 digits, as in Redis."""
     return b"%040x" % (node_id or 0)
@@ -51,6 +60,9 @@ class Leadership:
         self._leads = False
         self.has_news = False  # call `look`
         self._names: dict[bytes, None] = {}  # the master's names in clients' requests
+        # Given by the door to keys and values: see `leto.server.groups`.
+        self.own_slots: Callable[[], range] = lambda: range(SLOT_COUNT)
+        self.other_shards: Callable[[], list[Shard]] = list
 
     @property
     def is_here(self) -> bool:
@@ -96,7 +108,7 @@ class Leadership:
                 reached = parse_address(local)
                 if not address.names_a_host and reached is not None:
                     address = Address(reached.host, address.port)
-            if address is not None:
+            if address is not None and member.node_id not in raft.configuration.dividing:
                 is_up = is_here or consensus.links.is_up(member.node_id)
                 nodes.append(
                     Seen(

@@ -8,7 +8,7 @@ an error. Small amounts are not counted, because `maxclients` limits their sum. 
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from leto.resp import RESP2, Request, encode_reply
+from leto.resp import RESP2, Reply, Request, encode_reply
 from leto.server.adjustable import Adjustable
 from leto.server.clients.channels import Channels
 from leto.server.clients.commands import Commands
@@ -19,7 +19,7 @@ from leto.server.host.host import Host
 from leto.server.host.switchboard import Endpoint
 from leto.server.host.timers import Alarm
 from leto.server.log import errors
-from leto.server.log.slots import ReadSlot
+from leto.server.log.slots import ReadSlot, Slot
 from leto.server.settings import WriteMode
 from leto.server.world import ConnectionAccepted, ConnectionId
 
@@ -80,6 +80,10 @@ class Clients(ConnectionOwner):
 
     def remember(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
         """Tell the client when a key changes that these requests have read: only `leto.server.keys` has keys."""
+
+    def passes_on(self, connection: ClientConnection, slot: Slot, replies: Sequence[Reply]) -> bool:  # noqa: ARG002 - see `ConnectionOwner`
+        """Whether another group will answer: only `leto.server.keys` has groups."""
+        return False
 
     @property
     def largest_input_bytes(self) -> int:

@@ -73,6 +73,12 @@ class ConnectionOwner(Protocol):
         """Tell the client when a key changes that these requests have read."""
         ...
 
+    def passes_on(
+        self, connection: "ClientConnection", slot: Slot, replies: Sequence[Reply]
+    ) -> bool:
+        """Whether another group will answer requests of the slot that this group has refused."""
+        ...
+
     def holds(self, connection: "ClientConnection", size_bytes: int) -> None:
         """Note how many bytes of requests and replies are held for the client."""
         ...
@@ -250,6 +256,9 @@ class ClientConnection(Requester, Endpoint):
 
     def has_failed(self, request: Request, error: ErrorReply) -> None:
         self._owner.statistics.count_error(error, request)
+
+    def passes_on(self, slot: Slot, replies: Sequence[Reply]) -> bool:
+        return self._owner.passes_on(self, slot, replies)
 
     def worded(self, error: ErrorReply, request: Request) -> ErrorReply:
         return in_its_words(self.persona, error, request)
@@ -528,7 +537,7 @@ class ClientConnection(Requester, Endpoint):
         if not isinstance(slot, ReadSlot) or not slot.is_ready:
             if slot is self.waiter and self.waiter is not None:
                 self.waiter.have_turn()
-            return False
+            return slot.encoded is not None
         room_bytes = self._limits.output_soft_bytes - self.unsent_bytes
         room_bytes -= self._just_sent_bytes + due_bytes
         if not self.open_reads or self.open_reads[0] is not slot:

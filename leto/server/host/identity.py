@@ -18,8 +18,8 @@ from leto.wire import NO_CLUSTER, ClusterId, Hello
 class Identity:
     """The identity of this node.
 
-    `cluster_id` is written by boot and by joining, `seen_host` by `learn_host`,
-    `rival` by `leto.server.log.members.own_membership`.
+    `cluster_id` is written by boot, by joining and by a division, `seen_host` by `learn_host`,
+    `rival` by `leto.server.log.members.other_cluster`, `other_groups` by `leto.server.groups`.
     """
 
     settings: Settings
@@ -28,6 +28,7 @@ class Identity:
     cluster_id: ClusterId = NO_CLUSTER
     seen_host: str = ""
     rival: ClusterId = NO_CLUSTER  # another cluster, whose nodes take this node for their member
+    other_groups: tuple[int, ...] = ()  # the clusters with which this one shares the keys
 
     def learn_host(self, text: str, *, is_certain: bool = False) -> None:
         """Take in an address at which other nodes may reach this machine; `is_certain`: one of them has."""

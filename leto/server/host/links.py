@@ -22,7 +22,7 @@ import attrs
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.events import Event, MessageReceived, PeerGone
 from leto.raft.messages import AppendEntries, InstallSnapshot, Message
-from leto.raft.types import NodeId
+from leto.raft.types import Micros, NodeId
 from leto.ropes import Body, join_short
 from leto.server.addresses import Address, parse_address
 from leto.server.host.client_addresses import ClientAddresses
@@ -65,6 +65,7 @@ _NOT_RAFT = (
 )
 
 _REASONS_MAX = 1_000  # for refusals, of which each is counted
+_LATELY_US = 10_000_000  # several times the longest interval between two dials
 
 
 class LinkUser(Protocol):
@@ -141,10 +142,16 @@ class Links(LinkOwner):
         # The latest message of this turn, encoded: a leader often sends one message to every follower.
         self._encoded: tuple[Word | None, Body] = (None, b"")
         self._ping = Alarm(host.timers, self._ping_all)
+        self._is_open = False
+        self._moved_at: dict[
+            NodeId, Micros
+        ] = {}  # when dividing members last answered for their new group
 
     def open(self, identity: Identity, user: LinkUser, tell: Callable[[Event], None]) -> None:
         """Serve a log from now on, under this identity; `tell` takes events for its core."""
         self._identity, self._user, self._tell = identity, user, tell
+        self._is_open = True
+        self._routes.dial_all()
 
     # --- calls of the node --------------------------------------------------------
 
@@ -156,6 +163,8 @@ class Links(LinkOwner):
                 # The member has moved, and did not know its new address yet when it said hello.
                 link.hello = attrs.evolve(link.hello, peer_address=now.address)
         self._configuration = configuration
+        if not configuration.dividing:
+            self._moved_at.clear()
         self._once_members.update(member.node_id for member in configuration.members)
         self._routes.follow(configuration.members, self._identity.node_id)
         self.client_addresses.follow(configuration)
@@ -212,6 +221,12 @@ class Links(LinkOwner):
         """Whether there is a link to that peer."""
         return node_id in self._newest
 
+    def has_answered(self, node_id: NodeId) -> bool:
+        """Whether a member has a link, or has said lately that it has moved to a new group."""
+        moved_at = self._moved_at.get(node_id)
+        has_moved = moved_at is not None and self.turn.now - moved_at < _LATELY_US
+        return has_moved or self.is_up(node_id)
+
     @property
     def misses_a_member(self) -> bool:
         """Whether there is no link to some member."""
@@ -233,10 +248,12 @@ class Links(LinkOwner):
         self._encoded = None, b""
 
     def close(self, text: str) -> None:
-        """Say goodbye to every peer, and end all links. `open` may be called again, for another log."""
+        """Say goodbye to every peer, and end all links. No peer is heard until `open` is called again, for another cluster."""
         self._say_to_all(encode(Goodbye(GoodbyeCode.STOPPING, text)))
-        for link in self._links.values():
+        self._is_open = False
+        for link in list(self._links.values()):
             self._end(link)
+            self._forget(link)
 
     # --- calls of the links: see `LinkOwner` ---------------------------------------
 
@@ -347,6 +364,9 @@ class Links(LinkOwner):
 
     def _meet(self, link: Link, theirs: Hello) -> None:
         ours = self._our_hello()
+        if not self._is_open:
+            self.drop(link, "this node is moving to a new group")
+            return
         if (ours.node_id, ours.incarnation) == (theirs.node_id, theirs.incarnation):
             # This node itself has the address at which another node was expected.
             link.introduce(ours)
@@ -356,14 +376,25 @@ class Links(LinkOwner):
         is_to_be_admitted = theirs.blank or link.introduced is not None
         objection = self._objection_to(link, ours, theirs, is_to_be_admitted=is_to_be_admitted)
         if objection is not None:
-            self._look_for_other_cluster(link, theirs)
             if self._configuration.member(theirs.node_id) is not None:
                 self.refused_for[theirs.node_id] = objection
+            if self._is_divided_from(link, ours, theirs):
+                if theirs.node_id in self._configuration.dividing:
+                    self._moved_at[theirs.node_id] = self.turn.now
+                self.drop(link, f"{theirs.name} belongs to another group")
+                return
+            self._look_for_other_cluster(link, theirs)
             self._refuse(link, GoodbyeCode.REFUSED, f"{ours} refuses {theirs}: {objection}")
         elif not is_to_be_admitted and self._user.has_seen_leave(theirs.node_id):
             self._refuse(link, GoodbyeCode.REMOVED, _removed_text(theirs))
         else:
             self._establish(link, theirs)
+
+    def _is_divided_from(self, link: Link, ours: Hello, theirs: Hello) -> bool:
+        """Whether a division has put the two nodes into different groups: one has dialled the other as a member."""
+        is_the_member = link.expected == theirs.node_id or theirs.sought == ours.node_id
+        are_members = not (ours.blank or theirs.blank)
+        return is_the_member and are_members and ours.cluster_id != theirs.cluster_id
 
     def _look_for_other_cluster(self, link: Link, theirs: Hello) -> None:
         """Notice a node of another cluster at a member's address, or this node at such an address."""

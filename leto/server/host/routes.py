@@ -108,6 +108,12 @@ class Routes:
         route.suspect_until = self._turn.now + _SUSPICION_US
         self._dial_in(route, 0)
 
+    def dial_all(self) -> None:
+        """This node has moved to a new group: dial its members at once, and at short intervals until they have, too."""
+        for route in self._routes.values():
+            route.is_dialled = False
+            self.suspect(route)
+
     def dial_failed(self, route: Route, fact: DialFailed) -> bool:
         """Try again later; return whether the process there is known to be dead now."""
         is_dead = self._is_suspect(route) and fact.refused

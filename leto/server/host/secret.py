@@ -45,7 +45,7 @@ Introduction: TypeAlias = "Generator[Request, Reply, str | None]"
 Greeting: TypeAlias = "Generator[Hello | Proof, Word, Hello | str]"
 """Yields the words for a link, and is sent those of the peer; returns its Hello, or why it is refused."""
 
-_BETWEEN_NODES: Final = frozenset([b"PROVE", b"AS"])
+_BETWEEN_NODES: Final = frozenset([b"PROVE", b"AS", b"GROUP", b"TELL", b"RELAY"])
 
 
 def is_between_nodes(request: Request) -> bool:

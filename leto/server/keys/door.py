@@ -5,6 +5,7 @@ Responsible for connecting the parts in this folder with those of every node (`l
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from leto.raft.actions import RoleName
@@ -14,6 +15,7 @@ from leto.server.clients.access import Access
 from leto.server.clients.channels import Channels
 from leto.server.clients.connections import ClientConnection
 from leto.server.clients.statistics import Statistics
+from leto.server.groups.groups import Groups
 from leto.server.keys.acl_command import AclCommands
 from leto.server.keys.client_command import client
 from leto.server.keys.comparison import Comparison
@@ -66,15 +68,16 @@ class KeyDoor(AdminDoor):
         self._early_users: EarlyUsers | None = None
         self._is_freeing = False  # memory, in the background
         self._events = ""  # the classes of keyspace events that this node publishes
+        self._groups = groups = Groups(host, log, machine)
         self._waiting = Waiting(
-            timers, machine, log.batches, log.reads.when_recent, limits.reply_within_us
+            timers, machine, log.batches, log.reads.when_recent, limits.reply_within_us, groups
         )
         adjustable = Adjustable.of(limits)
         connected: dict[ConnectionId, ClientConnection] = {}
         channels = Channels()
         statistics = Statistics(turn, KeyFigures(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
-        router = Router(host, log, machine, self._waiting, channels, statistics)
+        router = Router(host, log, machine, self._waiting, channels, statistics, groups)
         self._slow_commands = slow = SlowCommands(turn, adjustable, clock)
         self._gate = Gate(host, router, slow, machine)
         self._tracking = Tracking(adjustable, connected, machine)
@@ -88,15 +91,22 @@ class KeyDoor(AdminDoor):
             access.greet,
             self._gate,
             self._tracking,
+            groups.passing,
         )
         super().__init__(host, log, adjustable, clients, access, process_use)
         self._show(machine)
         self._memory_room = MemoryRoom(turn, self.status)
         self._acl = AclCommands(self.status, timers, router, host.secrets)
         settings = SharedSettings(self.status, machine, timers, log.objections, router, self._acl)
-        router.commands.update(Transactions(router, log.objections, host.background).commands)
+        router.commands.update(
+            Transactions(router, log.objections, host.background, groups).commands
+        )
         router.commands.update(self._acl.commands)
         router.commands["config"] = settings.config
+        router.commands["join"] = groups.before_join(router.commands["join"])
+        router.commands["raft"] = groups.before_raft(router.commands["raft"])
+        groups.hold_clients = self._gate.hold_for_division
+        groups.when_slots_changed = self._slots_changed
         router.commands["monitor"] = self._gate.monitor
         router.answers["client"] = lambda one, request: client(clients, access, one, request)
         for name in ("slowlog", "latency", "module"):
@@ -113,7 +123,11 @@ class KeyDoor(AdminDoor):
     def _show(self, machine: KeyValueMachine) -> None:
         """Add the keys to the node's status and to INFO."""
         status, info = self.status, KeyInfo(machine, self._tracking)
-        status.store, status.more_info = machine, info.of
+        groups = self._groups.describe(status)
+        status.store, status.more_warnings = machine, groups.warnings
+        status.more_info = lambda section: chain(info.of(section), groups.fields(section))
+        self.leadership.own_slots = lambda: groups.own_slots
+        self.leadership.other_shards = groups.other_shards
         status.was_adjusted = self._was_adjusted
 
         def reset() -> None:
@@ -137,6 +151,7 @@ class KeyDoor(AdminDoor):
         host, log, restored = self._host, self._log, opened.restored
         self._comparison = Comparison(host, log, self._machine, member, self.status)
         member.compare = self._comparison.begin
+        self._groups.booted(member)
         users = self._machine.users
         self._early_users = EarlyUsers(host, self.access, users, member.consensus, restored)
         host.background.add(self._early_users.find(restored.entries))
@@ -157,6 +172,7 @@ class KeyDoor(AdminDoor):
     def refuse_all(self, error: ErrorReply) -> None:
         self._gate.end_pause()
         self._waiting.end_all(error)
+        self._groups.passing.end_all(error)
 
     def end_turn(self) -> None:
         if self._slow_commands.open:
@@ -188,6 +204,7 @@ class KeyDoor(AdminDoor):
             self._waiting.end_all(LEADS_NO_MORE)
         if self._comparison is not None:
             self._comparison.role_changed()
+        self._groups.role_changed()
         super().role_changed()
 
     def received(self, sender: NodeId, word: ForDoors) -> None:
@@ -195,6 +212,12 @@ class KeyDoor(AdminDoor):
             super().received(sender, word)
         elif self._comparison is not None:
             self._comparison.receive(sender, word)
+
+    def _slots_changed(self) -> None:
+        """No change of another group's key will be seen here: clients must not wait for one, or keep its value."""
+        self._waiting.end_foreign()
+        self._tracking.changed[None] = None
+        self._tracking.tell(None)
 
     def _users_changed(self, stamp_ms: int | None) -> None:
         """The log has changed users at that time; None: the users come from a snapshot."""

@@ -1,6 +1,6 @@
 """CLIENT PAUSE, MONITOR and SLOWLOG: these look at each request before the router does.
 
-Responsible for the requests that wait until a pause ends, and for showing requests to clients that use MONITOR and to
+Responsible for the requests that wait until a pause or a division ends, and for showing requests to clients that use MONITOR and to
 `slow_commands`. While none of these is in use, requests go to the router at once.
 
 Invariants:
@@ -25,6 +25,8 @@ _ESCAPED: Final = {
 }
 # Commands with a password, and where it may begin.
 _SECRETS: Final = {"acl": 2, "auth": 1, "hello": 2}
+_OF_SLOTS: Final = frozenset({"cluster", "exec", "watch"})  # their answers depend on the group, too
+_DIVIDES_WITHIN_US: Final = 3_000_000
 
 
 class Gate:
@@ -43,6 +45,8 @@ class Gate:
         self._machine = machine
         self._paused_until = 0
         self._pauses_reads = False
+        self._is_dividing = False
+        self._held_until = 0  # see `hold_for_division`
         # The clients that wait for the end of a pause.
         self.waiting: dict[ClientConnection, Slot] = {}
         self._monitors: dict[ClientConnection, None] = {}
@@ -58,18 +62,27 @@ class Gate:
         self._hold(connection)
         self._alarm.set_in(0)
 
+    def hold_for_division(self, is_dividing: bool) -> None:  # noqa: FBT001 - see `Groups.hold_clients`
+        """Hold requests for keys back while this node moves to a new group, but not for longer than clients wait."""
+        if is_dividing != self._is_dividing:
+            self._is_dividing = is_dividing
+            self._held_until = self._turn.now + _DIVIDES_WITHIN_US if is_dividing else 0
+            self.adjust()
+            self._alarm.set_in(0)
+
     def end_pause(self) -> None:
         """Let every request through again."""
-        self._paused_until = 0
+        self._paused_until = self._held_until = 0
         self._look()
 
     def _look(self) -> None:
         """Let the clients that wait try again."""
-        is_over = self._turn.now >= self._paused_until
-        self._alarm.set(None if is_over else self._paused_until)
-        if is_over:
+        if self._turn.now >= self._paused_until:
             self._paused_until, self._pauses_reads = 0, False
-            self.adjust()
+        if self._turn.now >= self._held_until:
+            self._held_until = 0
+        self._alarm.set(min(filter(None, (self._paused_until, self._held_until)), default=None))
+        self.adjust()
         waiting, self.waiting = self.waiting, {}
         for connection, slot in waiting.items():
             if slot.encoded is None:  # or the client is gone
@@ -120,7 +133,8 @@ class Gate:
     def adjust(self) -> None:
         """Decide whether each request has to be looked at."""
         self._machine.show_calls(self._show_call if self._monitors else None)
-        self._is_open = not (self._paused_until or self._monitors or self.slow_commands.is_on)
+        is_paused = self._paused_until or self._held_until
+        self._is_open = not (is_paused or self._monitors or self.slow_commands.is_on)
         slow = self.slow_commands
         self._machine.show_progress = slow.show_progress if slow.is_on else None
 
@@ -133,10 +147,12 @@ class Gate:
         connection.stop_serving()
 
     def _has_to_wait(self, connection: ClientConnection, request: Request) -> bool:
-        if self._turn.now >= self._paused_until:
-            return False
         command = command_for(request)
         if isinstance(command, ErrorReply):
+            return False
+        if self._turn.now < self._held_until and (command.is_executed or command.name in _OF_SLOTS):
+            return True
+        if self._turn.now >= self._paused_until:
             return False
         if command.name == "exec" and connection.queue is not None:
             return self._pauses_reads or any(

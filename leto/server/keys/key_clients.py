@@ -2,16 +2,17 @@
 
 from collections.abc import Callable, Sequence
 
-from leto.resp import Request
+from leto.resp import Reply, Request
 from leto.server.adjustable import Adjustable
 from leto.server.clients.channels import Channels
 from leto.server.clients.clients import Clients
 from leto.server.clients.connections import ClientConnection
+from leto.server.groups.passing import Passing
 from leto.server.host.host import Host
 from leto.server.keys.gate import Gate
 from leto.server.keys.routing import Router
 from leto.server.keys.tracking import Tracking
-from leto.server.log.slots import ReadSlot
+from leto.server.log.slots import ReadSlot, Slot
 from leto.server.world import ConnectionId
 
 
@@ -28,11 +29,13 @@ class KeyClients(Clients):
         greet: Callable[[ClientConnection], None],
         gate: Gate,
         tracking: Tracking,
+        passing: Passing,
     ) -> None:
         super().__init__(host, adjustable, connected, router, channels, router.statistics, greet)
         self.gate = gate
         self.tracking = tracking
         self._router = router
+        self._passing = passing
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         self.gate.serve(connection, requests)
@@ -43,7 +46,11 @@ class KeyClients(Clients):
     def remember(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
         self.tracking.remember(connection, requests)
 
+    def passes_on(self, connection: ClientConnection, slot: Slot, replies: Sequence[Reply]) -> bool:
+        return self._passing.take_refused(connection, slot, replies)
+
     def unsubscribe(self, connection: ClientConnection) -> None:
         self.gate.forget(connection)
         self.tracking.end(connection)
+        self._passing.forget(connection)
         super().unsubscribe(connection)

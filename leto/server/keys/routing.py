@@ -51,6 +51,7 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.clients.personas import READ_ONLY, Persona, in_its_words
 from leto.server.clients.session import Queue
 from leto.server.clients.statistics import Statistics
+from leto.server.groups.groups import Groups
 from leto.server.host.host import Host
 from leto.server.host.secret import is_between_nodes
 from leto.server.keys.long_writes import LongWrites
@@ -73,6 +74,7 @@ _SCRIPTS: Final = frozenset({"eval", "evalsha", "fcall"})
 _WITH_DUMP: Final = frozenset({"restore", "session"})
 _SERVED_SINGLY: Final = frozenset({"forwarded", "restore"})
 _NOT_SURE: Final = ErrorReply("CLUSTERDOWN users may have changed meanwhile, not applied")
+_ELSEWHERE: Final = ErrorReply("MOVED: this node passes the request on to another group")
 _GOING_TO_LEADER: Final = (Persona.CLUSTER, Persona.NODE)  # if another node leads
 _PROVING: Final = frozenset({"auth", "hello"})
 _SHOWING: Final = {  # subcommands that show users and settings, or depend on them
@@ -121,6 +123,7 @@ class Router(Commands):
         waiting: Waiting,
         channels: Channels,
         statistics: Statistics,
+        groups: Groups,
     ) -> None:
         super().__init__(log, channels, statistics)
         self._turn = host.turn
@@ -132,6 +135,8 @@ class Router(Commands):
         self._deadlines = log.deadlines
         self._waiting = waiting
         self._channels = channels
+        self._directing = groups.directing
+        self._passing = groups.passing
         self._long_writes = LongWrites(host, log)
         self.through_leader = ThroughLeader(host, log)
 
@@ -139,7 +144,14 @@ class Router(Commands):
         """Serve requests that have come together, in order."""
         is_early = self._machine.command_level < COMMAND_LEVEL
         command = _common_command(requests) if connection.is_plain else None
-        if command is None or (is_early and _may_be_newer(command, requests[0])):
+        if (
+            command is None
+            or (is_early and _may_be_newer(command, requests[0]))
+            or (
+                command.name in self._directing.names
+                and not self._directing.are_served_here(command.name, requests)
+            )
+        ):
             self._serve_each(connection, requests, is_early=is_early)
             connection.is_sure = True
         else:
@@ -156,8 +168,9 @@ class Router(Commands):
     ) -> None:
         run: list[Request] = []
         kind: Kind | None = None
-        grows = False  # the run may make the data larger: only such runs are refused when a disk is full
-        is_scripted = False  # the run has scripts, which the leader runs before it proposes them
+        # Only a run that may make the data larger is refused when a disk is full. The leader runs scripts before it
+        # proposes them.
+        grows = is_scripted = False
         rest = iter(requests)
         for asked in rest:
             connection.is_sure, connection.doubted = connection.doubted is asked, None
@@ -166,14 +179,16 @@ class Router(Commands):
                 self._end_run(connection, kind, run)
                 self._serve_when_recent(connection, [asked, *rest])
                 return
+            if command is _ELSEWHERE:
+                self._end_run(connection, kind, run)
+                self._passing.begin(connection, in_database(connection.database, request))
+                connection.put_off(list(rest))
+                return
             if isinstance(command, Command):
                 called = command.asked(command_in(request)) if command.subcommands else command
                 self.statistics.calls[called.name] += 1
-            elif (known := find_command(request[0])) is not None:
-                self.statistics.rejected_calls[known.name] += 1
-                if known.name == "exec":
-                    connection.forget_transaction()
-                    command = errors.aborted(command)
+            else:
+                command = self._rejected(connection, command, request)
             if connection.queue is not None and not (
                 isinstance(command, Command) and command.name in _NOT_QUEUED
             ):
@@ -221,6 +236,18 @@ class Router(Commands):
                 connection.put_off(list(rest))
                 return
         self._end_run(connection, kind, run)
+
+    def _rejected(
+        self, connection: ClientConnection, error: ErrorReply, request: Request
+    ) -> ErrorReply:
+        """Count a request that was not admitted; return its answer. A refused EXEC ends its transaction."""
+        known = find_command(request[0])
+        if known is not None:
+            self.statistics.rejected_calls[known.name] += 1
+        if known is None or known.name != "exec":
+            return error
+        connection.forget_transaction()
+        return errors.aborted(error)
 
     def _answer_surely(
         self, connection: ClientConnection, command: Command, request: Request
@@ -365,6 +392,8 @@ class Router(Commands):
             command = _length_objection(command, request) or command
         if connection.subscriptions and isinstance(command, Command):
             command = self._channels.objection(connection, command) or command
+        if isinstance(command, Command) and command.name in self._directing.names:
+            command = self._direct(connection, command, request)
         if ticket is None or isinstance(command, ErrorReply):
             return command, request
         if command.name == "exec":
@@ -377,6 +406,15 @@ class Router(Commands):
             objection = self.objection_to(ticket) or self._raise_level("forwarded")
             return objection or command, (FORWARDED, ticket, *request)
         return command, request
+
+    def _direct(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> Command | ErrorReply:
+        """The command if this group executes the request, or queues it for a transaction that is passed on."""
+        objection = self._directing.objection_to(command.name, request)
+        if objection is None or not self._passing.takes(connection, objection):
+            return objection or command
+        return _ELSEWHERE if connection.queue is None else command
 
     def _queue(
         self,

@@ -23,16 +23,18 @@ from leto.kv import (
     may_grow,
     transaction,
 )
-from leto.kv.requests.transactions import transaction_in_steps
+from leto.kv.requests.transactions import Watched, transaction_in_steps
 from leto.log_words import DATABASE, internal
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.clients.access import checked_again
 from leto.server.clients.connections import ClientConnection, Serve
 from leto.server.clients.session import Checked, Queue
+from leto.server.groups.groups import Groups
 from leto.server.host.background import BackgroundJobs
 from leto.server.keys.routing import Router
 from leto.server.log import errors
 from leto.server.log.objections import Objections
+from leto.server.log.slots import unchanged
 from leto.steps import ELEMENTS_AT_ONCE, Steps
 
 command = CommandGroup("transactions", kind=Kind.CONNECTION)
@@ -51,14 +53,19 @@ _NESTED: Final = ErrorReply("ERR MULTI calls can not be nested")
 _EXEC_ALONE: Final = ErrorReply("ERR EXEC without MULTI")
 _DISCARD_ALONE: Final = ErrorReply("ERR DISCARD without MULTI")
 _WATCH_INSIDE: Final = ErrorReply("ERR WATCH inside MULTI is not allowed")
+_MOVED_AWAY: Final = b"moved"  # no value has this token, so EXEC will answer null
 _ABORTED: Final = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
 
 
 class Transactions:
     """Serves these commands."""
 
-    def __init__(self, router: Router, objections: Objections, background: BackgroundJobs) -> None:
+    def __init__(
+        self, router: Router, objections: Objections, background: BackgroundJobs, groups: Groups
+    ) -> None:
         self._router = router
+        self._directing = groups.directing
+        self._passing = groups.passing
         self._background = background
         self._objections = objections
         self.commands: Final[dict[str, Serve]] = {
@@ -90,15 +97,23 @@ class Transactions:
 
         def seen(reply: Reply) -> Reply:
             connection.go_on_serving()
+            if self._passing.takes(connection, reply):  # the group has divided meanwhile
+                reply = (_MOVED_AWAY,) * len(keys)
             if not isinstance(reply, tuple):
                 return reply
             tokens = [token for token in reply if isinstance(token, bytes)]
             watched.update(zip(zip(repeat(number), keys, strict=False), tokens, strict=True))
             return OK
 
-        connection.stop_serving()
         asked = (DATABASE, b"%d" % number, WATCH, *keys)
-        self._router.ask(connection, asked, seen, is_write=False)
+        objection = self._directing.objection_to_transaction([(number, key) for key in keys], ())
+        if objection is None:
+            connection.stop_serving()
+            self._router.ask(connection, asked, seen, is_write=False)
+        elif self._passing.takes(connection, objection):
+            self._passing.begin(connection, asked)
+        else:
+            connection.reply(objection)
 
     def _exec(self, connection: ClientConnection, _request: Request) -> None:
         queue, watched = connection.queue, connection.watched
@@ -144,6 +159,10 @@ class Transactions:
         if not requests and not watched:
             connection.reply(done(()))
             return
+        if self._is_elsewhere(
+            connection, watched, requests, may_pass=len(requests) == len(commands)
+        ):
+            return
         if holds_up:
             connection.stop_serving()
         is_tracked = connection.tracked is not None and connection.tracked.remembers_next()
@@ -160,7 +179,8 @@ class Transactions:
 
         def ask(arguments: tuple[bytes, bytes]) -> None:
             request = *internal(TRANSACTION, *arguments), *(() if ticket is None else (ticket,))
-            self._router.ask(connection, request, answered, is_write=is_write, inner=requests)
+            then = answered if holds_up or is_tracked else unchanged
+            self._router.ask(connection, request, then, is_write=is_write, inner=requests)
 
         def ask_in_steps() -> Steps[None]:
             arguments = yield from transaction_in_steps(watched, requests)
@@ -171,6 +191,27 @@ class Transactions:
             self._background.add(ask_in_steps())
         else:
             ask(transaction(watched, requests))
+
+    def _is_elsewhere(
+        self,
+        connection: ClientConnection,
+        watched: Watched,
+        requests: list[Request],
+        *,
+        may_pass: bool,
+    ) -> bool:
+        """Refuse a transaction for another group, or pass it on; False if this group executes it.
+
+        `may_pass`: the transaction has no commands for this connection, such as SELECT.
+        """
+        objection = self._directing.objection_to_transaction(watched, requests)
+        if objection is None:
+            return False
+        if may_pass and self._passing.takes(connection, objection):
+            self._passing.begin(connection, internal(TRANSACTION, *transaction(watched, requests)))
+        else:
+            connection.reply(objection)
+        return True
 
 
 def _in_databases(number: int, commands: Sequence[Checked]) -> list[Request]:

@@ -9,8 +9,8 @@ fastest. To be fair, a node counts the attempts of other nodes that came too lat
 them, by waiting for a moment before its own attempt.
 
 Invariants:
-    1. Every waiting client gets one answer: an element; null when its time is up; or an error when this node stops, or does not
-       take writes any more.
+    1. Every waiting client gets one answer: an element; null when its time is up; or an error when this node stops, does not
+       take writes any more, or has given the key to another group.
     2. If a client has disconnected when its attempt takes an element, the element is put back at its end of the list, and
        the next client gets it. The key keeps its expiry. (BLMOVE has moved the element: it stays there.)
 """
@@ -21,10 +21,13 @@ from typing import Final, TypeAlias
 
 from leto.kv import Blocking, KeyValueMachine, in_database, undo_with_expiry
 from leto.kv.errors import BUSY_KEY
+from leto.kv.groups.slots import slot_in
+from leto.kv.groups.table import is_moved
 from leto.log_words import DATABASE
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, Simple, encode_requests
 from leto.server.clients.connections import ClientConnection
+from leto.server.groups.groups import Groups
 from leto.server.host.timers import Alarm, Timers
 from leto.server.log.batches import FOR_EVER, Batches
 from leto.server.log.errors import UNKNOWN, may_be_asked_again
@@ -133,7 +136,9 @@ class Waiting:
         batches: Batches,
         when_recent: WhenRecent,
         patience_us: Micros,
+        groups: Groups,
     ) -> None:
+        self._groups = groups
         self.timers = timers
         self._when_recent = when_recent
         self.patience_us = patience_us  # how long to wait for an attempt after the client's timeout
@@ -220,15 +225,25 @@ class Waiting:
 
     def end_all(self, error: ErrorReply) -> None:
         """Answer all waiting clients with this error."""
-        waiters = dict.fromkeys(waiter for queue in self._waiters.values() for waiter in queue)
-        for waiter in waiters:
+        for waiter in self._all():
             waiter.end(error)
+
+    def end_foreign(self) -> None:
+        """The slots of this group have changed: answer the clients that wait for keys of another group."""
+        for waiter in self._all():
+            objection = self._groups.directing.objection_to_slot(slot_in(waiter.requests[0]))
+            if objection is not None:
+                waiter.end(objection)
+
+    def _all(self) -> list[Waiter]:
+        return list({waiter: None for queue in self._waiters.values() for waiter in queue})
 
     def answer(self, waiter: Waiter, reply: Reply) -> None:
         """Answer a client, which then does not wait any more."""
         self.forget(waiter)
         waiter.fill([reply])
-        waiter.client.go_on_serving()
+        if waiter.encoded is not None:  # or the client waits at another group now
+            waiter.client.go_on_serving()
 
     def forget(self, waiter: Waiter) -> None:
         """Remove a client from all queues."""
@@ -354,10 +369,14 @@ class Waiting:
     def _put_back(self, number: int, request: Request, plain: Request) -> None:
         """Put an element back, with the expiry of its key if that is possible; repeat this until a leader has done it."""
 
-        def decided(reply: Reply) -> Reply:
+        def decided(reply: Reply, *, is_passed_on: bool = False) -> Reply:
             if reply == BUSY_KEY:  # the key exists, and has its own expiry
                 self._put_back(number, plain, plain)
-            elif isinstance(reply, ErrorReply) and may_be_asked_again(reply):
+            elif is_moved(reply) and not is_passed_on:  # the group has divided since the attempt
+                self._groups.passing.write_own(
+                    slot.requests[0], partial(decided, is_passed_on=True)
+                )
+            elif isinstance(reply, ErrorReply) and (may_be_asked_again(reply) or is_moved(reply)):
                 again = partial(self._put_back, number, request, plain)
                 self.timers.call_in(_COURTESY_US, again)
             return reply

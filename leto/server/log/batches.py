@@ -270,6 +270,15 @@ class Batches:
         del self._sent[batch.number]
         self._wait_anew(objection_to, batch, self.waiting)
 
+    def put_all_back(self) -> None:
+        """The log will never have any of the sent batches: send them again, in their order."""
+        for batch in reversed(list(self._sent.values())):
+            self.put_back(batch)
+
+    def drop_given_up(self) -> None:
+        """Take the writes out of the waiting batch that have an answer, so that they are never sent."""
+        self._wait_anew(_none, self.waiting)
+
     def refuse(self, batch: Batch, error: ErrorReply) -> None:
         """The log will never have this batch: tell its clients why."""
         self.put_back(batch, lambda _slot: error)

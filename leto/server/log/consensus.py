@@ -2,7 +2,6 @@
 
 import attrs
 
-from leto.log_words import COMMAND_LEVEL
 from leto.raft.actions import RoleName
 from leto.raft.status import Status
 from leto.raft.types import Index
@@ -81,12 +80,12 @@ class Consensus:
         return (
             is_new
             and machine.takes_levels
-            and not below(COMMAND_LEVEL, configuration, us, unheard=COMMAND_LEVEL)
+            and not below(machine.newest_level, configuration, us, unheard=machine.newest_level)
         )
 
     def level_to_reach(self, machine: LoggedMachine, needed: int) -> int:
         """The level to which the log changes when a command needs the level `needed`."""
-        return COMMAND_LEVEL if self.begins_anew(machine) else needed
+        return machine.newest_level if self.begins_anew(machine) else needed
 
     @property
     def all_take_writes(self) -> bool:

@@ -56,6 +56,11 @@ class LoggedMachine(Protocol):
         ...
 
     @property
+    def newest_level(self) -> int:
+        """The command level at which this release uses all that it has for this machine."""
+        ...
+
+    @property
     def takes_levels(self) -> bool:
         """Whether the log may tell this machine that every node follows a command level."""
         ...

@@ -11,19 +11,20 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
-from leto.log_words import COMMAND_LEVEL, SERVER_WORDS_LEVEL, correct_clock, reach_level
+from leto.log_words import SERVER_WORDS_LEVEL, correct_clock, reach_level
 from leto.raft.actions import AnnounceRole, Committed, Outcome, Refused, RoleName, Transferred
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry
 from leto.raft.events import DiskRoomChanged, Event, WriteFailed
 from leto.raft.node import Node
 from leto.raft.types import EntryId, NodeId
-from leto.resp import OK, ErrorReply, Reply
+from leto.resp import OK, ErrorReply, Reply, Request, encode_request
 from leto.server.host.host import EXIT_DATA, EXIT_FAILED, Host
 from leto.server.host.identity import Identity
 from leto.server.host.links import Links, LinkUser
 from leto.server.host.timers import Alarm
 from leto.server.log.consensus import Consensus
+from leto.server.log.entries import encode_entry
 from leto.server.log.forwarder import Forwarder
 from leto.server.log.log import Log
 from leto.server.log.members.hints import Hints
@@ -40,6 +41,7 @@ from leto.server.log.timekeeping import COMPARE_EVERY_US
 from leto.wal import Opened
 from leto.wire import (
     BatchRefused,
+    ClusterId,
     ComparisonWord,
     ForServers,
     ForwardedBatch,
@@ -75,6 +77,10 @@ class Listener(Protocol):
 
 def _compare_nothing(answer: Callable[[Reply], None]) -> None:
     answer(ErrorReply("ERR a program's nodes compare the results of its commands by themselves"))
+
+
+def _have_no_groups(_request: Request, answer: Callable[[Reply], None]) -> None:
+    answer(ErrorReply("ERR only a cluster with keys can be divided, not the nodes of a program"))
 
 
 class Member(LinkUser):
@@ -151,8 +157,16 @@ class Member(LinkUser):
         self.membership = Membership(host, log.machine, replica, links, identity)
         self._relocation = Relocation(host, replica, links, identity)
         self._configuration: Configuration | None = None
-        self._hints = Hints(host, replica.status, links, self.own_membership, self.other_cluster)
+        self._hints = Hints(
+            host, identity, replica.status, links, self.own_membership, self.other_cluster
+        )
         self.compare: Callable[[Callable[[Reply], None]], None] = _compare_nothing  # see `KeyDoor`
+        # Given by `leto.server.groups`.
+        self.serve_groups: Callable[[Request, Callable[[Reply], None]], None] = _have_no_groups
+        self.when_configured: Callable[[], None] = lambda: None
+        self._next_cluster: ClusterId | None = (
+            None  # until the core has ordered the write that names it
+        )
         self.is_retiring = False  # another node is to lead, since this one stops; written here
         self._is_withdrawing = False  # another node is to lead, since this one's disk is full
         self._compare = Alarm(host.timers, self._compare_clocks)
@@ -219,7 +233,8 @@ class Member(LinkUser):
         if not self._log.machine.takes_levels:
             answer(OK)  # its content does not depend on levels
             return
-        lagging = self.consensus.members_below(COMMAND_LEVEL)
+        level = self._log.machine.newest_level
+        lagging = self.consensus.members_below(level)
         if lagging:
             names = ", ".join(lagging)
             answer(ErrorReply(f"ERR upgrade or start {names} first; nothing was changed"))
@@ -229,9 +244,31 @@ class Member(LinkUser):
             answer(reply)
             return reply
 
-        slot = WriteSlot(NoClient(), [reach_level(COMMAND_LEVEL)], self._turn.now)
+        slot = WriteSlot(NoClient(), [reach_level(level)], self._turn.now)
         slot.then = tell
         self._log.batches.add_first(slot)
+
+    # --- a new group ----------------------------------------------------------------
+
+    def divide(self, cluster_id: ClusterId, first_request: Request) -> None:
+        """The entry that is being applied makes this node a voter of a new group, whose log begins with this request."""
+        self._turn.info("moving to a new group", group=f"{cluster_id:016x}")
+        self.links.close("this node moves to a new group")
+        entry = encode_entry(self._log.machine.stamp_ms, [encode_request(first_request)])
+        self._next_cluster = cluster_id
+        self.replica.divide(cluster_id, entry.joined())
+
+    def _enter_new_group(self, cluster_id: ClusterId) -> None:
+        """The core has ordered the write that names the new group. Peers hear of the group when the write is durable."""
+        self._next_cluster = None
+        self._log.batches.put_all_back()  # see `Proposer`, invariant 6
+        self._log.timekeeper.forget_terms_after(self.replica.status.last_log.term)
+
+        def written(_data: tuple[bytes, ...]) -> None:
+            self.identity.cluster_id = cluster_id
+            self.links.open(self.identity, self, self._events.append)
+
+        self._host.lane.perform((), written)
 
     # --- the end of a leader ---------------------------------------------------------
 
@@ -276,6 +313,9 @@ class Member(LinkUser):
         self._log.timekeeper.clocks.follow(configuration, self.identity.node_id)
         self._relocation.look_soon()
         self._hints.follow()
+        if self._next_cluster is not None and self._next_cluster == self.storage.log.cluster_id:
+            self._enter_new_group(self._next_cluster)
+        self.when_configured()
 
     def _follow_withdrawal(self) -> None:
         status = self.replica.status

@@ -11,6 +11,8 @@ Invariants:
     3. The clients of one node cannot keep those of another out of the log.
     4. While scripts wait or run, nothing is proposed, so scripts see everything that the log has before their entry.
     5. A batch that comes or waits for too long is not proposed: its clients have given up (`forwarder`).
+    6. No batch of a dividing member is proposed. That node sees this log only up to the dividing entry, and sends the batches
+       that it has not seen there to its new group.
 """
 
 from collections import deque
@@ -18,7 +20,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from leto.checksums import Part
-from leto.log_words import COMMAND_LEVEL, reach_level
+from leto.log_words import reach_level
 from leto.raft.actions import Committed, Outcome, Refusal, Refused
 from leto.raft.types import Micros, NodeId, Term
 from leto.resp import ErrorReply
@@ -144,10 +146,11 @@ class Proposer:
 
     def _refuse_overdue(self) -> None:
         now_ms = self._timekeeper.stamp_ms()
-        if any(_must_be_in_the_log_by(batch) < now_ms for _, batch in self._forwarded):
+        dividing = self._replica.status.configuration.dividing
+        if dividing or any(_must_be_in_the_log_by(batch) < now_ms for _, batch in self._forwarded):
             waiting, self._forwarded = self._forwarded, deque()
             for sender, batch in waiting:
-                if _must_be_in_the_log_by(batch) < now_ms:
+                if _must_be_in_the_log_by(batch) < now_ms or sender in dividing:
                     self._refuse(sender, batch, _too_late(batch))
                 else:
                     self._forwarded.append((sender, batch))
@@ -158,12 +161,12 @@ class Proposer:
         When the waiting commands came, this node may not have known yet that the cluster is new.
         """
         machine, consensus = self._machine, self._objections.consensus
-        if consensus is None or machine.command_level >= COMMAND_LEVEL:
+        if consensus is None or machine.command_level >= machine.newest_level:
             return
         if consensus.begins_anew(machine) or (
-            self._upgrades_itself and not consensus.members_below(COMMAND_LEVEL)
+            self._upgrades_itself and not consensus.members_below(machine.newest_level)
         ):
-            slot = WriteSlot(NoClient(), [reach_level(COMMAND_LEVEL)], self._turn.now)
+            slot = WriteSlot(NoClient(), [reach_level(machine.newest_level)], self._turn.now)
             self._batches.add_first(slot)
 
     @property

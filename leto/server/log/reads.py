@@ -159,7 +159,7 @@ class Reads:
         if len(replies) < len(slot.requests):
             slot.cut(len(replies), self._turn.now)
         slot.fill(replies)
-        return True
+        return slot.encoded is not None  # or another group will answer
 
     def _answer_in_steps(self, slot: ReadSlot, reply: Reply | Long[Reply]) -> None:
         """Answer the first request of a slot, unless the slot is in a write's batch, and will be answered there."""

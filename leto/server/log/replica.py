@@ -37,6 +37,7 @@ from leto.raft.events import (
     ChangeRequested,
     CommandsProposed,
     ConfigurationForced,
+    Divided,
     Event,
     Proposal,
     ReadPolicy,
@@ -96,6 +97,7 @@ class Replica:
         self._last_request: RequestId = 0
         self._applying: deque[Entry] = deque()
         self._order: Apply | None = None
+        self._report: Callable[[Index], Event] = Applied  # the end of that order; see `divide`
         self._apply_bytes_left = limits.apply_bytes_per_call
         self._turn_number = turn.number  # the last turn in which `run` was called
         self.has_fired = False  # the core's timer, in this turn
@@ -148,6 +150,20 @@ class Replica:
     def request_snapshot(self, then: Then) -> None:
         """Ask for a snapshot now."""
         self.events.append(SnapshotRequested(self._request(then)))
+
+    def divide(self, cluster_id: int, first_command: bytes) -> None:
+        """The entry that is being applied is the last one of the old cluster for this node: see `Divided`."""
+        assert self._order is not None, "an entry is being applied"
+        while len(self._applying) > 1:
+            self._applying.pop()
+        last = self._applying[0].id.index
+        self._order = Apply(tuple([e for e in self._order.entries if e.id.index <= last]))
+
+        def report(index: Index) -> Event:
+            self._report = Applied
+            return Divided(index=index, cluster_id=cluster_id, first_command=first_command)
+
+        self._report = report
 
     def run(self) -> bool:
         """Continue until the core is quiet, or has used its share of the turn; return whether there were events."""
@@ -226,4 +242,4 @@ class Replica:
             if not applying:
                 assert self._order is not None, "what is applied was ordered"
                 self._applied(self._order.entries)
-                self.events.append(Applied(entry.id.index))
+                self.events.append(self._report(entry.id.index))

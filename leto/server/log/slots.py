@@ -41,6 +41,11 @@ Then: TypeAlias = Callable[[Reply], Reply]
 """Turns the state machine's reply into the client's."""
 
 
+def unchanged(reply: Reply) -> Reply:
+    """A `Then` that gives the client the state machine's reply."""
+    return reply
+
+
 class Requester(typing.Protocol):
     """Has sent the requests of a slot: a client's connection, or the program around the node."""
 
@@ -64,6 +69,10 @@ class Requester(typing.Protocol):
 
     def has_failed(self, request: Request, error: ErrorReply) -> None:
         """A request was answered with an error."""
+        ...
+
+    def passes_on(self, slot: Slot, replies: Sequence[Reply]) -> bool:
+        """Whether another group will answer requests that this one has refused; the slot is filled then."""
         ...
 
     def remember(self, requests: Sequence[Request]) -> None:
@@ -100,6 +109,10 @@ class NoClient(Requester):
 
     def has_failed(self, request: Request, error: ErrorReply) -> None:
         """Only errors of clients are counted."""
+
+    def passes_on(self, _slot: Slot, _replies: Sequence[Reply]) -> bool:
+        """Only requests of clients are passed on to other groups."""
+        return False
 
     def remember(self, requests: Sequence[Request]) -> None:
         """Only clients cache what they have read."""
@@ -211,11 +224,13 @@ class Slot:
                     self.null_count += 1
                 elif isinstance(reply, ErrorReply):
                     has_failed = True
-            self.encoded = encoded[0] if len(encoded) == 1 else b"".join(encoded)
             if has_failed:
+                if self.connection.passes_on(self, replies):
+                    return
                 for request, reply in zip(self.requests, replies, strict=True):
                     if isinstance(reply, ErrorReply):
                         self.connection.has_failed(request, reply)
+            self.encoded = encoded[0] if len(encoded) == 1 else b"".join(encoded)
             if self.is_tracked:
                 self.connection.remember(self.requests)
             self.connection.touch()

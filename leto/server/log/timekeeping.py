@@ -162,6 +162,11 @@ class Timekeeper:
         """This node follows the leader of that term, which will tell its time."""
         self._awaited_term = term
 
+    def forget_terms_after(self, term: Term) -> None:
+        """This node has left for a new group, whose leaders count their terms from this one."""
+        self._heard.term = min(self._heard.term, term)
+        self._awaited_term = 0
+
     def _expected_us(self) -> int:
         """The time that the last leader's clock would show now."""
         now, stamp_us = self._turn.now, self._machine.stamp_ms * 1000

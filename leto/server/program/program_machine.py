@@ -5,6 +5,7 @@ Clients do not read these machines, and time changes nothing in them. Leto does 
 
 from typing import TYPE_CHECKING, NoReturn
 
+from leto.log_words import PROGRAMS_LEVEL
 from leto.resp import Request
 from leto.server.program.comparison import Outcomes
 
@@ -18,6 +19,7 @@ class ProgramMachine:
     summary = "an object of a program"
     memory_bytes = 0
     tickets_level = 3  # older releases cannot pass over a ticket in the log of a program
+    newest_level = PROGRAMS_LEVEL
     upgrades_itself = False
     takes_levels = False
     correction_ms = 0

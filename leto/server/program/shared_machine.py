@@ -27,7 +27,7 @@ from itertools import chain
 from struct import Struct
 from typing import Final, Protocol
 
-from leto.log_words import COMMAND_LEVEL, DATABASE, LEVEL
+from leto.log_words import DATABASE, LEVEL, PROGRAMS_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.errors import LetoError
 from leto.replicated import CommandTable, Machine, NotPlain, outcome_of
@@ -156,7 +156,7 @@ class SharedMachine(ProgramMachine):
             case b"VERSION":
                 self._raise_version(int(words[0]), words[1:])
                 return b""
-            case b"DATABASE" if words[1] == LEVEL and int(words[2]) <= COMMAND_LEVEL:
+            case b"DATABASE" if words[1] == LEVEL and int(words[2]) <= PROGRAMS_LEVEL:
                 self.command_level = max(self.command_level, int(words[2]))
                 reach_level(self.machine, self.command_level)
                 return b""

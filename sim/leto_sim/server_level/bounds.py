@@ -44,6 +44,7 @@ _WALK: Final = Walk(
         "AclCommands.commands",
         "Statistics.calls",  # one for each command
         "Statistics.rejected_calls",
+        "Directing.crossings",
         "Databases.script_calls",
         "Statistics.script_calls",  # the same
         "Statistics.failed_calls",

@@ -466,6 +466,27 @@ class World:
             if at >= until:
                 return
 
+    def step_until(self, is_so):
+        """Pass one fact after the other, so that a test can stop the world between any two."""
+        for _ in range(100_000):
+            if is_so():
+                return
+            if not self.queue:
+                self._advance()
+                continue
+            machine, server, fact = self.queue.popleft()
+            if server is machine.server:
+                machine.handle(fact)
+        raise AssertionError("it has not come to that")
+
+    def _advance(self):
+        running = [m for m in self.machines if m.server is not None and not m.is_frozen]
+        at = max(self.now_us, min(m.server.deadline for m in running))
+        self.unix_ms += (at // 1000) - (self.now_us // 1000)
+        self.now_us = at
+        for machine in filter(self._is_due, running):
+            machine.tell(ClockTicked())
+
     def run_until(self, is_so, within_ms=20_000):
         """Let time pass until something is so."""
         for _ in range(within_ms // 10):

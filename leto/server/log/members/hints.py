@@ -14,9 +14,10 @@ from leto.raft.types import Micros
 from leto.resp import Reply
 from leto.server.addresses import Address, parse_address
 from leto.server.host.host import Host
+from leto.server.host.identity import Identity
 from leto.server.host.links import Links
 from leto.server.host.timers import Alarm
-from leto.server.log.members.inquiry import Inquiry, Sighting, sighting_in
+from leto.server.log.members.inquiry import Inquiry, Sighting, is_other_group, sighting_in
 from leto.server.log.members.other_cluster import OtherCluster
 from leto.server.log.members.own_membership import OwnMembership
 from leto.wire import Hello
@@ -32,12 +33,14 @@ class Hints:
     def __init__(
         self,
         host: Host,
+        identity: Identity,
         status: Status,
         links: Links,
         own_membership: OwnMembership,
         other_cluster: OtherCluster,
     ) -> None:
         self._host = host
+        self._identity = identity
         self._join_addresses = host.settings.join_addresses
         self._status = status
         self._links = links
@@ -110,6 +113,9 @@ class Hints:
 
     def _consider(self, seen: Sighting) -> None:
         assert self._inquiry is not None, "it has answered"
+        if is_other_group(seen, self._identity):
+            self._forget(self._inquiry.address)  # a node keeps its -join when its group divides
+            return
         if self._own_membership.is_of_other_cluster(seen.cluster_id):
             self._other_cluster.met(seen.cluster_id, self._inquiry.address, "-join leads there")
             return
@@ -117,10 +123,13 @@ class Hints:
         if member is not None and not self._links.is_up(member.node_id):
             self._meet(seen.peer_address)
         elif member is not None:
-            address = self._inquiry.address
-            self._strange = tuple([one for one in self._strange if one != address])
+            self._forget(self._inquiry.address)
         if seen.leader_address:
             self._to_ask.setdefault(seen.leader_address, False)
+
+    def _forget(self, address: str) -> None:
+        """The node at this address of -join is not a stranger."""
+        self._strange = tuple([one for one in self._strange if one != address])
 
     def _meet(self, said: str) -> None:
         """Dial a member at the host at which it has answered: the member may still name its old host."""

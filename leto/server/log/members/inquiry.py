@@ -11,6 +11,7 @@ import attrs
 from leto.raft.types import Micros, NodeId
 from leto.resp import Reply, ReplyParser, Verbatim, encode_request
 from leto.server.host.host import Host
+from leto.server.host.identity import Identity
 from leto.server.host.secret import Introduction
 from leto.server.host.switchboard import Endpoint
 from leto.server.host.timers import Alarm
@@ -124,6 +125,12 @@ class Sighting:
     is_blank: bool = True  # the node knows no configuration
     founds_without: tuple[str, ...] = ()  # addresses that its operator has named as dead
     key_count: int | None = None  # None from version 0.2
+    other_groups: tuple[int, ...] = ()  # the clusters with which its own shares the keys
+
+
+def is_other_group(seen: Sighting, identity: Identity) -> bool:
+    """Whether the node that was seen shares the keys with this node's cluster, as one of the two knows."""
+    return seen.cluster_id in identity.other_groups or identity.cluster_id in seen.other_groups
 
 
 def sighting_in(reply: Reply) -> Sighting | None:
@@ -134,6 +141,7 @@ def sighting_in(reply: Reply) -> Sighting | None:
     fields = dict(line.partition(b":")[::2] for line in text.split(b"\r\n"))
     node_id, keys = _number(fields.get(b"node_id", b"")), fields.get(b"keys", b"")
     without = fields.get(b"founds_without", b"").decode("utf-8", "replace")
+    groups = fields.get(b"other_groups", b"")
     return Sighting(
         cluster_id=ClusterId(_number(fields.get(b"cluster_id", b"")) or NO_CLUSTER),
         node_id=None if node_id is None else NodeId(node_id),
@@ -142,6 +150,7 @@ def sighting_in(reply: Reply) -> Sighting | None:
         is_blank=b"member0" not in fields,
         founds_without=tuple(without.split(",")) if without else (),
         key_count=int(keys) if keys.isdigit() else None,
+        other_groups=tuple([_number(text) or NO_CLUSTER for text in groups.split(b",") if text]),
     )
 
 

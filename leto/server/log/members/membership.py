@@ -95,6 +95,8 @@ class Membership:
         self._status: Status = replica.status
         self._links = links
         self._identity = identity
+        # Whether an operator may remove a dividing member; given by `leto.server.groups`.
+        self.may_give_up: Callable[[NodeId], bool] = lambda _node_id: False
 
     # --- JOIN --------------------------------------------------------------------
 
@@ -271,9 +273,21 @@ class Membership:
 
         if change is None:
             self._timers.call_in(_RETRY_US, look_again)
+        elif (objection := self._objection_while_dividing(change)) is not None:
+            request.finish(objection)
         else:
             request.is_in_doubt = True
             self._replica.request_changes((change,), answered)
+
+    def _objection_while_dividing(self, change: ConfigurationChange) -> ErrorReply | None:
+        """The members stay as they are until all dividing members have moved to their new group."""
+        configuration = self._status.configuration
+        names = sorted([m.name for m in configuration.members if m.role is MemberRole.DIVIDING])
+        if not names or (isinstance(change, RemoveMember) and self.may_give_up(change.node_id)):
+            return None
+        return ErrorReply(
+            f"BUSY the cluster is being divided, and waits for {', '.join(names)}; nothing was changed"
+        )
 
     def _refusal(self, refused: Refused) -> Reply:
         if refused.refusal is Refusal.NOT_LEADER:

@@ -15,7 +15,7 @@ from leto.server.host.host import Host
 from leto.server.host.identity import Identity
 from leto.server.host.timers import Alarm
 from leto.server.log.machine import LoggedMachine
-from leto.server.log.members.inquiry import Inquiry, sighting_in
+from leto.server.log.members.inquiry import Inquiry, is_other_group, sighting_in
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId
 
@@ -94,12 +94,11 @@ class OtherCluster:
         seen = sighting_in(reply)
         assert self._inquiry is not None, "it was answered"
         self._inquiry.end()
-        if seen is not None and seen.cluster_id == self._cluster_id and not seen.is_blank:
+        is_there = seen is not None and seen.cluster_id == self._cluster_id and not seen.is_blank
+        if seen is not None and is_there and not is_other_group(seen, self._identity):
             self._seen_at, self._key_count = self._host.turn.now, seen.key_count
-        elif (
-            seen is not None and seen.node_id is not None
-        ):  # the node there has another cluster now
-            self._end()
+        elif seen is not None and seen.node_id is not None:
+            self._end()  # the node there has another cluster now, or has turned out to share the keys
             return
         self._go_on()
 

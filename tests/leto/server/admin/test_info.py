@@ -30,7 +30,7 @@ def test_sections_come_as_asked_for(world):
     client = world.client(world.founded())
     everything = [
         *["Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Cluster"],
-        *["Raft", "Keyspace", "Errorstats", "Health"],
+        *["Raft", "Keyspace", "Errorstats", "Health", "Groups"],
     ]  # fmt: skip
 
     assert set(everything) == set(headings(client, ""))
