@@ -18,12 +18,15 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 # What is compiled is one library: its parts call each other directly. One step more of optimization
 # takes gcc nearly twice the time and brings nothing that can be measured; `-Os` costs a fifth of the speed.
 _SETUP: Final = """
+import re
+import subprocess
 import sys
 from pathlib import Path
 
 from mypyc.build import mypycify
 from pybind11.setup_helpers import ParallelCompile
 from setuptools import setup
+from setuptools.command.build_ext import build_ext
 
 ParallelCompile().install()  # as many files at once as there are processors
 libraries = mypycify(
@@ -37,19 +40,53 @@ libraries = mypycify(
 slices = Path("build", "bytes_ops.c")
 text = slices.read_text("utf-8")
 slices.write_text(text.replace("endn = Clamp(endn, 0, len)", "endn = Clamp(endn, startn, len)"), "utf-8")
-for library in libraries:
-    if sys.platform == "linux":  # where others may replace each function, unless that is forbidden
-        library.extra_link_args.append("-Wl,-Bsymbolic")
-        library.extra_compile_args.append("-Wno-error")  # gcc's warnings are of mypyc's code
-        # Else some processors round a product and a sum at once, and nodes would differ.
-        library.extra_compile_args.append("-ffp-contract=off")
-        # What runs only when something is raised lies elsewhere: the rest fits into caches better.
-        library.extra_compile_args += ["-include", "cold.h", "-freorder-blocks-and-partition"]
-setup(name="leto-raft", ext_modules=libraries)
+
+# The code that imports a module runs once and is a fifth of all: it is not optimized.
+INCLUDES = '#include "__native_leto.h"\\n#include "__native_internal_leto.h"\\n'
+ONCE = re.compile(r"^(?=char CPyDef_\\w+___top_level__\\(void\\) {{|static int CPyExec_\\w+__impl\\(.*\\)$)", re.M)
+for path in Path("build").glob("__native_leto_*.c"):
+    text = path.read_text("utf-8")
+    if text.startswith(INCLUDES):
+        text = '#include "common.h"\\n' + ONCE.sub("RUNS_ONCE ", text.removeprefix(INCLUDES))
+        path.write_text(text, "utf-8")
+Path("build", "common.h").write_text(Path("hints.h").read_text("utf-8") + INCLUDES, "utf-8")
+
+if sys.platform == "linux":
+    flags = [
+        "-Wno-all",  # gcc's warnings are of mypyc's code, and take time to find
+        "-w",
+        "-ffp-contract=off",  # else some processors round a product and a sum at once, and nodes would differ
+        "-freorder-blocks-and-partition",  # see `hints.h`
+    ]
+    for library in libraries:  # they share one list of arguments
+        library.extra_compile_args = [*library.extra_compile_args, *flags]
+        library.extra_link_args.append("-Wl,-Bsymbolic")  # else others may replace each function
+
+
+class Build(build_ext):
+    def build_extensions(self):
+        # gcc reads the large headers once, and not for each file. Other compilers do without that.
+        library = libraries[0]
+        folders = [f"-I{{folder}}" for folder in (*library.include_dirs, *self.include_dirs)]
+        command = [*self.compiler.compiler_so, *folders, *library.extra_compile_args]
+        header = ["-x", "c-header", "build/common.h", "-o", "build/common.h.gch"]
+        subprocess.run([*command, *header], check=False, capture_output=True)
+        self.parallel = True
+        super().build_extensions()
+
+
+setup(name="leto-raft", ext_modules=libraries, cmdclass={{"build_ext": Build}})
 """
-_COLD: Final = """
+_HINTS: Final = """
+/* What runs only when something is raised lies elsewhere: the rest fits into caches better. */
 struct _object;
 void CPy_AddTraceback(const char *, const char *, int, struct _object *) __attribute__((cold));
+
+#if defined(__GNUC__) && !defined(__clang__) && !defined(__TINYC__)
+#define RUNS_ONCE __attribute__((optimize("O0")))
+#else
+#define RUNS_ONCE
+#endif
 """
 # `make mypy` has looked for errors, in the modules as they are written.
 _MYPY: Final = """
@@ -108,7 +145,7 @@ class NativeHook(BuildHookInterface[Any]):
         modules = write_sources(folder)
         self.app.display_info(f"compiling {len(modules)} modules; it takes some minutes")
         (folder / "mypy.ini").write_text(_MYPY, "utf-8")
-        (folder / "cold.h").write_text(_COLD, "utf-8")
+        (folder / "hints.h").write_text(_HINTS, "utf-8")
         (folder / "setup.py").write_text(_SETUP.format(modules=modules), "utf-8")
         subprocess.run(
             [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"],
