@@ -255,8 +255,9 @@ def measure() -> Turns:
     """Count."""
     cluster = Cluster(WriteMode.REFUSE)
     bytecodes: dict[str, dict[str, float]] = {}
-    cluster.ask(cluster.leader, (b"SCRIPT", b"LOAD", SCRIPT.encode()), 1)
     for command in (SET, GET, EVALSHA):
+        if command is EVALSHA:
+            cluster.ask(cluster.leader, (b"SCRIPT", b"LOAD", SCRIPT.encode()), 1)
         for clients in CLIENTS:
             executed = cluster.ask(cluster.leader, command, clients, cluster.leader)
             label = f"{command[0].decode()}, {_clients(clients)}"
