@@ -164,20 +164,21 @@ def measure(
     rounds: int,
     commands: Sequence[str],
     loads: Sequence[Load],
+    leto: Path | None,
     others: Mapping[str, Path | None],
 ) -> Throughput:
     """Run everything."""
     with contextlib.ExitStack() as running:
         scratch = running.enter_context(scratch_directory(parent))
         fdatasync_ms = time_fdatasync(scratch)
-        systems = {LETO: _leto(running.enter_context(three_nodes(scratch)))}
+        systems = {LETO: _leto(running.enter_context(three_nodes(scratch, leto=leto)))}
         for name, program in others.items():
             if program is not None:
                 folder = running.enter_context(scratch_directory(parent))
                 systems[name] = _leto(running.enter_context(three_nodes(folder, leto=program)))
         redis = running.enter_context(redis_server(scratch))
         systems[REDIS] = System(ask=partial(redis_benchmark, redis.port), asked=redis.program)
-        if has_etcd():
+        if has_etcd() and any(command in COMMANDS for command in commands):
             nodes = running.enter_context(etcd.three_etcd_nodes(scratch))
             leader = next(node for node in nodes if node.leads)
             systems[ETCD] = System(
@@ -192,7 +193,7 @@ def measure(
         comparisons=tuple(comparisons),
         rounds=rounds,
         fdatasync_ms=fdatasync_ms,
-        missing="" if ETCD in systems else f"etcd is not installed: apt-get install {ETCD_PACKAGE}",
+        missing="" if has_etcd() else f"etcd is not installed: apt-get install {ETCD_PACKAGE}",
     )
 
 
@@ -303,6 +304,7 @@ def main() -> int:
     flags.add_argument(
         "--quick", action="store_true", help="one load only, that of 50 clients with 16 each"
     )
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program instead")
     flags.add_argument(
         "--compiled", type=Path, metavar="PATH", help="measure this program `leto`, too"
     )
@@ -319,6 +321,7 @@ def main() -> int:
             rounds=arguments.rounds,
             commands=("EVALSHA",) if arguments.scripts else COMMANDS,
             loads=SCRIPT_LOADS if arguments.scripts else LOADS[-1:] if arguments.quick else LOADS,
+            leto=arguments.leto,
             others={COMPILED: arguments.compiled, EARLIER: arguments.earlier},
         )
         if arguments.svg is not None:
