@@ -48,6 +48,8 @@ _PROTECTED: Final = ErrorReply(
     " SET requirepass from the machine that the node runs on, or start it with -protected-mode no"
 )
 _EARLY_COMMANDS: Final = frozenset({"hello", "info", "quit", "reset", "role"})
+# If one of these were refused, the next commands of its pipeline would do something else.
+_PREPARING: Final = frozenset({"discard", "multi", "select"})
 _LOG_LENGTH: Final = 128
 _LOGGED_TOGETHER_US: Final = 60_000_000
 
@@ -189,7 +191,7 @@ class Access:
 
     def _check_early(self, command: Command | ErrorReply, request: Request) -> Checked:
         """Answer LOADING to clients, but let another node prove that it belongs to this cluster."""
-        if isinstance(command, ErrorReply) or _is_proof(request):
+        if isinstance(command, ErrorReply) or _is_proof(request) or command.name in _PREPARING:
             return command, request
         says_no_password = b"AUTH" not in [word.upper() for word in request]
         is_open = self.default_user.is_open and not self._is_protected

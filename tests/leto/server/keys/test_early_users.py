@@ -108,6 +108,25 @@ def test_until_the_users_are_known_clients_are_told_that_the_node_loads(world):
     assert OK == client.ask("AUTH new")
 
 
+def test_commands_behind_multi_or_select_keep_their_meaning_when_the_node_has_loaded(world):
+    machine = world.founded()
+    machine.kill()
+    machine.start_with_held_disk()
+    transacting, selecting = world.client(machine), world.client(machine)
+    transacting.ask("MULTI")
+    assert LOADING == transacting.ask("INCR first")
+    selecting.ask("SELECT 1")
+    machine.release_disk()
+    world.run(1_000)
+
+    transacting.ask("INCR second")
+    selecting.ask("INCR third")
+
+    assert transacting.ask("EXEC").message.startswith("EXECABORT")
+    assert 0 == ask(machine, "DBSIZE")
+    assert b"1" == ask(machine, "SELECT 1", "GET third")
+
+
 def test_a_node_that_cannot_start_for_lack_of_room_says_so(world):
     machine = world.founded(requirepass="old")
     machine.kill()
