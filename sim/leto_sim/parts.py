@@ -22,7 +22,7 @@ class Parts:
     @property
     def has_own_machine(self) -> bool:
         """Whether the machine is a user's."""
-        return self.machine not in (Registers, keys_and_values)
+        return self.machine not in (Registers, keys_and_values, called_object)
 
 
 def keys_and_values() -> StateMachine:
@@ -30,6 +30,12 @@ def keys_and_values() -> StateMachine:
     raise NotImplementedError("only whole servers have keys and values")
 
 
+def called_object() -> StateMachine:
+    """Stands for a replicated object whose commands programs call."""
+    raise NotImplementedError("only whole servers replicate objects")
+
+
 REGISTERS = Parts()
+CALLED_OBJECT = Parts(machine=called_object)
 KEYS_AND_VALUES = Parts(machine=keys_and_values)
 """Leto as it is: the clients speak the Redis protocol, and the workload is the scenario's."""

@@ -21,4 +21,5 @@ def _run(name: str, seed: int, nodes: int, events: int, **changed: bool) -> RunR
 run_node_seed = partial(_run, "node")
 run_server_seed = partial(_run, "server")
 # Of servers that replicate for the programs that they live in.
-run_program_seed = partial(_run, "server", replicates_registers=True)
+run_program_seed = partial(_run, "server", replicates_registers=True, calls_object=False)
+run_object_seed = partial(_run, "server", replicates_registers=True, calls_object=True)

@@ -6,8 +6,10 @@ from typing import Final
 
 from leto.kv import KeyValueMachine
 from leto.resp import Reply, Request
+from leto.server import WriteMode
 from leto_sim.lincheck.strings import KeyCommand, KeyReply, Verb
 from leto_sim.result import PropertyViolated
+from leto_sim.server_level.applications.workers import WOKEN
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.history import History
 from leto_sim.server_level.key_comparison import restored
@@ -21,8 +23,11 @@ EXPIRED_IS_NIL: Final = "expired keys are nil on every node"
 EXPIRED_IS_GONE: Final = "what has expired is gone, however quiet the cluster is"
 COUNTED: Final = "a node counts what it holds, as a new one would"
 
-_KEYS: Final = (b"KEYS", b"*")
-_MANNERS: Final = Manners(think_us=5 * MS, leave_chance=0.0, hurry_chance=0.0)
+_KEYS: Final = (b"KEYS", b"[^a]*")  # without the lists that audits are writing
+_SHARED: Final = ((b"ACL", b"LIST"), (b"CONFIG", b"GET", b"maxmemory", b"notify-keyspace-events"))
+_MANNERS: Final = Manners(
+    think_us=5 * MS, idle_us=1_000 * MS, leave_chance=0.0, hurry_chance=0.0, follows=False
+)
 _BRIEF: Final = b"brief"
 _DATABASE: Final = 9
 _SCRIPT: Final = b"""redis.call('SELECT', ARGV[1])
@@ -58,9 +63,11 @@ class Audit:
         self._name = f"audit of {machine.name}"
         self._machine = machine
         self._history = history
+        self._forwards = cluster.scenario.writes is WriteMode.FORWARD
         self._unread = list(lasting)
         self._expiring = expiring
-        self._looks = [(b"GET", key) for key in (*lasting, *expiring)] + [_KEYS]
+        self._looks = [(b"GET", key) for key in (*lasting, *expiring)] + [_KEYS, *_SHARED]
+        self._has_written = False
         self.answers: dict[tuple[bytes, ...], Reply] = {}  # of its own state machine
         cluster.run_client(self._name, [machine.client_address], self._questions, _MANNERS)
 
@@ -76,12 +83,22 @@ class Audit:
                 raise PropertyViolated(SAME_CONTENT, what, node=self._machine.name)
 
     def _questions(self) -> Sequence[Question]:
-        """Linearizable reads, for the history; then with READONLY the node's own state machine."""
+        """A write; linearizable reads, for the history; then with READONLY the node's own state machine."""
+        if not self._has_written:
+            key, pushed = self._name.encode(), list[Reply]()
+            pop = Question((b"BLPOP", key, b"0.001"), partial(self._popped, pushed))
+            return Question((b"RPUSH", key, b"x"), pushed.append), pop
         if self._unread:
             return [self._read(key) for key in self._unread]
         missing = [words for words in self._looks if words not in self.answers]
         looks = [Question(words, partial(self._heard, words)) for words in missing]
         return [Question((b"READONLY",), ignore), *looks] if looks else ()
+
+    def _popped(self, pushed: Sequence[Reply], reply: Reply) -> None:
+        if isinstance(pushed[0], int) and not reply:
+            what = f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"
+            raise PropertyViolated(WOKEN, what, node=self._machine.name)
+        self._has_written = isinstance(reply, tuple) or not self._forwards
 
     def _read(self, key: bytes) -> Question:
         def ended(fate: Fate, _: KeyReply) -> None:

@@ -4,13 +4,14 @@ from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
 from math import inf
+from re import compile as pattern
 from typing import Final
 
 import attrs
 
-from leto.kv import Command, KeyValueMachine, command_for
+from leto.kv import Command, KeyValueMachine, Kind, command_for
 from leto.raft.types import Micros
-from leto.resp import OK, Reply, ReplyParser, Request, RequestParser
+from leto.resp import OK, ErrorReply, Reply, ReplyParser, Request, RequestParser
 from leto.server import Limits, world
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.observed import Observed, violated
@@ -20,12 +21,16 @@ from leto_sim.world.time import MS, SECOND, duration
 
 PUNCTUAL: Final = "no answer is late"
 NOT_CLOSED: Final = "a connection is never closed in place of an answer"
+ALL_OR_NOTHING: Final = "a transaction performs all of its commands, or none"
+ROOM_TO_READ: Final = "a full disk or memory refuses no read"
 LEFT_FOR_GOOD: Final = "a node that is said to have left is in no committed configuration"
 JOINED_FOR_GOOD: Final = "a node that is said to have joined is in a committed configuration"
 
 _ALL: Final = 1 << 30
 _LISTENING: Final = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"})
 _LEAVING: Final = frozenset({b"QUIT", b"SYNC"})  # what comes behind SYNC is not a reply
+_ENDING: Final = frozenset({b"EXEC", b"DISCARD", b"RESET"})  # a transaction
+_FULL: Final = pattern("(^|: )(MISCONF|OOM command) ")
 _BETWEEN_LOOKS_US: Final = SECOND // 4
 
 
@@ -40,6 +45,7 @@ class _Client:
     has_logged_in: bool = False  # it is closed when its password was changed
     listens: bool = False  # or has: it is closed when it may have missed something
     has_left: bool = False  # it has said QUIT, or left the protocol: nothing that follows counts
+    queued: list[tuple[Request, Reply]] | None = None  # since MULTI
     requests: RequestParser = attrs.field(factory=RequestParser)
     replies: ReplyParser = attrs.field(factory=ReplyParser)
 
@@ -61,6 +67,13 @@ class _Client:
         if self.requests.error is not None:
             self.owed.append(())  # it is told so
             self.has_left = True
+
+
+def _kind_of(request: Request) -> Kind | None:
+    """Whether the state machine reads or writes for this request; None if it does neither."""
+    command = command_for(request) if request else None
+    is_executed = isinstance(command, Command) and command.asked(request).is_executed
+    return command.kind_of(request) if is_executed and isinstance(command, Command) else None
 
 
 @lru_cache(maxsize=64)
@@ -93,11 +106,19 @@ class ClientSockets:
         self._is_judged = is_judged
         self._node = node
         self._patience_us = limits.reply_within_us + SECOND
+        self._prompt_us = self._patience_us  # for commands on keys
         self._checkers = checkers
         self._answered = answered
         self._clients: dict[world.ConnectionId, _Client] = {}
         self._look_at: Micros = 0
         self._told_ok: list[Request] = []  # in this event
+
+    def expect_prompt(self, within_us: Micros) -> None:
+        """All nodes are healthy from now on: commands on keys take no longer than this."""
+        self._prompt_us = min(within_us, self._patience_us)
+
+    def owes(self, request: Request) -> bool:
+        return any(request in client.owed for client in self._clients.values())
 
     def told(self, fact: world.Fact, now: Micros) -> None:
         match fact:
@@ -127,8 +148,25 @@ class ClientSockets:
                 continue  # the client itself complains of a reply too many
             request = client.owed.popleft()
             self._answered(reply)
+            if request:
+                self._check_reply(client, request, reply)
             if reply == OK and request and request[0] in {b"JOIN", b"LEAVE"}:
                 self._told_ok.append(request)
+
+    def _check_reply(self, client: _Client, request: Request, reply: Reply) -> None:
+        name, queued, asked = request[0].upper(), client.queued, [request]
+        if name == b"MULTI" and reply == OK:
+            client.queued = []
+        elif queued is not None and name in _ENDING:
+            client.queued, asked = None, [one for one, _ in queued]
+            if name == b"EXEC" and isinstance(reply, tuple) and len(reply) != len(queued):
+                what = f"answers EXEC with {len(reply)} replies, after it has answered {queued}"
+                raise violated(ALL_OR_NOTHING, self._node, what)
+        elif queued is not None:
+            queued.append((request, reply))
+        is_full = isinstance(reply, ErrorReply) and _FULL.search(reply.message)
+        if is_full and asked and all(_kind_of(one) is Kind.READ for one in asked):
+            raise violated(ROOM_TO_READ, self._node, f"answers {name!r} of {asked} with {reply!r}")
 
     def closed(self, connection: world.ConnectionId) -> None:
         client = self._clients.pop(connection, None)
@@ -152,7 +190,8 @@ class ClientSockets:
                 continue
             silent_us = now - client.silent_since
             waits = waits_us(client.owed[0])
-            if silent_us > self._patience_us + waits:
+            is_on_keys = _kind_of(client.owed[0]) is not None
+            if silent_us > (self._prompt_us if is_on_keys else self._patience_us) + waits:
                 if waits and not client.is_given_time:
                     # A server that has slept sees only now that its client's time is up.
                     client.is_given_time, client.silent_since = True, now - int(waits)

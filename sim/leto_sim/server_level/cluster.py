@@ -11,6 +11,7 @@ from leto.raft.actions import RoleName
 from leto.raft.types import Micros, NodeId
 from leto.resp import Reply
 from leto.server import Server, Settings, WriteMode
+from leto.server.log.machine import LoggedMachine
 from leto.server.program import ObjectMachine
 from leto.server.world import DiskRoomMeasured, Port, Stop, StopRequested
 from leto_sim.checkers import Checkers
@@ -55,6 +56,7 @@ class ServerMachine:
     lost_id: NodeId | None = None  # who lived here before the disk was lost
     is_gone: bool = False  # its disk is lost, and a quorum with it, or given up: it stays down
     is_stranger: bool = False  # that one has not left the cluster yet
+    entry_us: Micros = 0  # its work for each entry that it applies, beside the scenario's
     starts_to_fail: int = 0  # so many more lives cannot read the disk
     room: Room = Room.ENOUGH  # on the disk, whoever runs
     wounds: list[Wound] = attrs.field(factory=list[Wound])  # of the disk
@@ -75,6 +77,12 @@ class ServerMachine:
     def takes_part(self) -> bool:
         runs = self.process is not None and not self.process.processor.is_paused
         return runs and self.life is not None and self.life.has_begun
+
+    @property
+    def entries_behind(self) -> int | None:
+        """The committed entries that its node has yet to apply; None before it knows a leader."""
+        status = self.life.status if self.life and self.life.has_begun else None
+        return status.commit_index - status.last_applied if status and status.leader else None
 
     @property
     def lane(self) -> DiskLane | None:
@@ -100,9 +108,11 @@ class ServerCluster:
         *,
         traced: bool = False,
         promises: Promises | None = None,
+        new_object: Callable[[], LoggedMachine] | None = None,
     ) -> None:
         self.scenario = scenario
         self._parts = parts  # without a user's, keys and values are replicated
+        self._new_object = new_object  # or an object whose commands programs call
         self.scheduler = Scheduler()
         self.journal = Journal(self.scheduler, self.lanes, traced=traced)
         self.remark = self.journal.remark
@@ -156,7 +166,7 @@ class ServerCluster:
 
     @property
     def runs_own_machine(self) -> bool:
-        return self._parts is not None
+        return self._parts is not None or self._new_object is not None
 
     @property
     def leader(self) -> ServerLife | None:
@@ -244,7 +254,7 @@ class ServerCluster:
             self._settings(machine),
             rng,
             life.applies,
-            program,
+            program if self._new_object is None else self._new_object(),
             show_answer=None if own_machine else life.answers.show,
         )
         process = self._new_process(machine.name, machine.host, server, machine.clock, life)

@@ -20,7 +20,7 @@ _READS: Final[Mapping[str, tuple[bytes, ...]]] = {
     "list": (b"LRANGE", b"0", b"-1"),
     "set": (b"SMEMBERS",),
     "zset": (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
-    "stream": (b"XRANGE", b"-", b"+"),
+    "stream": (b"XINFO STREAM", b"FULL"),
 }
 
 
@@ -75,7 +75,7 @@ def contrast_keys(ours: bytes, theirs: bytes) -> tuple[str, str]:
         held = [_describe(machine, number, key) for machine in (one, other)]
         if held[0] != held[1]:
             place = f"{key.decode('utf-8', 'backslashreplace')!r} of database {number}"
-            return f"{held[0]} in {place}", held[1]
+            return f"{shown(*held)} in {place}", shown(*reversed(held))
     return contrast_bytes(ours, theirs)
 
 
@@ -93,8 +93,8 @@ def _keys(machine: KeyValueMachine) -> Iterator[tuple[int, bytes]]:
             yield number, key
 
 
-def _describe(machine: KeyValueMachine, number: int, key: bytes) -> str:
+def _describe(machine: KeyValueMachine, number: int, key: bytes) -> bytes:
     name, *words = _READS.get(machine.type_of(number, key).text, (b"EXISTS",))
-    reply = machine.read((DATABASE, b"%d" % number, name, key, *words), 0)
+    reply = machine.read((DATABASE, b"%d" % number, *name.split(), key, *words), 0)
     due_ms = machine.due_ms_of(number, key)
-    return f"{shown(encode_reply(reply, RESP3))}{'' if due_ms is None else f' until {due_ms}'}"
+    return encode_reply(reply, RESP3) + (b"" if due_ms is None else b" until %d" % due_ms)

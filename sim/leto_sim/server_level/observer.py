@@ -60,7 +60,7 @@ class ServerLife:
         self._checkers = checkers
         self._frames: dict[world.ConnectionId, FrameReader] = {}  # that it sends to peers
         scenario = cluster.scenario
-        self._clients = ClientSockets(
+        self.clients = ClientSockets(
             self,
             scenario.limits,
             checkers,
@@ -94,14 +94,15 @@ class ServerLife:
     def applies(self, entries: tuple[Entry, ...]) -> None:
         self._applied.extend(entries)
         if self._machine.process is not None:
-            self._machine.process.work_us += len(entries) * self._cluster.scenario.entry_us
+            entry_us = self._cluster.scenario.entry_us + self._machine.entry_us
+            self._machine.process.work_us += len(entries) * entry_us
 
     def told(self, process: Process, fact: world.Fact) -> None:
         self._cluster.diary.told(process, fact)
         self._now = self._machine.clock.now(self._cluster.scheduler.now)
         if type(fact) is world.ClockTicked:
             return
-        self._clients.told(fact, self._now)
+        self.clients.told(fact, self._now)
         if type(fact) is world.BytesReceived:
             return  # half of all facts
         if isinstance(fact, world.DiskJobDone):
@@ -119,7 +120,7 @@ class ServerLife:
         self._begin_if_ready()
         match order:
             case world.Transmit():
-                self._clients.transmitted(order, self._now)
+                self.clients.transmitted(order, self._now)
                 for send in self._messages_in(order, process):
                     self._checkers.sent(self, send)
                     if isinstance(send.message, InstallSnapshotResponse):
@@ -133,7 +134,7 @@ class ServerLife:
                     if isinstance(record, Write) and self.has_begun:
                         self._write_issued(record)
             case world.Close(connection=connection) if not self._is_stopping:
-                self._clients.closed(connection)
+                self.clients.closed(connection)
             case world.Stop(message=message):
                 self._is_stopping = True
                 if "the data directory is damaged" in message:
@@ -152,7 +153,7 @@ class ServerLife:
                 self._check_members()
             if self._applied:
                 self._check_applied()
-        self._clients.handled(self._now)
+        self.clients.handled(self._now)
         if self._machine.wounds and self.has_begun:
             check_noticed(self._machine, self.status)
         self._cluster.diary.handled(process)

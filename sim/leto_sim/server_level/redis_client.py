@@ -157,7 +157,8 @@ class RedisClient:
         has_room = len(self._outstanding) < manners.outstanding_max
         questions = self._questions() if has_room and not self.is_resting else ()
         if not questions:
-            self._act_after(SECOND if self.is_resting else manners.idle_us or manners.think_us)
+            rests = self.is_resting or getattr(self._questions, "is_over", False)
+            self._act_after(SECOND if rests else manners.idle_us or manners.think_us)
             return
         self._outstanding.extend((question.heard, self._now) for question in questions)
         pieces = [encode_request(question.arguments) for question in questions]

@@ -4,14 +4,16 @@ The cluster is founded by the operator's way. Of keys and values every key is re
 in the end, and the clients' histories are judged; a user's machine has programs for clients.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from random import Random
 from typing import Final, TypeAlias
 
 import attrs
 
 from leto.log_words import COMMAND_LEVEL
 from leto.machine import StateMachine
+from leto.raft import Config
 from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
 from leto.raft.types import Micros
@@ -25,17 +27,27 @@ from leto_sim.levels import Level
 from leto_sim.lincheck.history import write_history
 from leto_sim.lincheck.strings import KeyDialect, StringKey
 from leto_sim.lincheck.witness import describe_operation
-from leto_sim.parts import KEYS_AND_VALUES, REGISTERS, Parts, keys_and_values
+from leto_sim.parts import (
+    CALLED_OBJECT,
+    KEYS_AND_VALUES,
+    REGISTERS,
+    Parts,
+    called_object,
+    keys_and_values,
+)
+from leto_sim.result import PropertyViolated
 from leto_sim.run import Run, WorkloadRun
+from leto_sim.scenario import changed
 from leto_sim.screen import Asked
 from leto_sim.server_level.applications.any_command import AnyRequests, ways
-from leto_sim.server_level.applications.lists import ListRequests
 from leto_sim.server_level.applications.roster import Applications, Asking
 from leto_sim.server_level.audit import WRITE_BRIEFLY, Audit, check_holdings
 from leto_sim.server_level.bounds import check_at_work, rest_of, tidiness_of
+from leto_sim.server_level.client_sockets import waits_us
 from leto_sim.server_level.cluster import OLDER, ServerCluster
 from leto_sim.server_level.history import History
 from leto_sim.server_level.nemesis import CHANGED, ServerNemesis
+from leto_sim.server_level.objects import Callers, FoldedObject, new_object
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.operator import ServerOperator, is_carried_out, is_heard_of
 from leto_sim.server_level.process import Process
@@ -62,14 +74,18 @@ from leto_sim.workloads import Propose, check_order
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
+READY_TO_LEAD: Final = "a node that can take writes is elected before one that cannot"
+
 _NO_CLIENTS: Final = Workload(clients=0)
 _STAYS: Final = Manners(follows=False)
+_WAITS: Final = Manners(follows=False, idle_us=SECOND, patience_us=3_600 * SECOND)
+_EMPLOYED: Final = Manners(follows=False, idle_us=50 * MS)
 _ELECTIONS_TO_RECOVER: Final = 60  # election timeouts: many, since the settings are extreme
 _RECOVERY_US: Final = 60 * SECOND  # beside them: for dials, handshakes and clients' patience
 _EXPIRY_SLACK_MS: Final = 500
 _CLOCKS_AGREE_MS: Final = 3_000  # so long after they were set, the log follows them
-_DISTURBANCES: Final = 8
-_DISTURBED_SHIFTS: Final = 2
+_DISTURBANCES: Final = 6
+_EVENTS: Final = (b"Kx", b"Eg$", b"Ee")  # that an operator asks for
 _DONE_AT_WORK: Final = 60  # steps of conversations, between two of them
 _EVENTS_AT_WORK: Final = 1_000  # at most
 _WITH_POWER: Final = 0.5
@@ -78,12 +94,14 @@ _BETWEEN_LOOKS_US: Final = SECOND // 4
 _CHANGED: Final = 0.4  # the share of runs in which a node comes to hold something else
 _ODD_ONE_OUT: Final = 3  # so many nodes tell which of them is wrong
 _BACK_US: Final = 5 * SECOND  # until nodes have dialled each other again
+_TRAILING: Final = 10  # entries behind a snapshot
+_SLOW_ENTRIES: Final = 16  # a slow node applies so many in an election timeout
 _YEAR_MS: Final = 365 * 86_400_000
 _COUNTERS_ABANDON: Final = 0.02  # hang up so often: then they have something to repeat
 
 JudgedRequests: TypeAlias = RandomRequests | SessionRequests
 # They have had their time when applications are disturbed at work.
-_NOT_AT_WORK: Final = (RandomRequests, SessionRequests, AnyRequests, ListRequests)
+_NOT_AT_WORK: Final = (RandomRequests, SessionRequests, AnyRequests)
 
 
 class ServerLevelRun(Run):
@@ -99,12 +117,15 @@ class ServerLevelRun(Run):
         self._scenario = scenario
         self._patience_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
         self._patience_us += _RECOVERY_US
-        own = None if parts.machine is keys_and_values else parts
+        own = None if parts.machine in (keys_and_values, called_object) else parts
         self._redis_clients: list[RedisClient] = []
         self._asking: list[Asking] = []  # what each of them asks for
         # What a caller writes by hand may look like the clients' own values.
         promises = None if own or scenario.workload.clients else UnheardPromises()
-        self.cluster = ServerCluster(scenario, own, traced=traced, promises=promises)
+        made = new_object if parts.machine is called_object else None
+        self.cluster = ServerCluster(
+            scenario, own, traced=traced, promises=promises, new_object=made
+        )
         self.servers = ServerOperator(self.cluster)
         nemesis = ServerNemesis(self.cluster, self.servers)
         super().__init__(self.cluster, parts, nemesis, self.servers)
@@ -179,7 +200,12 @@ class ServerLevelRun(Run):
         if name is None:
             return ask(self.cluster.addresses, tuple(words), is_heard_of, told)
         address = self.nemesis.machine(name).client_address
-        return ask([address], tuple(words), lambda _: True, told, _STAYS)
+        waits = self._scenario.workload.clients and waits_us(tuple(words))
+        return ask([address], tuple(words), lambda _: True, told, _WAITS if waits else _STAYS)
+
+    def owes(self, name: str, request: Request) -> bool:
+        life = self.nemesis.machine(name).life
+        return life is not None and life.clients.owes(request)
 
     # --- the calm -------------------------------------------------------------------------
 
@@ -211,9 +237,11 @@ class ServerLevelRun(Run):
         if self.cluster.promises.final_after is not None:
             self._run_for(_BACK_US)
             self.cluster.promises.final_after = None
-        self._let_rest(rests=False)
         if self._scenario.workload.operators:
             self._undo_orders()
+        if self._scenario.entry_us and len(self.names) >= _ODD_ONE_OUT:
+            self._lose_leader_during_a_start()
+        self._let_rest(rests=False)
         if not self._scenario.workload.recorded or self.cluster.runs_own_machine:
             return
         for asking in self._asking:
@@ -221,36 +249,71 @@ class ServerLevelRun(Run):
         rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
         if len(self.names) >= _ODD_ONE_OUT and rng.random() < _CHANGED:
             nemesis.perform(ChangeKey(rng.randrange(len(self.names))))
-        self._applications.begin_shifts(self, _DISTURBED_SHIFTS)
+        self.answer_to((b"CONFIG", b"SET", b"notify-keyspace-events", rng.choice(_EVENTS)))
         for _ in range(_DISTURBANCES):
-            self._let_work()
-            leader, name = nemesis.pick(LEADER), rng.choice(self.names)
-            match rng.randrange(5):
-                case 0:
-                    nemesis.transfer_leadership()
-                case 1:
-                    nemesis.take_snapshot(name)
-                    self._let_work()
-                    nemesis.crash(name, with_power=rng.random() < _WITH_POWER)
-                    nemesis.start(name)
-                case 2:
-                    nemesis.perform(ResetStreams(self.names.index(name)))
-                case 3 if leader not in {None, name}:  # what it asks for is done
-                    nemesis.cut(leader, name, one_way=True)
-                    self._let_work()
-                    nemesis.take_snapshot(leader)
-                    self._let_work()
-                    if rng.random() < _FOR_LONG:  # so long that clients are told something
-                        self._run_for(self._scenario.limits.reply_within_us)
-                        self._let_work()
-                    nemesis.mend_links()
-                case _:
-                    nemesis.take_snapshot(name)
+            self._disturb(rng)
         self._let_rest(rests=True)
         self._applications.end_shifts(self)
         if self.cluster.panel.safety.may_differ:
             self._heal_content()
         self._let_rest(rests=False)
+
+    def _disturb(self, rng: Random) -> None:
+        """One short fault, during which workers that have begun to wait get their jobs."""
+        nemesis, kind, leader = self.nemesis, rng.randrange(7), self.nemesis.pick(LEADER)
+        followers = [name for name in self.names if name != leader]
+        name = rng.choice(followers if kind in {4, 5} and followers else self.names)
+        shift = self._applications.begin_shift(self, rng.choice(([name], [name], self.names)))
+        self._let_work()
+        shift.supply()
+        match kind:
+            case 0:
+                nemesis.transfer_leadership()
+            case 1:
+                nemesis.take_snapshot(name)
+                self._let_work()
+                nemesis.crash(name, with_power=rng.random() < _WITH_POWER)
+                nemesis.start(name)
+            case 2:
+                nemesis.perform(ResetStreams(self.names.index(name)))
+            case 3:
+                name = rng.choice((name, leader or name))
+                nemesis.fill_disk(name)
+                self._let_work()
+                nemesis.fill_disk(name, is_full=False)
+            case 4 | 5 if leader not in {None, name}:  # what it asks for is done
+                nemesis.cut(leader, name, one_way=True)
+                self._order((b"ACL", b"SETUSER", b"zoe", b"~%d" % self.scheduler.now))
+                self._let_work()
+                nemesis.take_snapshot(leader)
+                self._let_work()
+                if rng.random() < _FOR_LONG:  # so long that clients are told something
+                    self._run_for(self._scenario.limits.reply_within_us)
+                    self._let_work()
+                nemesis.mend_links()
+            case _:
+                nemesis.take_snapshot(name)
+
+    def _lose_leader_during_a_start(self) -> None:
+        """A node that has much of its log to apply is not elected: it would take no writes."""
+        self._let_rest(rests=True)
+        self._run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
+        nemesis, config, old = self.nemesis, self._scenario.config, self.cluster.leader
+        others = [one for one in self.cluster.machines if one.life is not old]
+        slow = min(others, key=lambda one: one.node_id or 0)  # the first to campaign
+        if old is None or old.status.configuration.lease_us:
+            return
+        nemesis.crash(slow.name, with_power=False)
+        slow.entry_us = config.election_timeout_min_us // _SLOW_ENTRIES
+        nemesis.start(slow.name)
+        self._run_until(lambda: slow.entries_behind is not None, f"{slow.name} does not start")
+        nemesis.crash(old.name, with_power=False)
+        self._run_until(lambda: self.cluster.leader is not None, "no node is elected")
+        if self.cluster.leader is slow.life and (slow.entries_behind or 0) > 3 * _SLOW_ENTRIES:
+            what = f"{slow.name} is elected with {slow.entries_behind} committed entries to apply"
+            raise PropertyViolated(READY_TO_LEAD, f"{what}, beside nodes that have none")
+        slow.entry_us = 0
+        nemesis.heal_all()
 
     def _heal_content(self) -> None:
         """Nodes that compare what they hold find what a fault has changed on one of them."""
@@ -316,6 +379,8 @@ class ServerLevelRun(Run):
         self._await_agreement()
         self._look_at_removed()
         self._audit()
+        for life in filter(None, [machine.life for machine in self.cluster.machines]):
+            life.clients.expect_prompt(SECOND + 3 * self._scenario.config.election_timeout_max_us)
         self._applications.judge(self)
         for process in self.cluster.clients.values():
             process.kill()
@@ -358,7 +423,9 @@ class ServerLevelRun(Run):
 
     def employ(self, name: str, node: str, asking: Questions) -> None:
         """Has a client ask one node, and hear what it is told."""
-        self.cluster.run_client(name, [self.nemesis.machine(node).client_address], asking, _STAYS)
+        self.cluster.run_client(
+            name, [self.nemesis.machine(node).client_address], asking, _EMPLOYED
+        )
 
     def after(self, after_us: Micros, act: Callable[[], None]) -> None:
         self.scheduler.after(after_us, act)
@@ -399,7 +466,7 @@ class ServerLevelRun(Run):
             Audit(self.cluster, machine, lasting, expiring, self.key_history)
             for machine in self.cluster.machines
         ]
-        self._run_until(lambda: all(audit.is_done for audit in audits), "the last reads fail")
+        self._run_until(lambda: all(audit.is_done for audit in audits), "the last requests fail")
         for audit in audits:
             audit.compare_with(audits[0])
 
@@ -450,7 +517,9 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     def _work_on(self) -> None:
         """The program of one host comes to other results: that host stops, also if it leads."""
         machines, rng = self.cluster.machines, stream(self._scenario.seed, "work")
-        if len(machines) < _ODD_ONE_OUT or not self.clientele.has_proposed:
+        if len(machines) < _ODD_ONE_OUT or not (
+            self.clientele.has_proposed and self.cluster.is_whole
+        ):
             return
         machine = self.nemesis.machine(self.nemesis.pick(LEADER) or rng.choice(self.names))
         life, machine.may_stop = machine.life, True
@@ -515,14 +584,65 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         return NotApplied("it does not lead", next(names, None))
 
 
+class ObjectRun(ServerLevelRun):
+    """A run with a replicated object."""
+
+    def __init__(self, scenario: ServerScenario, parts: Parts, *, traced: bool = False) -> None:
+        # A node repeats its open calls after each snapshot that it gets: that has to end.
+        trailing = {"trailing_entries": _TRAILING, "trailing_bytes": Config().trailing_bytes}
+        super().__init__(changed(scenario, {"config": trailing}), parts, traced=traced)
+
+    def _employ(self) -> None:
+        self.key_history = History(self.cluster.promises)  # it stays empty
+        self.cluster.panel.safety.compare_with(FoldedObject, command_at=0, contrast=None)
+        self._callers = Callers(self.cluster, stream(self._scenario.seed, "callers"))
+
+    def _await_progress(self) -> None:
+        answers = self._callers.answers
+        self._run_until(lambda: self._callers.answers > answers, "no call is done")
+
+    def _work_on(self) -> None:
+        """A node starts again from a snapshot."""
+        self._run_for(SECOND)
+        self.nemesis.take_snapshot(self.names[0])
+        self._run_for(SECOND)
+        self.nemesis.crash(self.names[0])
+        self.nemesis.heal_all()
+
+    def _stop_clients(self) -> None:
+        self._callers.is_over = True
+
+    def _are_clients_answered(self) -> bool:
+        return self._callers.is_answered
+
+    def compare_contents(self) -> None:
+        for machine in self.cluster.machines:
+            if machine.life is not None:
+                self._callers.judge(machine.life)
+
+    def _judge(self) -> None:
+        self._await_agreement()
+        self.compare_contents()
+
+
+def _usual_parts(scenario: ServerScenario) -> Parts:
+    if not scenario.replicates_registers:
+        return KEYS_AND_VALUES
+    return CALLED_OBJECT if scenario.calls_object else REGISTERS
+
+
+_RUNS: Final[Mapping[object, type[ServerLevelRun]]] = {
+    keys_and_values: ServerLevelRun,
+    called_object: ObjectRun,
+}
 LEVEL: Final = Level(
     name=ServerLevelRun.level,
     scenario_type=ServerScenario,
     draw=draw_server_scenario,
     without_clients=lambda scenario: attrs.evolve(scenario, workload=_NO_CLIENTS),
-    usual_parts=lambda one: REGISTERS if one.replicates_registers else KEYS_AND_VALUES,
+    usual_parts=_usual_parts,
     ways=ways,
-    new_run=lambda scenario, parts, *, traced: (
-        ServerLevelRun if parts.machine is keys_and_values else MachineRun
-    )(scenario, parts, traced=traced),
+    new_run=lambda scenario, parts, *, traced: _RUNS.get(parts.machine, MachineRun)(
+        scenario, parts, traced=traced
+    ),
 )

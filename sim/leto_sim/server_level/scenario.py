@@ -81,7 +81,7 @@ _CLOCK: Final[Choices] = {
     "unix_offset_ms": (0, -5_000, MOST_OF_A_SESSION_MS, 2 * MOST_OF_A_SESSION_MS),
 }
 _SETTING_CLOCKS: Final = (JumpClock, PassHours, DriftClock)
-_SHARE_WITH_TIME: Final = 0.4
+_SHARE_WITH_TIME: Final = 0.5
 ALL_HAVE_JOINED_US: Final = 2 * SECOND  # most often
 _USUAL: Final = Limits()
 _LIMITS: Final[Choices] = {  # small ones, so that what guards a busy node happens to an idle one
@@ -131,6 +131,7 @@ class ServerScenario(AnyScenario):
     manners: Manners = attrs.field(factory=Manners)
     strangers: int = 0  # the same
     replicates_registers: bool = False  # for the programs they live in, and no keys and values
+    calls_object: bool = False  # with `replicates_registers`: an object takes their place
     secret: str = ""  # of the cluster
     older_level: int = 0  # of the commands that the second node knows at first; 0: of all
     older_at_us: Micros = 0  # when that one starts
@@ -248,6 +249,7 @@ def draw_server_scenario(
         workload=workload,
         manners=manners,
         replicates_registers=rng.randrange(10) == 0,
+        calls_object=stream(seed, "object").random() < _HALF,
         secret=stream(seed, "secret").choice(("", "", "", "", "s")),
         joins_all=size > 1 and stream(seed, "joining").random() < _HALF,
         older_at_us=stream(seed, "older").choice((0, SECOND, 5 * SECOND)),
@@ -258,7 +260,8 @@ def draw_server_scenario(
             scenario = changed(scenario, special)
     if stream(seed, "time").random() < _SHARE_WITH_TIME:  # one clock may be wrong
         right = [HostClock(zero=clock.zero) for clock in scenario.clocks[:-1]]
-        clocks = (*right, scenario.clocks[-1])
+        last = scenario.clocks[-1]  # the log begins with the time of any node that may found
+        clocks = (*right, HostClock(zero=last.zero) if scenario.joins_all else last)
         timely = [one for one in scenario.plan if not isinstance(one.fault, _SETTING_CLOCKS)]
         scenario = attrs.evolve(scenario, clocks=clocks, plan=tuple(timely))
     if scenario.older_level:  # an order to a new cluster makes it begin with the newest

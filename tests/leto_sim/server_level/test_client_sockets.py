@@ -39,6 +39,32 @@ def test_a_client_is_answered_in_time(sockets):
         sockets.handled(TOO_LATE_US + 2 * SECOND)
 
 
+def test_a_healthy_cluster_answers_commands_on_keys_promptly(sockets):
+    sockets.told(BytesReceived(ONE, b"SAVE\r\nGET k\r\n"), 0)
+    sockets.expect_prompt(SECOND)
+    sockets.handled(2 * SECOND)
+    sockets.transmitted(Transmit(ONE, b"+OK\r\n"), 2 * SECOND)
+
+    with pytest.raises(PropertyViolated, match="the answer to b'GET k' for 2 s"):
+        sockets.handled(4 * SECOND)
+
+
+def test_a_transaction_does_not_leave_out_a_refused_command(sockets):
+    sockets.told(BytesReceived(ONE, b"MULTI\r\nINCR a\r\nINCR b\r\nEXEC\r\n"), 0)
+
+    with pytest.raises(PropertyViolated, match="all of its commands, or none"):
+        sockets.transmitted(Transmit(ONE, b"+OK\r\n-BUSY no\r\n+QUEUED\r\n*1\r\n:1\r\n"), 0)
+
+
+def test_a_full_disk_refuses_writes_and_no_reads(sockets):
+    sockets.told(BytesReceived(ONE, b"INCR a\r\nGET a\r\n"), 0)
+    refusal = Transmit(ONE, b"-MISCONF the disk is full\r\n")
+    sockets.transmitted(refusal, 0)
+
+    with pytest.raises(PropertyViolated, match="refuses no read"):
+        sockets.transmitted(refusal, 0)
+
+
 def test_a_client_that_does_not_read_is_owed_nothing(sockets):
     sockets.told(BytesReceived(ONE, b"PING\r\n"), 0)
     sockets.told(OutputBacklog(ONE, 5), 0)

@@ -12,16 +12,18 @@ from typing import Final
 import attrs
 
 from leto.raft.types import Micros
-from leto.resp import OK, ErrorReply, Reply
+from leto.resp import OK, ErrorReply, Reply, Request
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.redis_client import Question
 from leto_sim.world.time import MS, duration
 
 EXPIRES_IN_TIME: Final = "a key lives for as long as its client has said"
 
-_LIVES_MS: Final = (5, 50, 300, 2_000)
+_LIVES_MS: Final = (5, 20, 50, 300, 2_000)
+_IN_A_SCRIPT: Final = b"return redis.call('EXISTS', KEYS[1])"
+_LOOKS: Final = ((b"EXISTS",), (b"GET",), (b"KEYS",), (b"EVAL_RO", _IN_A_SCRIPT, b"1"))
 _KEPT_MAX: Final = 8  # of the latest keys
-_READS: Final = 0.7
+_AT_ONCE: Final = 3  # keys are written
 _SLEWED: Final = 1000  # one part in so many that the log's time may gain or lose
 _SLACK_US: Final = 2 * MS  # whole milliseconds are counted
 
@@ -46,18 +48,23 @@ class Lifetimes:
 class LifetimeRequests:
     """One client, which writes and reads."""
 
-    def __init__(self, lifetimes: Lifetimes, rng: Random) -> None:
+    def __init__(self, lifetimes: Lifetimes, rng: Random, reads: float = 0.7) -> None:
         self.is_over = False
         self._all = lifetimes
         self._rng = rng
+        self._reads = reads  # their share
 
     def __call__(self) -> Sequence[Question]:
         if self.is_over:
             return ()
         asked_us = self._all.now()
-        if self._all.keys and self._rng.random() < _READS:
+        if self._all.keys and self._rng.random() < self._reads:
             key = self._rng.choice(self._all.keys)
-            return [Question((b"EXISTS", key.name), partial(self._read, key, asked_us))]
+            look = (*self._rng.choice(_LOOKS), key.name)
+            return [Question(look, partial(self._read, key, look, asked_us))]
+        return [self._write(asked_us) for _ in range(_AT_ONCE)]
+
+    def _write(self, asked_us: Micros) -> Question:
         self._all.count += 1
         name, life_ms = b"life:%d" % self._all.count, self._rng.choice(_LIVES_MS)
 
@@ -66,19 +73,17 @@ class LifetimeRequests:
                 key = _Key(name, life_ms * MS, asked_us, self._all.now())
                 self._all.keys.append(key)
 
-        return [Question((b"SET", name, b"x", b"PX", b"%d" % life_ms), written)]
+        return Question((b"SET", name, b"x", b"PX", b"%d" % life_ms), written)
 
-    def _read(self, key: _Key, asked_us: Micros, reply: Reply) -> None:
+    def _read(self, key: _Key, look: Request, asked_us: Micros, reply: Reply) -> None:
         if isinstance(reply, ErrorReply):
             return
         slack_us = key.life_us // _SLEWED + _SLACK_US
         early_us = key.asked_us + key.life_us - self._all.now()
         late_us = asked_us - key.told_us - key.life_us
-        if max(early_us if reply == 0 else 0, late_us if reply == 1 else 0) > slack_us:
+        if (late_us if reply else early_us) > slack_us:
             when = (
-                f"gone {duration(early_us)} early"
-                if reply == 0
-                else f"there {duration(late_us)} late"
+                f"there {duration(late_us)} late" if reply else f"gone {duration(early_us)} early"
             )
             what = f"{key.name!r}, which was to live for {duration(key.life_us)}, is {when}"
-            raise PropertyViolated(EXPIRES_IN_TIME, what)
+            raise PropertyViolated(EXPIRES_IN_TIME, f"{what} for {b' '.join(look)!r}")

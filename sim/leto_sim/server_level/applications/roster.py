@@ -32,6 +32,7 @@ _DATABASES_AT_LAST: Final = (b"2", b"3", b"4")
 _THOROUGH: Final = 4  # one seed of so many goes on for long after the storm, which takes time
 _CONVERSATIONS_AT_LAST: Final = {True: 10, False: 2}  # in each of them
 _SHIFTS: Final = {True: 12, False: 3}  # of workers, at the same time
+_WATCHING_READS: Final = 0.97
 _AT_LEISURE: Final = attrs.evolve(_RESTLESS, think_us=SECOND // 5)
 _PATIENT: Final = attrs.evolve(_RESTLESS, patience_us=3 * SECOND, abandon_chance=0.05)
 
@@ -56,7 +57,7 @@ class Applications:
         self._lifetimes = Lifetimes(lambda: cluster.scheduler.now)
         self._conversations = self._conversations_in(_DATABASES, _PER_SEED)
         self._ruled: list[RuledRequests] = []
-        self._shifts: Sequence[Shift] = ()
+        self._shifts: list[Shift] = []
         self._shifts_begun = 0
         self._answered: dict[bytes, None] = {}  # jobs that nodes have told clients of
         self._is_thorough = cluster.scenario.seed % _THOROUGH == _THOROUGH - 1
@@ -144,13 +145,14 @@ class Applications:
         """Steps of conversations."""
         return sum(conversation.done for conversation in self._conversations)
 
-    def begin_shifts(self, world: World, count: int) -> None:
+    def begin_shift(self, world: World, nodes: Sequence[str]) -> Shift:
         """Workers wait for jobs from now on, whatever happens to the nodes."""
         answered = self._answered
         self._cluster.on_answer = lambda reply: answered.update(dict.fromkeys(jobs_in(reply)))
         rng = stream(self._cluster.scenario.seed, "shifts", self._shifts_begun)
-        self._shifts = [Shift(world, self._shifts_begun + at, rng) for at in range(count)]
-        self._shifts_begun += count
+        self._shifts.append(Shift(world, self._shifts_begun, rng, nodes))
+        self._shifts_begun += 1
+        return self._shifts[-1]
 
     def end_shifts(self, world: World) -> None:
         world.pause()
@@ -159,18 +161,21 @@ class Applications:
         world.wait(
             lambda: all(shift.has_ended for shift in self._shifts), "a listener is not answered"
         )
-        for shift in self._shifts:
-            shift.judge(self._answered.__contains__)
+        while self._shifts:
+            self._shifts.pop().judge(self._answered.__contains__)
 
     def judge(self, world: World) -> None:
         """To be called when all clients have left; where a quorum was given up, much may be lost."""
         cluster, workload = self._cluster, self._workload
         if cluster.promises.has_forced:
             return
+        if workload.expiries and cluster.scenario.keeps_time:
+            self._watch_expiry(world)
         for name in world.names if workload.anything else ():
             rng = stream(cluster.scenario.seed, "errands", f"any-{name}")
             world.employ(f"any-{name}", name, self._for_anything(name, rng, AT_ONCE))
-        self.begin_shifts(world, _SHIFTS[self._is_thorough] if workload.queues else 0)
+        for _ in range(_SHIFTS[self._is_thorough] if workload.queues else 0):
+            self.begin_shift(world, world.names).supply()
         for ruled in self._ruled:
             ruled.come_back(world)
         self._converse(world)
@@ -178,6 +183,15 @@ class Applications:
         for ruled in self._ruled:
             ruled.judge(world)
         self._lists.judge()
+
+    def _watch_expiry(self, world: World) -> None:
+        """Keys expire while hardly any write lets the log's time pass."""
+        rng = stream(self._cluster.scenario.seed, "errands", "expiry")
+        client = LifetimeRequests(self._lifetimes, rng, reads=_WATCHING_READS)
+        for name in world.names:
+            world.employ(f"expiry-{name}", name, client)
+        world.pause()
+        client.is_over = True
 
     def _converse(self, world: World) -> None:
         """Many conversations, since nothing disturbs the nodes."""

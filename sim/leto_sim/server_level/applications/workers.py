@@ -1,16 +1,18 @@
-"""Simulated workers that wait for jobs at a cluster that nothing disturbs, and may leave at any time.
+"""Simulated workers that wait for jobs after the storm, and may leave at any time.
 
 A job wakes a worker that waits for it: it is told to one, moved to the list of one, or still there.
 Who listens to a channel hears each job that is published there.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Final, Protocol
 
 from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
+from leto_sim.server_level.applications.recorded import TOLD_IN_TIME
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Question, Questions, fate_of
 from leto_sim.world.time import MS
@@ -32,7 +34,7 @@ _PUSHES: Final = (
 _BOTH: Final = b"for at, key in ipairs(KEYS) do redis.call('RPUSH', key, ARGV[at]) end"
 _MOVE: Final = b"""redis.call('RPUSH', KEYS[2], ARGV[1])
 return redis.call('LMOVE', KEYS[2], KEYS[1], 'LEFT', 'RIGHT')"""
-_MESSAGES: Final = (b"publish a job", b"EVAL script 1 a job", b"EVAL script 1 a job")
+_MESSAGES: Final = (b"publish news job", b"EVAL script 1 news job", b"EVAL script 1 news job")
 _PUBLISH: Final = b"return redis.call('%b', KEYS[1], ARGV[1])"
 _HEARING: Final = (  # how to listen, how to be heard, and what stands in front of the channel
     (b"SUBSCRIBE", b"PUBLISH", (b"message",)),
@@ -40,10 +42,9 @@ _HEARING: Final = (  # how to listen, how to be heard, and what stands in front 
     (b"SSUBSCRIBE", b"SPUBLISH", (b"smessage",)),
 )
 _CREW: Final = (b"GROUP", b"crew", b"ann", b"BLOCK", b"0", b"STREAMS")
-_LOOKS: Final = (
-    14  # before something is found fault with: for longer than clients wait for a dead node
-)
+_LOOKS: Final = 14  # before a fault is reported: for longer than a node may take to answer
 _LEAVES: Final = 0.3  # the share of workers
+_TRACKS: Final = 0.5  # the share of listeners
 _SOON_MS: Final = 20
 _AT_ONCE_MS: Final = 3
 _JOBS_MAX: Final = 100  # of a shift
@@ -60,6 +61,8 @@ class World(Protocol):
     def command(
         self, words: Request, name: str | None, told: Callable[[Reply], None]
     ) -> Callable[[], None]: ...
+
+    def owes(self, name: str, request: Request) -> bool: ...  # that node, to a client that waits
 
     def employ(self, name: str, node: str, asking: Questions) -> None: ...
 
@@ -82,10 +85,11 @@ class _Worker:
         self.told: list[Reply] = []  # its one answer
         self.has_left = False
         self._hang_up = world.command(request, node, self.told.append)
+        self._is_owed = partial(world.owes, node, request)  # or its connection is lost
 
     @property
     def waits(self) -> bool:
-        return not self.told and not self.has_left
+        return not self.told and not self.has_left and self._is_owed()
 
     @property
     def is_answered(self) -> bool:
@@ -93,13 +97,13 @@ class _Worker:
         return bool(self.told) and fate_of(self.told[0]) is not Fate.UNKNOWN
 
     def leave(self) -> None:
-        if self.waits:
+        if not self.told:
             self.has_left = True
             self._hang_up()
 
 
 class _Listener:
-    """It hears a channel, which is named as a list. Whenever it is closed, it may miss something."""
+    """Hears a channel, or tracks the key of that name. A closed listener may miss something."""
 
     def __init__(self, channel: bytes, rng: Random) -> None:
         self._subscribe, self.publish, head = rng.choice(_HEARING)
@@ -108,12 +112,24 @@ class _Listener:
         self.heard: list[bytes] = []
         self.owed: list[bytes] | None = None  # published on this connection, once it listens
         self._channel = channel
+        self._tracks = rng.random() < _TRACKS
+        self._cached: Reply = None  # whether the key exists
         self._questions: list[Question] = []
 
     def connected(self, _address: str) -> None:
-        self.owed = None
-        hello = Question((b"HELLO", b"3"), lambda _: None)
-        self._questions += hello, Question((self._subscribe, self._channel), self._begin)
+        self.owed = self._cached = None
+        self._questions.append(Question((b"HELLO", b"3"), lambda _: None))
+        if self._tracks:
+            self._questions.append(Question((b"CLIENT", b"TRACKING", b"ON"), self._track))
+        else:
+            self._questions.append(Question((self._subscribe, self._channel), self._begin))
+
+    def _track(self, reply: Reply) -> None:
+        if reply == OK:
+            self._questions.insert(0, Question((b"EXISTS", self._channel), self._cache))
+
+    def _cache(self, reply: Reply) -> None:
+        self._cached = reply
 
     def __call__(self) -> Sequence[Question]:
         questions, self._questions = self._questions, []
@@ -124,38 +140,51 @@ class _Listener:
             self.owed = []
 
     def told(self, news: Reply) -> None:
+        self._cached = None
         words = news.members if isinstance(news, Push) else news
         if isinstance(words, tuple) and words[:-1] == self._head:
             self.heard += jobs_in(words)
 
     def end(self) -> None:
         """What a read sees has been told before."""
-        self._questions.append(Question((b"EXISTS", b"anything"), self._end))
+        self._questions.append(Question((b"EXISTS", self._channel), self._end))
 
     def _end(self, reply: Reply) -> None:
         if isinstance(reply, ErrorReply):
             self.end()
+        elif isinstance(self._cached, int) and reply != self._cached:
+            what = (
+                f"EXISTS {self._channel!r} was {self._cached}, and is {reply!r} without a message"
+            )
+            raise PropertyViolated(TOLD_IN_TIME, what)
         else:
             self.has_heard_all = True
 
 
 class Shift:
-    """Some workers, and jobs that come meanwhile."""
+    """Some workers, and jobs that come soon after `supply` is called."""
 
-    def __init__(self, world: World, number: int, rng: Random) -> None:
+    def __init__(self, world: World, number: int, rng: Random, nodes: Sequence[str]) -> None:
+        self._nodes = nodes  # from which each client draws its own
         self._world = world
         self._number = number
         self._rng = rng
         self._lists = {word: b"shift%d:%b" % (number, word) for word in (b"a", b"b")}
+        self._news = b"shift%d:news" % number  # a channel, and a key
         self._count = 0  # of jobs
         self._pushed: list[bytes] = []
-        self._listener = _Listener(self._lists[b"a"], rng)
+        self._pushes: list[bytes] = []  # the requests, for messages
+        self._listener = _Listener(self._news, rng)
         self._stream = b"shift%d:stream" % number
         self._reader: _Worker | None = None  # of that stream, which will be deleted
         create = (b"XGROUP", b"CREATE", self._stream, b"crew", b"0", b"MKSTREAM")
         world.command(create, None, self._read)
-        world.employ(f"listener{number}", rng.choice(world.names), self._listener)
+        world.employ(f"listener{number}", rng.choice(nodes), self._listener)
         self._workers = [self._employ(b"shift%d:%d" % (number, at)) for at in range(_WORKERS)]
+
+    def supply(self) -> None:
+        world, rng = self._world, self._rng
+        world.command((b"SET", self._news, b"x"), None, lambda _: None)
         soon_us = rng.choice((_AT_ONCE_MS, _SOON_MS)) * MS
         for _ in range(rng.randint(1, _WORKERS)):
             world.after(rng.randrange(soon_us), self._push)
@@ -166,7 +195,7 @@ class Shift:
         wait_ms = rng.choice((0, rng.randint(1, _SOON_MS)))  # 0: for ever
         words = {b"own": own, b"wait": b"%.3f" % (wait_ms / 1000)}
         request = self._request(rng.choice(_WAITS), words)
-        worker = _Worker(self._world, request, own, rng.choice(self._world.names), wait_ms)
+        worker = _Worker(self._world, request, own, rng.choice(self._nodes), wait_ms)
         if rng.random() < _LEAVES:
             self._world.after(rng.randrange(_SOON_MS * MS), worker.leave)
         return worker
@@ -175,6 +204,7 @@ class Shift:
         words = {b"both": _BOTH, b"move": _MOVE, b"other": b"shift%d:other" % self._number}
         request = self._request(self._rng.choice(_PUSHES), words)
         pushed = self._pushed
+        self._pushes.append(b" ".join(request))
 
         def told(reply: Reply) -> None:
             if not isinstance(reply, ErrorReply):  # else a busy node has taken nothing
@@ -184,7 +214,7 @@ class Shift:
 
     def _publish(self) -> None:
         publish = self._listener.publish
-        words = {b"publish": publish, b"script": _PUBLISH % publish}
+        words = {b"news": self._news, b"publish": publish, b"script": _PUBLISH % publish}
         request = self._request(self._rng.choice(_MESSAGES), words)
         owed = self._listener.owed
 
@@ -197,7 +227,7 @@ class Shift:
     def _read(self, reply: Reply) -> None:
         if reply == OK:
             request = (b"XREADGROUP", *_CREW, self._stream, b">")
-            self._reader = _Worker(self._world, request, b"", self._rng.choice(self._world.names))
+            self._reader = _Worker(self._world, request, b"", self._rng.choice(self._nodes))
 
     def _request(self, text: bytes, words: dict[bytes, bytes]) -> Request:
         words |= self._lists
@@ -234,7 +264,7 @@ class Shift:
         if self._reader is not None and self._reader.waits:
             self._world.answer_to((b"DEL", self._stream))
             return PropertyViolated(
-                WOKEN, f"{self._stream!r} is deleted, and its reader still waits"
+                WOKEN, f"{self._stream!r} is deleted, and XREADGROUP still waits"
             )
         lists = (*self._lists.values(), *[worker.own for worker in self._workers])
         held = {key: jobs_in(self._world.answer_to((b"LRANGE", key, b"0", b"-1"))) for key in lists}
@@ -244,7 +274,9 @@ class Shift:
             asked = b" ".join(request)
             is_there = any(held[key] for key in self._lists.values() if key in request)
             if worker.waits and (is_there or worker.wait_ms):
-                return PropertyViolated(WOKEN, f"{asked!r} still waits beside {held}")
+                return PropertyViolated(
+                    WOKEN, f"{asked!r} still waits beside {held}, of {self._pushes}"
+                )
             if worker.own not in request:
                 there += told
             elif worker.is_answered and told != held[worker.own]:
@@ -254,7 +286,11 @@ class Shift:
         wrong = [one for one in counts if one[1] > 1]
         gone = [one for one in counts if not one[1] and not was_sent(one[0])]
         # A node that knows them from a snapshot does not know what was taken.
-        untold = [worker for worker in self._workers if worker.told and not worker.is_answered]
+        untold = [
+            worker
+            for worker in self._workers
+            if not (worker.waits or worker.has_left or worker.is_answered)
+        ]
         wrong += gone if len(gone) > len(untold) else ()
         if wrong:
             what = f"jobs were told to workers or are there {wrong} times, beside {held}"

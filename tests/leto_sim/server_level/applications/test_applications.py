@@ -100,6 +100,9 @@ class Machine:
             told(self.answer_to(words))
         return lambda: None
 
+    def owes(self, _name, _request):
+        return True
+
     def employ(self, _name, _node, asking):
         if self.has_listeners:
             asking.connected("")
@@ -115,7 +118,8 @@ class Machine:
 
 def test_a_worker_does_not_wait_beside_a_job():
     world = Machine()
-    shift = Shift(world, 0, Random(1))
+    shift = Shift(world, 0, Random(1), world.names)
+    shift.supply()
     for act in world.later:
         act()
 
@@ -123,9 +127,23 @@ def test_a_worker_does_not_wait_beside_a_job():
         shift.judge(lambda _: False)
 
 
+def test_a_worker_whose_connection_is_lost_waits_for_nothing():
+    world = Machine()
+    world.owes = lambda _name, _request: False
+    shift = Shift(world, 0, Random(1), world.names)
+    shift.supply()
+    for act in world.later:
+        act()
+
+    shift.judge(lambda _: False)
+
+    assert world.machine.key_count > 1
+
+
 def test_who_listens_is_told_what_is_published():
     world = Machine(has_listeners=True)
-    shift = Shift(world, 0, Random(1))
+    shift = Shift(world, 0, Random(1), world.names)
+    shift.supply()
     for act in world.later:
         act()
 

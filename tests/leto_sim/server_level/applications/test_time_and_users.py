@@ -26,13 +26,13 @@ def test_a_key_lives_for_as_long_as_its_client_has_said(after_s, reply, complain
     lifetimes = Lifetimes(lambda: now[0])
     client = LifetimeRequests(lifetimes, Random(4))
     while not lifetimes.keys or lifetimes.keys[-1].life_us < 100_000:
-        (asked,) = client()
-        asked.heard(OK if asked.arguments[0] == b"SET" else 1)
+        for asked in client():
+            asked.heard(OK if asked.arguments[0] == b"SET" else 1)
     last, name = lifetimes.keys[-1], b""
     now[0] += after_s * 1_000_000
     while name != last.name:
-        (asked,) = client()
-        name = asked.arguments[1] if asked.arguments[0] == b"EXISTS" else b""
+        asked, *_ = client()
+        name = asked.arguments[-1]
 
     if complaint is None:
         asked.heard(reply)

@@ -1,0 +1,130 @@
+"""Programs that call the commands of a replicated object, each at the node in its own process.
+
+Some commands are faulty, as those of users are. The object must hold each call that was
+acknowledged, once, and no call that failed.
+"""
+
+from collections import Counter
+from functools import partial
+from random import Random
+from typing import ClassVar, Final, cast
+
+from leto.machine import StateMachine
+from leto.replicated import Machine, ReadOnly, answer_of, command
+from leto.replicated.converters import NEWEST
+from leto.server.program import NotDone
+from leto.server.program.calls import Calls
+from leto.server.program.shared_machine import SharedMachine
+from leto.server.world import ClockTicked
+from leto.steps import whole
+from leto_sim.result import PropertyViolated
+from leto_sim.server_level.cluster import ServerCluster
+from leto_sim.server_level.observer import ServerLife
+from leto_sim.server_level.program_clients import fate_of_answer
+from leto_sim.server_level.promises import Fate
+from leto_sim.server_level.server_log import requests_in, stamp_of
+from leto_sim.world.time import MS
+
+CALLED_ONCE: Final = "an object holds each acknowledged call once, and no call that failed"
+
+_COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
+_NAMED: Final = 0.3  # the share of calls that have a name
+_THINK_US: Final = 40 * MS  # at most
+
+
+def new_object() -> SharedMachine:
+    """The object of one process, of a class that ends with that process."""
+
+    class Ledger(Machine):
+        tokens: list[str]
+        outside: ClassVar[list[str]] = []  # not a field
+
+        @command
+        def add(self, token: str) -> None:
+            self.tokens.append(token)
+
+        @command
+        def add_and_raise(self, token: str) -> None:
+            self.tokens.append(token)
+            raise ValueError(token)
+
+        @command
+        def add_outside(self, token: str) -> None:
+            self.outside.append(token)
+
+    return SharedMachine(Ledger())
+
+
+class FoldedObject(StateMachine):
+    """The object, as the entries of the log make it."""
+
+    def __init__(self) -> None:
+        self._shared = new_object()
+
+    def apply(self, command: bytes) -> bytes:
+        self._shared.advance_time(stamp_of(command))
+        for request in requests_in(command):
+            if not request[-1].startswith(b"leto-batch:"):
+                whole(self._shared.begin(request, stamp_of(command)))
+        return b""
+
+    def snapshot(self) -> bytes:
+        return b"".join(self._shared.snapshot(1 << 20))
+
+    def restore(self, content: bytes) -> None:
+        raise NotImplementedError
+
+
+class Callers:
+    """The programs of all nodes."""
+
+    def __init__(self, cluster: ServerCluster, rng: Random) -> None:
+        self.is_over = False
+        self.answers = 0  # that have come out of the log
+        self._cluster = cluster
+        self._rng = rng
+        self._calls: dict[ServerLife, Calls] = {}
+        self._fates: dict[str, tuple[Fate, str]] = {}  # by token, with what the caller was told
+        self._open: dict[str, ServerLife] = {}  # by token
+        self._call()
+
+    @property
+    def is_answered(self) -> bool:
+        return all(self._cluster.machine_of(life).life is not life for life in self._open.values())
+
+    def _call(self) -> None:
+        rng, hosts = self._rng, [one for one in self._cluster.machines if one.takes_part]
+        if not self.is_over:
+            self._cluster.scheduler.after(rng.randrange(_THINK_US), self._call)
+        host = rng.choice(hosts) if hosts and not self.is_over else None
+        if host is None or host.process is None or (life := host.life) is None:
+            return
+        shared = cast("SharedMachine", life.server.status.machine)
+        calls = self._calls.setdefault(life, Calls(life.server.program, shared))
+        name = rng.choice(_COMMANDS) if shared.command_level >= NEWEST else "add"
+        token = f"{name} {len(self._fates)} at {life.name}"
+        call, told = shared.commands.call(name, (token,), {}), partial(self._told, token)
+        self._fates[token], self._open[token] = (Fate.UNKNOWN, "nothing"), life
+        if rng.random() < _NAMED:
+            calls.call_by_name(token, call, told)
+        else:
+            calls.call(call, told)
+        host.process.tell(ClockTicked())  # the program's turn
+
+    def _told(self, token: str, answer: bytes | NotDone) -> None:
+        del self._open[token]
+        self._fates[token] = fate_of_answer(answer), repr(answer)
+        if isinstance(answer, bytes):
+            self.answers += 1
+            try:
+                answer_of(answer)
+            except (ValueError, ReadOnly):
+                self._fates[token] = Fate.REFUSED, repr(answer)
+
+    def judge(self, life: ServerLife) -> None:
+        ledger = cast("SharedMachine", life.server.status.machine).machine
+        held = Counter([*vars(ledger)["tokens"], *vars(type(ledger))["outside"]])
+        for token, (fate, told) in self._fates.items():
+            if not (fate is Fate.ACKNOWLEDGED) <= held[token] <= (fate is not Fate.REFUSED):
+                what = f"{life.name} holds the call {token!r} {held[token]} times"
+                raise PropertyViolated(CALLED_ONCE, f"{what}; its caller was told {told}")
