@@ -1,10 +1,13 @@
 """Clients whose leader dies before they hear of their write, and which ask again."""
 
 import re
+from functools import partial
 from pathlib import Path
 
 import pytest
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from leto_adapters.processes import wait_until
 
@@ -14,10 +17,12 @@ PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "repeat-writes-safely.md"
 
 
 @pytest.fixture
-def session_class():
+def session_class(monkeypatch):
     """The class that the page tells its readers to use."""
     (code,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     page = {}
+    # redis-py would dial a dead node for seconds before the class can try the next one.
+    monkeypatch.setattr(redis, "Redis", partial(redis.Redis, retry=Retry(NoBackoff(), 0)))
     exec(code, page)
     return page["Session"]
 

@@ -17,6 +17,8 @@ LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 en
 
 
 SERVERS = Path(__file__).parents[2] / "build/servers"
+# Otherwise a server waits five seconds for more replicas before it sends its data.
+AT_ONCE = ("--repl-diskless-sync-delay", "0")
 
 
 def program_of(release):
@@ -39,7 +41,7 @@ def new_server(tmp_path):
         port = free_ports(1, also=10_000)[0] if port is None else port
         folder = tmp_path / str(port)
         folder.mkdir()
-        flags = ("--port", str(port), "--bind", "127.0.0.1", "--save", "", *flags)
+        flags = ("--port", str(port), "--bind", "127.0.0.1", "--save", "", *AT_ONCE, *flags)
         command = [program_of(release), *flags, "--dir", folder]
         started.append(subprocess.Popen(command, stdout=subprocess.DEVNULL))
         return redis.Redis(port=port, retry=Retry(ConstantBackoff(0.1), 200))
@@ -63,6 +65,7 @@ def source(request, tmp_path):
         "--requirepass",
         "s3cret",
         *("--save", ""),
+        *AT_ONCE,
         *("--databases", "17"),
         *("--enable-debug-command", "local"),
         *getattr(request, "param", ()),
