@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from leto.kv.groups.changes import BEGIN, StoredGroups
+from leto.kv.groups.slots import first_session_id
 from leto.kv.keys import commands as keys
 from leto.kv.rdb import write_dump
 from leto.kv.storage.content import Content
@@ -28,9 +29,6 @@ if TYPE_CHECKING:
 
 SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024  # about 1 ms of work with small values
 _DIGEST_BYTES: Final = 16
-_SESSION_BITS: Final = (
-    39  # of the ids in one group: all ids fit into the doubles of JavaScript and Lua
-)
 
 
 def _to_the_end(pieces: Iterator[bytes], at_the_end: Callable[[], None]) -> Iterator[bytes]:
@@ -89,8 +87,7 @@ class Holdings:
         stored.change(self.groups, words)
         self.groups = groups = stored.read()
         if words[0] == BEGIN and groups is not None:
-            # No other group has this first slot, so no two groups give out the same id.
-            self._table().number_from(groups.own_slots.start << _SESSION_BITS)
+            self._table().number_from(first_session_id(groups.own_slots.start))
         self.groups_changed(words)
 
     @property

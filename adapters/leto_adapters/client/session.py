@@ -19,6 +19,8 @@ from redis.exceptions import (
     TimeoutError,  # noqa: A004
 )
 
+from leto.kv.groups.slots import group_of_session, slot_of
+
 RETRY_S: Final = 0.05
 COMMANDS_MAX: Final = 1_000  # open at a time in one session
 
@@ -50,7 +52,10 @@ class Session:
         self._nodes = itertools.cycle(nodes)
         self._node = next(self._nodes)
         self._patience_s = patience_s
-        self._session: int | None = None
+        self._sessions: dict[
+            int, int
+        ] = {}  # by group: each group of a cluster has sessions of its own
+        self._groups: dict[int, int] = {}  # by slot, as far as a NOSESSION has shown
         self._opening = asyncio.Lock()
         self._numbers = itertools.count(1)
         self._open: dict[int, None] = {}  # ascending
@@ -68,9 +73,10 @@ class Session:
             NoAnswer: there was none in time.
             Unknown: the session has ended, and it may have been done.
         """
+        key = str(command[3] if command[0] == "EVAL" else command[1]).encode()
         async with self._room:
             while True:
-                session = await self._opened()
+                session = await self._opened(key)
                 number = next(self._numbers)
                 self._open[number] = None
                 numbers = (session, number, next(iter(self._open)))
@@ -82,8 +88,7 @@ class Session:
                     del self._open[number]
                 if not _says(reply, "NOSESSION"):
                     return reply
-                if self._session == session:
-                    self._session = None
+                await self._replace(session, key)
                 if was_repeated:
                     raise Unknown(str(reply))
 
@@ -92,30 +97,52 @@ class Session:
         for node in self._all:
             await node.aclose()
 
-    async def _opened(self) -> int:
+    async def _opened(self, key: bytes) -> int:
+        """The session for a key. Until a group has refused one, all keys use the first session."""
         async with self._opening:
-            if self._session is None:
-                self._session, _ = await self._send(("SESSION", "REGISTER"))
-            return self._session
+            if not self._sessions:
+                session, _ = await self._send(("SESSION", "REGISTER"))
+                self._sessions[group_of_session(session)] = session
+            return self._session_for(key)
+
+    def _session_for(self, key: bytes) -> int:
+        return self._sessions[self._groups.get(slot_of(key), next(iter(self._sessions)))]
+
+    async def _replace(self, unknown: int, key: bytes) -> None:
+        """The group that owns the key does not know this session: it has ended, or belongs to another group."""
+        async with self._opening:
+            if self._session_for(key) != unknown:
+                return  # another command has replaced it
+            try:
+                session, _ = await self._send(("SESSION", "REGISTER", "FOR", key))
+            except ResponseError:  # the cluster is too old to have groups
+                session, _ = await self._send(("SESSION", "REGISTER"))
+            group = self._groups[slot_of(key)] = group_of_session(session)
+            if self._sessions.get(group, unknown) == unknown:
+                self._sessions[group] = session
+            else:
+                await self._send(("SESSION", "CLOSE", session, "FOR", key))
 
     async def _send(self, command: Sequence[Any]) -> tuple[Any, bool]:
-        """The reply, and whether the command was sent more than once."""
+        """The reply, and whether an earlier attempt may have been executed."""
         reason: Exception | None = None
+        is_in_doubt = False
         limit = asyncio.timeout(self._patience_s)
         try:
             async with limit:
                 while True:
                     node: Any = self._node
                     try:
-                        return await node.execute_command(*command), reason is not None
+                        return await node.execute_command(*command), is_in_doubt
                     except _PASSING as error:
                         reason = error
                     except ResponseError as error:
                         if _says(error, "NOSESSION"):
-                            return error, reason is not None
+                            return error, is_in_doubt
                         if not str(error).startswith(_PASSING_TEXTS):
                             raise
                         reason = error
+                    is_in_doubt = is_in_doubt or not isinstance(reason, MovedError)
                     if self._node is node:  # another command may have gone on already
                         self._node = next(self._nodes)
                     await asyncio.sleep(RETRY_S)

@@ -1,22 +1,25 @@
 """`leto backup`: one file with all data of a running cluster.
 
-Responsible for choosing the node that gives it, a follower if there is one, and for fetching it a
+Responsible for choosing the node of each group that gives it, a follower if there is one, and for fetching it a
 piece at a time (`leto.server.admin.backups`). The file is `leto_adapters.commands.backup_file`'s business.
 """
 
 import sys
 import time
 from argparse import Namespace
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from leto.kv.groups.slots import SLOT_COUNT
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Description, write_backup
+from leto_adapters.commands.groups import ALL_SLOTS, Group, other_groups
 from leto_adapters.commands.status import members_in
 from leto_adapters.commands.subcommand import Access, Client, Failed, Unreachable
 
@@ -27,8 +30,8 @@ _OLD_NODE: Final = ("ERR unknown subcommand", "ERR wrong number of arguments")
 _PROGRESS_EVERY_S: Final = 0.5
 
 
-Take: TypeAlias = Callable[[Description, Iterator[bytes]], int]
-"""Takes what is said of the data, and its pieces; returns an exit code."""
+Take: TypeAlias = Callable[[Sequence[Description], Iterator[tuple[int, bytes]]], int]
+"""Takes the description of each group, and all pieces with the numbers of their groups; returns an exit code."""
 
 
 class Passing(Failed):
@@ -47,21 +50,26 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--local",
         action="store_true",
-        help="save the data of the node at --address without asking a leader; recent writes may be missing",
+        help="save only the data of the node at --address, without asking a leader or other groups; recent writes may be missing",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
 
-    def back_up(description: Description, pieces: Iterator[bytes]) -> int:
-        written = write_backup(options.file, description, pieces)
-        told = written.description
-        print(
-            f"{options.file}: {told['keys']} keys as of entry {told['index']}, from {told['node']};"
-            f" {written.size_bytes} bytes, read back and whole"
-        )
+    def back_up(descriptions: Sequence[Description], pieces: Iterator[tuple[int, bytes]]) -> int:
+        for written in write_backup(options.file, descriptions, pieces):
+            print(
+                f"{options.file}: {summary(written.description)}; {written.size_bytes} bytes, read back and whole"
+            )
         return 0
 
     return subcommand.run("backup", lambda: fetch(options, back_up, is_local=options.local))
+
+
+def summary(told: Description) -> str:
+    """What a copy of one group holds, and from which node it comes."""
+    slots = told.get("slots", ALL_SLOTS)
+    of_slots = "" if slots == ALL_SLOTS else f" of the slots {slots}"
+    return f"{told['keys']} keys{of_slots} as of entry {told['index']}, from {told['node']}"
 
 
 def fetch(options: Namespace, take: Take, *, is_local: bool = False, is_dump: bool = False) -> int:
@@ -75,16 +83,42 @@ def fetch(options: Namespace, take: Take, *, is_local: bool = False, is_dump: bo
     words = [word for word, is_said in (("LOCAL", is_local), ("RDB", is_dump)) if is_said]
 
     def fetch_once() -> int:
-        with closing(subcommand.connect(options.address, access)) as first:
-            source = first if is_local else _follower(first, access) or first
-            with closing(source):
-                return take(_begin(source, *words), _pieces(source))
+        with ExitStack() as connections:
+            sources = [connections.enter_context(subcommand.connect(options.address, access))]
+            if not is_local:
+                groups = other_groups(subcommand.information(sources[0]))
+                sources += [connections.enter_context(_connect_to(one, access)) for one in groups]
+                followers = [_follower(source, access) or source for source in sources]
+                sources = [connections.enter_context(source) for source in followers]
+            for source in sources:  # all groups freeze their data at about the same moment
+                source.send([subcommand.words_of("RAFT", "BACKUP", "BEGIN", *words)])
+            descriptions = [_description(source) for source in sources]
+            if not is_local:
+                _check_slots(descriptions)
+            return take(descriptions, _pieces(sources))
 
     for _ in range(TRIES - 1):
         with suppress(Passing, Unreachable):
             return fetch_once()
         time.sleep(PAUSE_S)
     return fetch_once()
+
+
+def _connect_to(group: Group, access: Access) -> Client:
+    try:
+        if group.nodes:
+            return subcommand.connect(group.nodes.values(), access)
+        raise Failed(f"no node is known for the slots {group.slots}")
+    except Unreachable as unreachable:
+        raise Unreachable(f"the group of the slots {group.slots}: {unreachable}") from unreachable
+
+
+def _check_slots(descriptions: Sequence[Description]) -> None:
+    """Each slot must be in exactly one copy: a group may have divided since the first node was asked."""
+    ranges = [str(told.get("slots", ALL_SLOTS)).partition("-") for told in descriptions]
+    slots = [slot for first, _, last in ranges if last for slot in range(int(first), int(last) + 1)]
+    if sorted(slots) != list(range(SLOT_COUNT)):
+        raise Passing("a group is being divided: try again in a moment")
 
 
 def _follower(first: Client, access: Access) -> Client | None:
@@ -94,7 +128,8 @@ def _follower(first: Client, access: Access) -> Client | None:
         return None
     for member in members_in(told, first.address):
         address = parse_address(member.address)
-        if member.link != "up" or member.node_id == told["node_id"] or address is None:
+        is_other = member.node_id != told["node_id"] and member.vote != "dividing"
+        if member.link != "up" or not is_other or address is None:
             continue
         with suppress(Failed):
             client = Client(address, access)
@@ -104,8 +139,9 @@ def _follower(first: Client, access: Access) -> Client | None:
     return None
 
 
-def _begin(source: Client, *words: str) -> Description:
-    reply = source.ask("RAFT", "BACKUP", "BEGIN", *words)
+def _description(source: Client) -> Description:
+    """Read the answer to RAFT BACKUP BEGIN."""
+    (reply,) = source.receive(1)
     if isinstance(reply, ErrorReply) and reply.message.startswith(_OLD_NODE):
         raise Failed(f"the node at {source.address} is of a Leto that has none: upgrade it")
     if isinstance(reply, ErrorReply):
@@ -126,13 +162,20 @@ def _fields(reply: Reply) -> Mapping[str, str | int]:
     }
 
 
-def _pieces(source: Client) -> Iterator[bytes]:
+def _pieces(sources: Sequence[Client]) -> Iterator[tuple[int, bytes]]:
+    """Ask the groups in turns: a node gives up a copy for which no client asks."""
     size_bytes, shown_at, is_shown = 0, time.monotonic(), sys.stderr.isatty()
-    while (piece := source.must("RAFT", "BACKUP", "NEXT")) is not None:
+    unfinished = deque(enumerate(sources))
+    while unfinished:
+        number, source = unfinished.popleft()
+        piece = source.must("RAFT", "BACKUP", "NEXT")
+        if piece is None:
+            continue
+        unfinished.append((number, source))
         if not isinstance(piece, bytes):
             raise Unreachable(f"{source.address} does not answer as a node of Leto does")
         size_bytes += len(piece)
-        yield piece
+        yield number, piece
         if is_shown and time.monotonic() - shown_at > _PROGRESS_EVERY_S:
             shown_at = time.monotonic()
             print(f"\r{size_bytes / 1e6:.0f} MB ", end="", file=sys.stderr, flush=True)

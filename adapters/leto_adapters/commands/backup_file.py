@@ -5,16 +5,20 @@ text, so that `head -1` shows what the file is:
 
     leto-backup 1 {"index": 1234, "time": "2026-01-31T04:00:00Z", ...}
 
-The snapshot ends 32 bytes before the file's end: there stands the SHA-256 of everything before.
+The last 32 bytes of the file are the SHA-256 of everything before them. The backup of a cluster with several groups has
+format 2. Its first line lists the groups, and the pieces of their snapshots follow in any order:
+
+    leto-backup 2 [{"slots": "0-8191", "index": 1234, ...}, {"slots": "8192-16383", ...}]
+    the group's place in that list (2 bytes) | the size of the piece (4 bytes) | the piece
 """
 
 import json
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
-from itertools import chain
 from pathlib import Path
+from struct import Struct
 from tempfile import mkstemp
 from typing import BinaryIO, Final, TypeAlias
 from zlib import crc32
@@ -26,34 +30,35 @@ from leto_adapters.directory import sync_directory
 
 Description: TypeAlias = Mapping[str, str | int]
 
-_MAGIC: Final = b"leto-backup 1 "
+_ONE_GROUP: Final = b"leto-backup 1 "
+_SEVERAL_GROUPS: Final = b"leto-backup 2 "
+_BEFORE_PIECE: Final = Struct(">HI")
 _CHECKSUM_BYTES: Final = sha256().digest_size
-_LINE_BYTES_MAX: Final = 4096
+_LINE_BYTES_MAX: Final = 1 << 22
 _PIECE_BYTES: Final = 1 << 20
 
 
 @attrs.frozen(kw_only=True)
-class BackupFile:
-    """A backup that was read through and found whole."""
+class Backup:
+    """The snapshot of one group, in a file that was read through and found whole."""
 
     path: Path
     description: Description
-    snapshot_at: int  # where the snapshot begins
+    number: int  # its place among the groups of the file
     size_bytes: int  # of the snapshot
     checksum: int  # CRC-32 of it, as a node's log wants it
 
     def pieces(self) -> Iterator[bytes]:
         """The bytes of the snapshot."""
         with self.path.open("rb") as file:
-            file.seek(self.snapshot_at)
-            rest = self.size_bytes
-            while rest and (piece := file.read(min(rest, _PIECE_BYTES))):
-                rest -= len(piece)
-                yield piece
+            line = file.readline(_LINE_BYTES_MAX)
+            yield from (piece for number, piece in _pieces_in(file, line) if number == self.number)
 
 
-def write_backup(path: Path, description: Description, pieces: Iterable[bytes]) -> BackupFile:
-    """Write the file aside, read it back, and only then give it its name.
+def write_backup(
+    path: Path, descriptions: Sequence[Description], pieces: Iterable[tuple[int, bytes]]
+) -> Sequence[Backup]:
+    """Write the file aside, read it back, and only then give it its name. Each piece comes with the number of its group.
 
     Raises:
         Failed: it did not come back as it was written.
@@ -61,13 +66,25 @@ def write_backup(path: Path, description: Description, pieces: Iterable[bytes]) 
     """
     with written_aside(path) as (file, aside):
         whole = sha256()
-        for piece in chain([_first_line(description)], pieces):
-            file.write(piece)
-            whole.update(piece)
+        for data in _encoded(descriptions, pieces):
+            file.write(data)
+            whole.update(data)
         file.write(whole.digest())
         file.flush()
         written = read_backup(aside)
-    return attrs.evolve(written, path=path)
+    return [attrs.evolve(backup, path=path) for backup in written]
+
+
+def _encoded(
+    descriptions: Sequence[Description], pieces: Iterable[tuple[int, bytes]]
+) -> Iterator[bytes]:
+    if len(descriptions) == 1:
+        yield _ONE_GROUP + json.dumps(descriptions[0]).encode() + b"\n"
+        yield from (piece for _, piece in pieces)
+        return
+    yield _SEVERAL_GROUPS + json.dumps(descriptions).encode() + b"\n"
+    for number, piece in pieces:
+        yield _BEFORE_PIECE.pack(number, len(piece)) + piece
 
 
 @contextmanager
@@ -90,8 +107,8 @@ def written_aside(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
     sync_directory(path.absolute().parent)
 
 
-def read_backup(path: Path) -> BackupFile:
-    """Read all of it.
+def read_backup(path: Path) -> Sequence[Backup]:
+    """Read all of a file; return the backup of each group in it.
 
     Raises:
         Failed: it is not a backup, or not as it was written.
@@ -99,24 +116,40 @@ def read_backup(path: Path) -> BackupFile:
     """
     with path.open("rb") as file:
         line = file.readline(_LINE_BYTES_MAX)
-        if not line.startswith(_MAGIC) or not line.endswith(b"\n"):
+        if not line.startswith((_ONE_GROUP, _SEVERAL_GROUPS)) or not line.endswith(b"\n"):
             raise Failed(f"{path} is not a backup that this Leto can read")
-        size_bytes = os.fstat(file.fileno()).st_size - len(line) - _CHECKSUM_BYTES
-        whole, checksum, rest = sha256(line), 0, size_bytes
-        while rest > 0 and (piece := file.read(min(rest, _PIECE_BYTES))):
+        whole = sha256(line)
+        for _, piece in _pieces_in(file, _ONE_GROUP):
             whole.update(piece)
-            checksum = crc32(piece, checksum)
-            rest -= len(piece)
         if file.read() != whole.digest():
             raise Failed(f"{path} is damaged: its checksum does not match; take another backup")
-    return BackupFile(
-        path=path,
-        description=json.loads(line.removeprefix(_MAGIC)),
-        snapshot_at=len(line),
-        size_bytes=size_bytes,
-        checksum=checksum,
-    )
+        told = json.loads(line[len(_ONE_GROUP) :])
+        descriptions = [told] if line.startswith(_ONE_GROUP) else told
+        sizes, checksums = [0] * len(descriptions), [0] * len(descriptions)
+        file.seek(len(line))
+        for number, piece in _pieces_in(file, line):
+            sizes[number] += len(piece)
+            checksums[number] = crc32(piece, checksums[number])
+    return [
+        Backup(
+            path=path,
+            description=description,
+            number=number,
+            size_bytes=sizes[number],
+            checksum=checksums[number],
+        )
+        for number, description in enumerate(descriptions)
+    ]
 
 
-def _first_line(description: Description) -> bytes:
-    return _MAGIC + json.dumps(description).encode() + b"\n"
+def _pieces_in(file: BinaryIO, first_line: bytes) -> Iterator[tuple[int, bytes]]:
+    """The pieces between the first line, which has been read, and the checksum; each with the number of its group."""
+    end = os.fstat(file.fileno()).st_size - _CHECKSUM_BYTES
+    while (rest := end - file.tell()) > 0:
+        number, size_bytes = 0, min(rest, _PIECE_BYTES)
+        if first_line.startswith(_SEVERAL_GROUPS):
+            number, size_bytes = _BEFORE_PIECE.unpack(file.read(_BEFORE_PIECE.size))
+        piece = file.read(size_bytes)
+        if size_bytes and not piece:
+            return  # the file has become shorter
+        yield number, piece

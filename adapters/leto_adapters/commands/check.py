@@ -11,6 +11,7 @@ from leto.kv import KeyValueMachine
 from leto.raft.entries import SnapshotMark
 from leto.wal import Corrupt, Recovered, has_file, segment_name
 from leto_adapters.commands import subcommand
+from leto_adapters.commands.backup import summary
 from leto_adapters.commands.backup_file import read_backup
 from leto_adapters.commands.stored_node import (
     configuration_of,
@@ -32,7 +33,7 @@ def main(arguments: Sequence[str]) -> int:
 
     def work() -> int:
         path: Path = options.path
-        found = read_backup(path).description if path.is_file() else look(path)
+        found = _of_backup(path) if path.is_file() else look(path)
         if options.json:
             print(json.dumps(found, indent=2))
         else:
@@ -43,6 +44,13 @@ def main(arguments: Sequence[str]) -> int:
         return 0
 
     return subcommand.run("check", work)
+
+
+def _of_backup(path: Path) -> Mapping[str, object]:
+    descriptions = [backup.description for backup in read_backup(path)]
+    if len(descriptions) == 1:
+        return descriptions[0]
+    return {"time": descriptions[0]["time"], "groups": [summary(told) for told in descriptions]}
 
 
 def look(path: Path) -> Mapping[str, object]:

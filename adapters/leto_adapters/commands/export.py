@@ -7,14 +7,14 @@ that `leto.kv.rdb` writes: to go back to Redis, or for the tools that people hav
 import sys
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
 from leto.kv.rdb import Input, Key, Parts, read_dump
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.backup import fetch
+from leto_adapters.commands.backup import fetch, summary
 from leto_adapters.commands.backup_file import Description, written_aside
 from leto_adapters.commands.subcommand import readable
 
@@ -31,23 +31,31 @@ def main(arguments: Sequence[str]) -> int:
         "file",
         type=Path,
         metavar="FILE",
-        help="file to write; an old file is replaced only when the new one is complete",
+        help="file to write; an old file is replaced only when the new one is complete. With several groups, each"
+        " group gets a file with its slots in the name",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
 
-    def write(description: Description, pieces: Iterator[bytes]) -> int:
-        size_bytes = 0
-        with written_aside(options.file) as (file, aside):
-            for piece in pieces:
-                size_bytes += file.write(piece)
-            if _has_expiring_fields(options):
-                file.flush()
-                _name_newer(aside)
-        print(
-            f"{options.file}: {description['keys']} keys as of entry {description['index']}, from"
-            f" {description['node']}; {size_bytes} bytes. Users are not in it"
-        )
+    def write(descriptions: Sequence[Description], pieces: Iterator[tuple[int, bytes]]) -> int:
+        paths = [options.file]
+        if len(descriptions) > 1:  # as in Redis Cluster, where each master has a dump of its own
+            paths = [
+                options.file.with_stem(f"{options.file.stem}.{one['slots']}")
+                for one in descriptions
+            ]
+        with ExitStack() as stack:
+            files = [stack.enter_context(written_aside(path)) for path in paths]
+            for number, piece in pieces:
+                files[number][0].write(piece)
+            if len(files) > 1 or _has_expiring_fields(options):
+                for file, aside in files:
+                    file.flush()
+                    _name_newer(aside)
+        for path, description in zip(paths, descriptions, strict=True):
+            print(
+                f"{path}: {summary(description)}; {path.stat().st_size} bytes. Users are not in it"
+            )
         return 0
 
     return subcommand.run("export", lambda: fetch(options, write, is_dump=True))

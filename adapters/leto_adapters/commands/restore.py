@@ -7,20 +7,27 @@ and of the new one never listen to each other.
 
 import os
 import random
+import time
 from argparse import ArgumentTypeError
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from leto.log_words import COMMAND_LEVEL
+from leto.kv.groups import changes
+from leto.kv.groups.slots import SLOT_COUNT, written
+from leto.log_words import COMMAND_LEVEL, GROUPS_LEVEL
+from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
-from leto.raft.entries import SnapshotMark
+from leto.raft.entries import Command, Entry, SnapshotMark
 from leto.raft.types import EntryId
+from leto.resp import encode_request
 from leto.server.log.boot import founded_log
+from leto.server.log.entries import encode_entry
 from leto.server.settings import InvalidSettings, Settings
 from leto.wal import Recovered, SyncFile, WriteAt, snapshot_name
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.backup_file import BackupFile, read_backup
+from leto_adapters.commands.backup_file import Backup, read_backup
+from leto_adapters.commands.groups import ALL_SLOTS
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import Files
@@ -40,18 +47,47 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         *("-id", "--id"), type=_settings, required=True, metavar="NAME", help="name of the node"
     )
+    parser.add_argument(
+        "--slot",
+        type=int,
+        metavar="N",
+        help="if the backup has several groups: restore the group that owns this slot",
+    )
     options = parser.parse_args(arguments)
 
     def work() -> int:
-        backup = read_backup(options.file)
+        backup = _chosen(read_backup(options.file), options.slot)
         restore(backup, options.raftdir, options.id)
         print(
             f"{options.raftdir}: {backup.description['keys']} keys, in a new cluster of one."
             f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
         )
+        slots = _slots_of(backup)
+        missing = [part for part in (range(slots.start), range(slots.stop, SLOT_COUNT)) if part]
+        if missing:
+            named = " and ".join([written(part) for part in missing])
+            print(
+                f"This group has the slots {backup.description['slots']}. The slots {named} are missing until"
+                " you send RAFT MEET to this node, with the address of a node of another group"
+            )
         return 0
 
     return subcommand.run("restore", work)
+
+
+def _slots_of(backup: Backup) -> range:
+    first, _, last = str(backup.description.get("slots", ALL_SLOTS)).partition("-")
+    return range(int(first), int(last) + 1) if last else range(0)
+
+
+def _chosen(backups: Sequence[Backup], slot: int | None) -> Backup:
+    """The backup of the group that owns a slot."""
+    found = [backup for backup in backups if slot is None or slot in _slots_of(backup)]
+    if len(found) != 1:
+        ranges = sorted([_slots_of(backup) for backup in backups], key=lambda slots: slots.start)
+        named = ", ".join([written(slots) for slots in ranges])
+        raise Failed(f"{backups[0].path} has the slots {named}: choose one group with --slot")
+    return found[0]
 
 
 def _settings(name: str) -> Settings:
@@ -61,7 +97,7 @@ def _settings(name: str) -> Settings:
         raise ArgumentTypeError(str(error)) from error
 
 
-def restore(backup: BackupFile, path: Path, settings: Settings) -> None:
+def restore(backup: Backup, path: Path, settings: Settings) -> None:
     """Make a data directory of the backup.
 
     Raises:
@@ -88,7 +124,7 @@ def restore(backup: BackupFile, path: Path, settings: Settings) -> None:
             raise
 
 
-def _fill(backup: BackupFile, directory: DataDirectory, settings: Settings) -> None:
+def _fill(backup: Backup, directory: DataDirectory, settings: Settings) -> None:
     last_included = EntryId(term=1, index=int(backup.description["index"]))
     name = snapshot_name(last_included)
     content = SnapshotMark(
@@ -104,5 +140,13 @@ def _fill(backup: BackupFile, directory: DataDirectory, settings: Settings) -> N
             files.perform(WriteAt(name, offset, piece))
             offset += len(piece)
         files.perform(SyncFile(name))
-        for step in founded_log(Recovered(), settings, random.SystemRandom(), content).steps:
+        opened = founded_log(Recovered(), settings, random.SystemRandom(), content)
+        steps = opened.steps
+        if int(backup.description["command_level"]) >= GROUPS_LEVEL:
+            # The backup may have a table of groups, in which the restored group needs its new id.
+            request = changes.restored(opened.log.cluster_id, time.time_ns() // 1_000_000)
+            command = Command(encode_entry(0, [encode_request(request)]).joined())
+            first = Entry(EntryId(last_included.term, last_included.index + 1), command)
+            steps += opened.log.steps_for(Write(seq=1, entries=(first,)))
+        for step in steps:
             files.perform(step)

@@ -1,6 +1,6 @@
 """`leto status`: how a cluster is, as each of its members tells.
 
-Responsible for asking one node who the members are, then each of them, and for what in their
+Responsible for asking one node for the groups and their members, then each member, and for what in their
 answers is a *problem*, which the exit code tells, and what deserves a *warning* only.
 """
 
@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import count
 from typing import Final
 
 import attrs
@@ -17,13 +16,19 @@ import attrs
 from leto.server.addresses import Address, parse_address
 from leto.server.admin.health import memory_remedy
 from leto_adapters.commands import subcommand
+from leto_adapters.commands.groups import (
+    ALL_SLOTS,
+    Group,
+    Information,
+    members_of,
+    numbered,
+    other_groups,
+)
 from leto_adapters.commands.subcommand import Access, Client, Failed
 
 MEMBER_WITHIN_S: Final = 3.0
 ASKED_AT_ONCE: Final = 16
 LAG_MAX: Final = 1_000  # entries: half a second of a busy cluster, whose members answer in turn
-
-Information = Mapping[str, str]
 
 
 @attrs.define(kw_only=True)
@@ -57,6 +62,13 @@ class Report:
     members: Sequence[Member]
     problems: Sequence[str]
     warnings: Sequence[str]
+    slots: str = ALL_SLOTS
+    others: Sequence[Group] = ()  # the other groups of a cluster that has divided
+
+    @property
+    def at_leader(self) -> Information:
+        """The INFO of the leader; empty if there is none."""
+        return next((member.told for member in self.members if member.name == self.leader), {})
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -76,8 +88,13 @@ def main(arguments: Sequence[str]) -> int:
     def work() -> int:
         access = subcommand.access_from(options)
         report = look(options.target or options.address, access)
-        print(json.dumps(as_json(report), indent=2) if options.json else as_text(report))
-        return subcommand.EXIT_NOT_WELL if report.problems else 0
+        groups = [report, *[_look_at_group(group, access) for group in report.others]]
+        groups.sort(key=lambda group: int(group.slots.partition("-")[0]))
+        whole = _joined(report, groups)
+        print(
+            json.dumps(as_json(whole, groups), indent=2) if options.json else as_text(whole, groups)
+        )
+        return subcommand.EXIT_NOT_WELL if whole.problems else 0
 
     return subcommand.run("status", work)
 
@@ -116,14 +133,44 @@ def look(addresses: Sequence[Address], access: Access) -> Report:
         members=members,
         problems=tuple(_problems(members, first["cluster_id"], last_index)),
         warnings=tuple(_warnings(members)),
+        slots=first.get("slots") or ALL_SLOTS,
+        others=other_groups(first),
     )
+
+
+def _look_at_group(group: Group, access: Access) -> Report:
+    """Ask the members of another group. If none answers, that is the group's problem."""
+    problem = "no node is known, so these slots are not served"
+    try:
+        if group.nodes:
+            return attrs.evolve(look(list(group.nodes.values()), access), slots=group.slots)
+    except Failed as failed:
+        problem = str(failed)
+    return Report(
+        cluster="",
+        leader="",
+        last_index=0,
+        compared="",
+        members=(),
+        problems=(problem,),
+        warnings=(),
+        slots=group.slots,
+    )
+
+
+def _joined(asked: Report, groups: Sequence[Report]) -> Report:
+    """The report of the group that was asked, with the problems and warnings of all groups."""
+    if len(groups) == 1:
+        return asked
+    problems = [f"slots {group.slots}: {text}" for group in groups for text in group.problems]
+    warnings = dict.fromkeys([text for group in groups for text in group.warnings])
+    return attrs.evolve(asked, problems=problems, warnings=list(warnings))
 
 
 def members_in(told: Information, asked: Address) -> Sequence[Member]:
     """The members as a node's INFO names them; `asked` is where that node has answered."""
     members: list[Member] = []
-    for line in _numbered(told, "member"):
-        fields = dict([field.partition("=")[::2] for field in line.split(",")])
+    for fields in members_of(told).values():
         address = fields.get("client_address", "")
         is_asked = fields["id"] == told["node_id"]
         members.append(
@@ -138,14 +185,6 @@ def members_in(told: Information, asked: Address) -> Sequence[Member]:
             )
         )
     return sorted(members, key=lambda member: member.name)
-
-
-def _numbered(told: Information, name: str) -> Iterator[str]:
-    """The fields `name0`, `name1` and so on."""
-    for number in count():
-        if f"{name}{number}" not in told:
-            return
-        yield told[f"{name}{number}"]
 
 
 def _find(members: Sequence[Member], addresses: Sequence[Address], access: Access) -> None:
@@ -235,7 +274,7 @@ def _warnings(members: Sequence[Member]) -> Iterator[str]:
     versions = sorted({member.told["leto_version"] for member in members if member.told})
     if len(versions) > 1:
         yield f"the members run different versions: {', '.join(versions)}"
-    told = [text for member in members for text in _numbered(member.told, "warning")]
+    told = [text for member in members for text in numbered(member.told, "warning")]
     yield from dict.fromkeys(told)  # several may say the same of the cluster
     for member in members:
         if member.told.get("serves_everybody") == "1":
@@ -245,15 +284,23 @@ def _warnings(members: Sequence[Member]) -> Iterator[str]:
 # --- how it is shown ---------------------------------------------------------------------
 
 
-def as_json(report: Report) -> Mapping[str, object]:
-    """The report for programs."""
+def as_json(report: Report, groups: Sequence[Report]) -> Mapping[str, object]:
+    """The report for programs. The fields outside of `groups` describe the group that was asked."""
     return {
         "healthy": not report.problems,
-        "cluster": report.cluster,
-        "leader": report.leader or None,
-        "compared": report.compared or None,
         "problems": report.problems,
         "warnings": report.warnings,
+        **_group_as_json(report),
+        "groups": [_group_as_json(group) for group in groups],
+    }
+
+
+def _group_as_json(report: Report) -> Mapping[str, object]:
+    return {
+        "cluster": report.cluster or None,
+        "slots": report.slots,
+        "leader": report.leader or None,
+        "compared": report.compared or None,
         "members": [
             {
                 "name": member.name,
@@ -272,29 +319,56 @@ def as_json(report: Report) -> Mapping[str, object]:
     }
 
 
-def as_text(report: Report) -> str:
-    """The report for people: a table, then what is wrong."""
-    rows = [["NAME", "ROLE", "ADDRESS", "LINK", "LAG", "TERM", "DISK FREE", "MEMORY", "VERSION"]]
-    for member in report.members:
-        free_bytes = _number(member, "disk_free_bytes")
-        cells = (
-            member.name,
-            member.role or ("down" if member.address else None),
-            member.address,
-            member.link,
-            _lag(member, report.last_index),
-            _number(member, "term"),
-            None if free_bytes is None or free_bytes < 0 else shortened(free_bytes),
-            _memory(member),
-            member.told.get("leto_version"),
-        )
-        rows.append(["-" if cell in {None, ""} else str(cell) for cell in cells])
+def as_text(report: Report, groups: Sequence[Report]) -> str:
+    """The report for people: a line for each group if there are several, a line for each member, then what is wrong."""
+    lines: list[str] = []
+    if len(groups) > 1:
+        header = ("SLOTS", "LEADER", "MEMBERS", "KEYS", "DATA", "REQUESTS/S")
+        lines += [*_table(header, [_cells_of_group(group) for group in groups]), ""]
+    lines += _table(
+        ("NAME", "ROLE", "ADDRESS", "LINK", "LAG", "TERM", "DISK FREE", "MEMORY", "VERSION"),
+        [_cells_of(member, group) for group in groups for member in group.members],
+    )
+    for group in groups:
+        if group.compared:
+            of_group = f" of slots {group.slots}" if len(groups) > 1 else ""
+            lines.append(f"content{of_group}: {group.compared}")
+    lines += [f"problem: {problem}" for problem in report.problems]
+    return "\n".join([*lines, *[f"warning: {warning}" for warning in report.warnings]])
+
+
+def _cells_of_group(group: Report) -> Sequence[object]:
+    told = group.at_leader
+    rates = [_number(member, "instantaneous_ops_per_sec") or 0 for member in group.members]
+    return (
+        group.slots,
+        group.leader,
+        ",".join([member.name for member in group.members]),
+        told.get("keys"),
+        shortened(int(told["used_memory_dataset"])) if told else None,
+        sum(rates) if rates else None,
+    )
+
+
+def _cells_of(member: Member, group: Report) -> Sequence[object]:
+    free_bytes = _number(member, "disk_free_bytes")
+    return (
+        member.name,
+        member.role or ("down" if member.address else None),
+        member.address,
+        member.link,
+        _lag(member, group.last_index),
+        _number(member, "term"),
+        None if free_bytes is None or free_bytes < 0 else shortened(free_bytes),
+        _memory(member),
+        member.told.get("leto_version"),
+    )
+
+
+def _table(header: Sequence[str], cells: Sequence[Sequence[object]]) -> list[str]:
+    rows = [header, *[["-" if cell in {None, ""} else str(cell) for cell in row] for row in cells]]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    table = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
-    problems = [f"problem: {problem}" for problem in report.problems]
-    if report.compared:
-        table.append(f"content: {report.compared}")
-    return "\n".join([*table, *problems, *[f"warning: {warning}" for warning in report.warnings]])
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 def _memory(member: Member) -> str | None:

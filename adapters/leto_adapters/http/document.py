@@ -163,6 +163,7 @@ def document(server: ServerStatus, memory: Memory) -> dict[str, object]:
         "disk_free_bytes": server.room.free_bytes,
         **({} if consensus is None else _consensus(consensus, server.compared)),
         "members": [attrs.asdict(member) for member in members(server)],
+        "groups": server.groups(),
         "history": {
             "interval_s": SAMPLE_INTERVAL_S,
             "requests_per_s": list(memory.requests_per_s),

@@ -44,6 +44,8 @@ _GAUGES: Final = {
     "leto_commit_index": "The index of the last committed log entry",
     "leto_applied_index": "The index of the last log entry that the node has applied",
     "leto_two_clusters": "1 while a node of another cluster answers where a member should be",
+    "leto_groups": "Groups of nodes that share the keys",
+    "leto_groups_unreachable": "Other groups that do not answer this node, or of which no node is known",
     "leto_compared_timestamp_seconds": "Unix time of the last comparison of the nodes' data",
     "leto_nodes_that_differ": "Nodes whose data differed in the last comparison",
     "leto_disk_full_in_seconds": "Time until the disk is full, if it keeps filling as in the last hours",
@@ -110,6 +112,9 @@ def _measured(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
     yield "leto_spare_voters", spare_voters(server)
     yield "leto_memory_max_bytes", use.memory_max_bytes if use else None
     yield "leto_two_clusters", bool(two_clusters(server))
+    states = [group["state"] for group in server.groups()]
+    yield "leto_groups", len(states) or 1
+    yield "leto_groups_unreachable", states.count("silent") + states.count("missing")
     yield "leto_compared_timestamp_seconds", compared.unix_ms / 1000 if compared else None
     yield "leto_nodes_that_differ", len(compared.differences) if compared else None
     if raft is not None:

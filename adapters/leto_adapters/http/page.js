@@ -86,6 +86,23 @@ function showMembers(members) {
   }));
 }
 
+function showGroups(groups) {
+  byId("groups").hidden = !groups.length;
+  byId("groups").querySelector("ul").replaceChildren(...groups.map((group) => {
+    const item = document.createElement("li");
+    const trouble = { missing: "no node is known", silent: "does not answer" }[group.state]
+      || (group.leader ? "" : "no leader");
+    item.className = trouble ? "down" : "";
+    item.append(element("b", `slots ${group.slots}`));
+    if (group.state === "own") item.append(element("span", "this group", "leads"));
+    const names = group.nodes.split(";").map((node) => node.split("@")[0]).sort();
+    const leads = group.leader ? `; ${group.leader} leads at ${group.leader_address}` : "";
+    item.append(element("span", names.join(", ") + leads, "where"));
+    item.append(element("span", trouble || `${number.format(group.keys)} keys`, "far"));
+    return item;
+  }));
+}
+
 function showElections(elections) {
   byId("elections").querySelector("ol").replaceChildren(...elections.toReversed().map((one) => {
     const item = document.createElement("li");
@@ -112,6 +129,7 @@ async function look() {
     showFacts(said);
     draw("requests", said.history.requests_per_s, 0);
     draw("commits", said.history.commit_ms, 1);
+    showGroups(said.groups);
     showMembers(said.members);
     showElections(said.elections);
   } catch {

@@ -61,6 +61,11 @@ class Target:
         self._access = access
         self._tell = tell
         self._client = subcommand.connect(addresses, access)  # a wrong address fails at once
+        if subcommand.fields_of(self._client.ask("INFO", "groups")).get("groups", "1") != "1":
+            self._client.close()
+            raise Failed(
+                "the cluster has several groups: import into one group, and divide it then"
+            )
         self._number = 0  # of the last command
         self._batch = _Batch()
         self._under_way: deque[_Batch] = deque()

@@ -22,6 +22,7 @@ NO_SLOT: Final = -1
 SEVERAL_SLOTS: Final = -2
 """The slot of a request whose keys belong to more than one slot."""
 
+_SESSION_BITS: Final = 39  # all ids fit into the doubles of JavaScript and Lua
 _BRACE: Final = ord("{")
 _SORTS: Final = frozenset({"sort", "sort_ro"})
 _BEFORE_PATTERNS: Final = frozenset({b"BY", b"GET"})
@@ -36,6 +37,21 @@ def _tag_of(key: bytes) -> bytes:
     """The text between the first `{` and the next `}`; empty if there is none."""
     tag, closing, _ = key.partition(b"{")[2].partition(b"}")
     return tag if closing else b""
+
+
+def first_session_id(first_slot: int) -> int:
+    """The id from which a group numbers its sessions. No other group has this first slot, so no two give out the same id."""
+    return first_slot << _SESSION_BITS
+
+
+def group_of_session(session_id: int) -> int:
+    """The first slot of the group that has opened a session."""
+    return session_id >> _SESSION_BITS
+
+
+def written(slots: range) -> str:
+    """Slots as operators read them, such as `0-8191`; empty if there are none."""
+    return f"{slots[0]}-{slots[-1]}" if slots else ""
 
 
 def has_one_key(command: Command) -> bool:

@@ -16,6 +16,7 @@ from hashlib import sha1
 from typing import Final
 
 from leto.kv.errors import wrong_arity
+from leto.kv.groups.slots import written
 from leto.raft.actions import Readable
 from leto.resp import ErrorReply, MapReply, Request
 from leto.server.admin.status import ServerStatus
@@ -94,9 +95,12 @@ class Backups:
     def _describe(self, node: Member, slot: OrderSlot) -> None:
         """Describe the copy to the client."""
         status = self._status
+        groups = None if status.store is None else status.store.groups
+        slots = {} if groups is None else {b"slots": written(groups.own_slots).encode()}
         slot.answer(
             MapReply.of(
                 {
+                    **slots,
                     b"cluster_id": b"%016x" % node.identity.cluster_id,
                     b"node": status.settings.name.encode(),
                     b"index": node.replica.applied_index,

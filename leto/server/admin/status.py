@@ -56,6 +56,7 @@ class ServerStatus:
     compared: Compared | None = None  # the last comparison, as far as this node has heard
     # Returns more fields of a section of INFO.
     more_info: Callable[[str], Fields] = lambda _section: iter(())
+    groups: Callable[[], list[dict[str, str]]] = list  # the fields of each; none while there is one
     more_warnings: Callable[[], Iterator[tuple[str, str]]] = lambda: iter(())
     counts_were_reset: Callable[[], None] = lambda: None
     was_adjusted: Callable[[], None] = lambda: None  # called after CONFIG SET

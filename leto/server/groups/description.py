@@ -6,7 +6,7 @@ Responsible for the texts. `leto status`, the node's page and the metrics read t
 from collections.abc import Iterator
 
 from leto.kv import KeyValueMachine
-from leto.kv.groups.slots import SLOT_COUNT
+from leto.kv.groups.slots import SLOT_COUNT, written
 from leto.kv.groups.table import Group, GroupTable
 from leto.kv.storage.keyspace import SHARD_COUNT
 from leto.raft.configuration import MemberRole
@@ -17,10 +17,6 @@ from leto.server.admin.status import Fields, ServerStatus
 from leto.server.groups.directing import Directing
 from leto.server.groups.neighbours import Neighbour, Neighbours
 from leto.server.groups.report import SHARED
-
-
-def _written(slots: range) -> str:
-    return f"{slots.start}-{slots.stop - 1}" if slots else ""
 
 
 class Description:
@@ -62,16 +58,20 @@ class Description:
             return
         swept = self._machine.stored_groups.swept_shards
         yield "groups", 1 if table is None else len(table.groups)
-        yield "slots", _written(self.own_slots)
+        yield "slots", written(self.own_slots)
         yield "division_waits_for", ",".join(self._dividing_names)
         yield "swept_percent", 100 if swept is None else 100 * swept // SHARD_COUNT
-        for number, group in enumerate(table.groups if table is not None else ()):
-            assert table is not None, "it has groups"
-            fields = self._fields_of(table, group)
+        yield "writes", self._status.settings.writes.value
+        for number, fields in enumerate(self.groups()):
             yield f"group{number}", ",".join([f"{key}={value}" for key, value in fields.items()])
         for name, crossing in sorted(self._directing.crossings.items()):
             ago_s = max(self._status.turn.unix_ms - crossing.last_ms, 0) // 1000
             yield f"crossslot_{name}", f"calls={crossing.count},seconds_ago={ago_s}"
+
+    def groups(self) -> list[dict[str, str]]:
+        """The fields of each group, in the order of their slots; none while there is one group."""
+        table = self._neighbours.table
+        return [] if table is None else [self._fields_of(table, group) for group in table.groups]
 
     def _fields_of(self, table: GroupTable, group: Group) -> dict[str, str]:
         neighbour = self._neighbours.by_id.get(group.group_id)
@@ -86,7 +86,7 @@ class Description:
         is_led = bool(leaders) and state != "silent"
         return {
             "id": f"{group.group_id:016x}",
-            "slots": _written(table.slots_of(group)),
+            "slots": written(table.slots_of(group)),
             "state": state,
             "leader": leaders[0].name if is_led else "",
             "leader_address": leaders[0].address if is_led else "",
@@ -123,7 +123,7 @@ class Description:
             )
         for group in table.groups:
             if group.group_id != table.us:
-                yield from self._warnings_of(group, _written(table.slots_of(group)))
+                yield from self._warnings_of(group, written(table.slots_of(group)))
 
     def _waiting_for(self, names: list[str]) -> str:
         listed = " and ".join(names)
@@ -155,7 +155,7 @@ class Description:
                 f"group_differs_{first}",
                 (
                     f"the {' and '.join(differences)} of the slots {slots} differ from those of the slots"
-                    f" {_written(self.own_slots)}: send ACL SETUSER, FUNCTION LOAD and CONFIG SET to each group"
+                    f" {written(self.own_slots)}: send ACL SETUSER, FUNCTION LOAD and CONFIG SET to each group"
                 ),
             )
 

@@ -124,7 +124,7 @@ class KeyDoor(AdminDoor):
         """Add the keys to the node's status and to INFO."""
         status, info = self.status, KeyInfo(machine, self._tracking)
         groups = self._groups.describe(status)
-        status.store, status.more_warnings = machine, groups.warnings
+        status.store, status.groups, status.more_warnings = machine, groups.groups, groups.warnings
         status.more_info = lambda section: chain(info.of(section), groups.fields(section))
         self.leadership.own_slots = lambda: groups.own_slots
         self.leadership.other_shards = groups.other_shards

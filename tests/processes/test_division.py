@@ -1,0 +1,146 @@
+"""`leto divide`, `leto move`, and the other commands at a cluster with two groups."""
+
+import asyncio
+import json
+import subprocess
+
+import pytest
+import redis
+
+from leto_adapters.client import connect
+from leto_adapters.commands import backup, check, divide, export, move, restore, status
+from leto_adapters.processes import wait_until
+from tests.support.real_nodes import start
+
+pytestmark = pytest.mark.xdist_group("division")  # its cluster is started once
+
+FORWARD = ("-writes", "forward")
+KEYS = {f"key{number}".encode(): b"%d" % number for number in range(2_000)}
+
+
+def joined(new_node, name, first):
+    node = new_node(name, *FORWARD, "-join", f"127.0.0.1:{first.port}")
+    start(node)
+    return node
+
+
+def values_at(node):
+    with redis.RedisCluster("127.0.0.1", node.port) as cluster:
+        return {key: cluster.get(key) for key in list(KEYS)[::20]}
+
+
+SOME = dict(list(KEYS.items())[::20])
+
+
+@pytest.fixture(scope="module")
+def groups(new_node):
+    """A group of one node each. The order is refused at first, and repeated when it has succeeded."""
+    old = new_node("a1", *FORWARD)
+    start(old)
+    new = joined(new_node, "b1", old)
+    redis.Redis(port=old.port).mset(KEYS)
+    order = ["b1", "-a", str(old.port)]
+    assert 1 == divide.main(order)
+    assert [0, 0] == [divide.main([*order, "--anyway"]), divide.main(order)]
+    return old, new
+
+
+def test_a_division_is_refused_with_the_commands_that_it_would_break(cluster_of_three, capsys):
+    port = str(cluster_of_three[1].port)
+    redis.Redis(port=cluster_of_three[2].port).mget("a", "b")
+
+    orders = (["id3"], ["id7"], ["id1", "id2", "id3"])
+    assert [1, 1, 1] == [divide.main([*names, "-a", port]) for names in orders]
+
+    crossing, stranger, nobody = capsys.readouterr().err.splitlines()
+    assert "keys of several slots in one command in the last day: MGET (1)" in crossing
+    assert "leto divide: no node is named 'id7': the members are id1, id2, id3" == stranger
+    assert "no voter would stay" in nobody
+
+
+def test_every_kind_of_client_finds_all_keys(groups):
+    old, new = groups
+    plain = redis.Redis(port=old.port)
+    typed = subprocess.run(
+        ["redis-cli", "--cluster", "check", f"127.0.0.1:{new.port}"],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert SOME == values_at(new)
+    assert SOME == {key: plain.get(key) for key in SOME}
+    assert "All 16384 slots covered" in typed.stdout
+    assert "All nodes agree about slots configuration" in typed.stdout
+
+
+def test_the_client_of_leto_opens_a_session_in_each_group(groups):
+    async def count_and_lock():
+        async with connect(f"127.0.0.1:{groups[0].port}") as cluster, cluster.lock("{a}") as token:
+            return token, [await cluster.counter(name).add() for name in "abcdabcd"]
+
+    assert (1, [1, 1, 1, 1, 2, 2, 2, 2]) == asyncio.run(count_and_lock())
+
+
+def test_status_has_a_line_for_each_group(groups, capsys):
+    old, new = groups
+    assert 0 == status.main([str(new.port)])
+    table = capsys.readouterr().out.splitlines()
+    assert 0 == status.main([str(old.port), "--json"])
+    told = json.loads(capsys.readouterr().out)
+
+    assert ["SLOTS", "LEADER", "MEMBERS"] == table[0].split()[:3]
+    assert ["a1", "b1"] == [line.split()[1] for line in table[1:3]]
+    assert [line.split()[0] for line in table[1:3]] == [group["slots"] for group in told["groups"]]
+    assert "a1" == told["leader"]
+
+
+def test_each_group_is_exported_to_a_file_of_its_own(groups, tmp_path):
+    assert 0 == export.main([str(tmp_path / "dump.rdb"), "-a", str(groups[0].port)])
+
+    dumps = [path.read_bytes() for path in tmp_path.glob("dump.*-*.rdb")]
+    assert [False, True] == sorted(b"key1999" in dump for dump in dumps)
+
+
+def test_restored_groups_serve_together_only_after_they_have_met(
+    groups, new_node, tmp_path, capsys
+):
+    old, _ = groups
+    file = str(tmp_path / "backup")
+    assert 0 == backup.main([file, "-a", str(old.port)])
+    assert 0 == check.main([file])
+    assert 1 == restore.main([file, "-raftdir", str(tmp_path / "any"), "-id", "any"])
+    assert "choose one group with --slot" in capsys.readouterr().err
+    nodes = []
+    for name, slot in (("c1", "0"), ("d1", "16383")):
+        assert 0 == restore.main(
+            [file, "-raftdir", str(tmp_path / name), "-id", name, "--slot", slot]
+        )
+        nodes.append(new_node(name, raftdir=str(tmp_path / name)))
+        nodes[-1].start()
+    lower, upper = nodes
+    assert "-16383 are missing" in capsys.readouterr().out
+    assert wait_until(lambda: all(node.is_leading() for node in nodes), within_s=60)
+    assert wait_until(lambda: "Hash slot not served" in str(lower.ask("GET", "a")), within_s=10)
+
+    assert "is alive there" in lower.ask("RAFT", "MEET", f"127.0.0.1:{old.port}").message
+    assert wait_until(
+        lambda: "OK" in str(lower.ask("RAFT", "MEET", f"127.0.0.1:{upper.port}")), within_s=10
+    )
+
+    assert wait_until(lambda: len(upper.ask("CLUSTER", "SLOTS")) == 2, within_s=10)
+    assert SOME == values_at(upper)
+    assert {node.port for node in groups} == {row[2][1] for row in old.ask("CLUSTER", "SLOTS")}
+
+
+def test_a_group_moves_to_another_node(groups, new_node, capsys):
+    old, new = groups
+    joined(new_node, "b2", new)
+    order = ["b1", "b2", "-a", str(old.port)]
+
+    assert [0, 0] == [move.main(order), move.main(order)]
+
+    assert "b1 is not a member any more" in capsys.readouterr().out
+    assert wait_until(lambda: new.exit_code is not None, within_s=20)
+    assert wait_until(lambda: status.main([str(old.port)]) == 0, within_s=20)
+    assert SOME == values_at(old)
