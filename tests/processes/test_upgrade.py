@@ -12,7 +12,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from leto.resp import OK
+from leto.resp import OK, ErrorReply
 from leto_adapters.commands import status
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import start
@@ -165,6 +165,29 @@ def test_until_the_operator_agrees_there_is_a_way_back(new_node, earlier, monkey
     time.sleep(1)
     assert "its Leto is too old for this log; upgrade it" in nodes[0].log.read_text()
     assert "leader:\r\n" in nodes[0].ask("INFO", "raft").decode()
+
+
+def test_new_commands_wait_until_all_nodes_know_them(new_node, earlier, monkeypatch):
+    earlier(THIRD)
+    nodes = cluster(new_node, *FORWARD)
+    assert 1 == nodes[0].ask("HSET", "hash", "field", "value")
+    assert 2 == nodes[0].ask("RPUSH", "list", "a", "b")
+    expire = ("HEXPIRE", "hash", "1000", "FIELDS", "1", "field")
+    script = ("EVAL", "return redis.call(unpack(ARGV))", "0")
+    monkeypatch.delenv("PYTHONPATH")
+    restart(nodes[:2])
+    assert wait_until(lambda: [n.ask("RAFT", "TRANSFER", "id1") for n in nodes].count(OK), 20)
+
+    for request in (expire, (*script, *expire), ("SET", "hash", "a", "IFNE", "b")):
+        assert all(isinstance(node.ask(*request), ErrorReply) for node in nodes)
+    assert isinstance(nodes[0].ask("RAFT", "UPGRADE"), ErrorReply)
+    assert (b"list", b"a") == nodes[0].ask(*script, "BLPOP", "list", "0")
+    assert (b"b",) == nodes[2].ask("LRANGE", "list", "0", "-1")
+
+    restart(nodes[2:])
+    assert wait_until(lambda: OK == nodes[0].ask("RAFT", "UPGRADE"), within_s=20)
+    assert (-1,) == nodes[2].ask("HTTL", "hash", "FIELDS", "1", "field")
+    assert (1,) == nodes[2].ask(*expire)
 
 
 def test_the_first_release_goes_on_with_copies_of_its_data(new_node, earlier, monkeypatch):
