@@ -79,7 +79,7 @@ class KeyDoor(AdminDoor):
         statistics.script_calls = machine.script_calls
         router = Router(host, log, machine, self._waiting, channels, statistics, groups)
         self._slow_commands = slow = SlowCommands(turn, adjustable, clock)
-        self._gate = Gate(host, router, slow, machine)
+        self._gate = Gate(host, router, slow, machine, log.deadlines)
         self._tracking = Tracking(adjustable, connected, machine)
         access = Access(host, connected, machine.users)
         clients = KeyClients(

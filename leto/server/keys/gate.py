@@ -16,6 +16,7 @@ from leto.server.host.host import Host
 from leto.server.host.timers import Alarm
 from leto.server.keys.routing import Router
 from leto.server.keys.slow_commands import SlowCommands
+from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.slots import Slot
 
 _ESCAPED: Final = {
@@ -26,7 +27,6 @@ _ESCAPED: Final = {
 # Commands with a password, and where it may begin.
 _SECRETS: Final = {"acl": 2, "auth": 1, "hello": 2}
 _OF_SLOTS: Final = frozenset({"cluster", "exec", "watch"})  # their answers depend on the group, too
-_DIVIDES_WITHIN_US: Final = 3_000_000
 
 
 class Gate:
@@ -38,11 +38,14 @@ class Gate:
         router: Router,
         slow_commands: SlowCommands,
         machine: KeyValueMachine,
+        deadlines: ReplyDeadlines,
     ) -> None:
         self.router = router
         self.slow_commands = slow_commands
         self._turn = host.turn
         self._machine = machine
+        self._deadlines = deadlines
+        self._hold_us = host.settings.limits.reply_within_us * 3 // 4
         self._paused_until = 0
         self._pauses_reads = False
         self._is_dividing = False
@@ -66,7 +69,7 @@ class Gate:
         """Hold requests for keys back while this node moves to a new group, but not for longer than clients wait."""
         if is_dividing != self._is_dividing:
             self._is_dividing = is_dividing
-            self._held_until = self._turn.now + _DIVIDES_WITHIN_US if is_dividing else 0
+            self._held_until = self._turn.now + self._hold_us if is_dividing else 0
             self.adjust()
             self._alarm.set_in(0)
 
@@ -77,6 +80,7 @@ class Gate:
 
     def _look(self) -> None:
         """Let the clients that wait try again."""
+        was_paused = bool(self._paused_until)
         if self._turn.now >= self._paused_until:
             self._paused_until, self._pauses_reads = 0, False
         if self._turn.now >= self._held_until:
@@ -88,6 +92,8 @@ class Gate:
             if slot.encoded is None:  # or the client is gone
                 slot.fill(())
                 connection.go_on_serving()
+                if not was_paused:  # a division is no reason for a late answer
+                    self._deadlines.count_from(slot.since, connection)
 
     def monitor(self, connection: ClientConnection, _request: Request) -> None:
         """MONITOR: show the client the requests of all clients from now on."""

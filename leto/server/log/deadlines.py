@@ -13,7 +13,7 @@ from leto.raft.types import Micros
 from leto.server.host.timers import Alarm, Timers
 from leto.server.log import errors
 from leto.server.log.batches import Batches
-from leto.server.log.slots import Slot
+from leto.server.log.slots import Requester, Slot
 
 ANSWERED_MAX: Final = 100
 """Answered slots that are kept even if no slot is open."""
@@ -27,6 +27,7 @@ class ReplyDeadlines:
     def __init__(self, timers: Timers, reply_within_us: Micros, batches: Batches) -> None:
         self._reply_within_us = reply_within_us
         self._alarm = Alarm(timers, lambda: self._end_overdue(timers.now))
+        self._timers = timers
         self._batches = batches
         # The first `_answered` places are empty, and some of the others are answered. A deque would be simpler,
         # but in compiled code a list takes a sixth of the time.
@@ -43,6 +44,18 @@ class ReplyDeadlines:
         if len(self._owed) >= self._sweep_at:
             self._owed = [slot for slot in self._owed if slot is not None and slot.encoded is None]
             self._answered, self._sweep_at = 0, 2 * len(self._owed) + ANSWERED_MAX
+
+    def count_from(self, since: Micros, connection: Requester) -> None:
+        """The requests that a client brings forward in this turn came at `since`, and have had to wait."""
+        now = self._timers.now
+
+        def end() -> None:
+            for held in list(self._owed):
+                if held is not None and held.connection is connection and held.since <= now:
+                    held.refuse(held.late)
+            self._batches.drop_given_up()
+
+        self._timers.call_in(max(0, since + self._reply_within_us - now), end)
 
     @property
     def is_owing(self) -> bool:
