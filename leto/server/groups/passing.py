@@ -52,9 +52,9 @@ Done: TypeAlias = Callable[[bytes], None]
 """Called with the bytes of the reply."""
 
 _RETRY_US: Final = 10_000
-_EARLY_US: Final = 100_000  # before the deadline of a slot, which cannot say "not applied"
 _LOOK_EVERY_US: Final = 2_000_000  # at the other group's leader, while a client waits there
-_NOT_EXECUTED: Final = (b"-MOVED ", b"-CLUSTERDOWN ", b"-LOADING ", b"-not leader ")
+_SENDING_ON: Final = (b"-MOVED ", b"-not leader ")
+_NOT_EXECUTED: Final = (*_SENDING_ON, b"-CLUSTERDOWN ", b"-LOADING ")
 _SCRIPT_WAS_LOST: Final = encode_reply(errors.LOST_WITH_LEADER, RESP2)
 _WITH_SOURCE: Final = {b"EVALSHA": b"EVAL", b"EVALSHA_RO": b"EVAL_RO"}
 _FOLLOWING_MOVED: Final = (Persona.CLUSTER, Persona.NODE)
@@ -101,6 +101,11 @@ def _request_of(
         is_wanted=is_wanted,
         done=done,
     )
+
+
+def _unanswered(request: _Request, node: GroupNode, reason: str) -> bytes:
+    text = f"CLUSTERDOWN the group of slot {request.slot} does not answer, not applied"
+    return encode_reply(ErrorReply(f"{text} ({node.name}: {reason})"), request.protocol)
 
 
 class _Passage:
@@ -216,14 +221,13 @@ class _Passage:
             if replies.was_sent and not request.is_read:
                 self._finish(encode_reply(errors.UNKNOWN, request.protocol))  # invariant 2
                 return
-            text = f"CLUSTERDOWN the group of slot {request.slot} does not answer, not applied"
-            error = ErrorReply(f"{text} ({node.name}: {replies.reason})")
-            self._repeat(encode_reply(error, request.protocol))
+            self._repeat(_unanswered(request, node, replies.reason))
             return
         refusal = next((reply for reply in replies if reply.startswith(_NOT_EXECUTED)), None)
         if refusal is not None and refusal != _SCRIPT_WAS_LOST:
             self._follow(neighbour, node, request.slot, parsed(refusal))
-            self._repeat(refusal)
+            is_sent_on = refusal.startswith(_SENDING_ON)  # the client could not follow
+            self._repeat(_unanswered(request, node, "it does not lead") if is_sent_on else refusal)
         elif replies[-1].startswith(b"-NOSCRIPT ") and self._passing.has_source(
             request.commands[0]
         ):
@@ -298,7 +302,8 @@ class _PassedSlot(BlockedSlot):
 
     def refuse(self, error: ErrorReply) -> None:
         """The deadline has come."""
-        self._answer(encode_reply(error, self.protocol))
+        is_read = self._request.is_read and error is errors.UNKNOWN
+        self._answer(encode_reply(errors.NO_READ if is_read else error, self.protocol))
 
     def _answer(self, reply: bytes) -> None:
         if self.encoded is None:
@@ -315,7 +320,8 @@ class Passing:
         self.host = host
         self.log = log
         self.neighbours = neighbours
-        self.patience_us = host.settings.limits.reply_within_us - _EARLY_US
+        # A little less than the deadline of a slot, which cannot say "not applied".
+        self.patience_us = host.settings.limits.reply_within_us * 39 // 40
         self._machine = machine
         self._passages: dict[ClientConnection, _Passage] = {}
         self._own = _Passage(self, None)
@@ -403,6 +409,7 @@ class Passing:
         """Close the connections of a client."""
         passage = self._passages.pop(client, None)
         if passage is not None:
+            self._refused = {slot: None for slot in self._refused if slot.connection is not client}
             passage.hang_up("the client has left")
 
     def end_all(self, error: ErrorReply) -> None:

@@ -6,6 +6,7 @@ from leto.kv.groups.table import CROSS_SLOT
 from leto.resp import OK, Double, ErrorReply, Simple
 from leto.server import WriteMode
 from leto.server.log import errors
+from leto.server.world import Port
 
 QUEUED = Simple("QUEUED")
 
@@ -202,3 +203,20 @@ def test_a_node_that_stops_answers_the_clients_that_wait_at_another_group(divide
     divided.old[1].ask_to_stop()
 
     assert [errors.STOPPING] == client.received()
+
+
+def test_a_client_is_not_sent_to_a_leader_that_this_node_cannot_reach(divided, world, monkeypatch):
+    listening, leader, node = world.listening, divided.new_leader, divided.old[1]
+
+    def without_the_leader(address):
+        found = listening(address)
+        return None if found == (leader, Port.CLIENT) else found
+
+    monkeypatch.setattr(world, "listening", without_the_leader)
+    clients = [world.client(node) for _ in range(6)]
+    for client in clients:
+        client.send("SET a 1")
+        world.run(3)
+    world.run(4_000)
+
+    assert {"CLUSTERDOWN"} == {client.received()[0].message.split()[0] for client in clients}
