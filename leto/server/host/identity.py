@@ -28,7 +28,7 @@ class Identity:
     cluster_id: ClusterId = NO_CLUSTER
     seen_host: str = ""
     rival: ClusterId = NO_CLUSTER  # another cluster, whose nodes take this node for their member
-    other_groups: tuple[int, ...] = ()  # the clusters with which this one shares the keys
+    other_groups: tuple[int, ...] = ()  # the clusters that share the keys; may include this one
 
     def learn_host(self, text: str, *, is_certain: bool = False) -> None:
         """Take in an address at which other nodes may reach this machine; `is_certain`: one of them has."""

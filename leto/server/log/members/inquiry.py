@@ -130,7 +130,8 @@ class Sighting:
 
 def is_other_group(seen: Sighting, identity: Identity) -> bool:
     """Whether the node that was seen shares the keys with this node's cluster, as one of the two knows."""
-    return seen.cluster_id in identity.other_groups or identity.cluster_id in seen.other_groups
+    theirs, ours = seen.cluster_id, identity.cluster_id
+    return theirs != ours and (theirs in identity.other_groups or ours in seen.other_groups)
 
 
 def sighting_in(reply: Reply) -> Sighting | None:
