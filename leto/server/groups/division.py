@@ -215,6 +215,8 @@ class Division:
                 return refused(f"'{name}' is named twice" if member else f"no such member '{name}'")
             if member.role is not MemberRole.LEARNER:
                 return refused(f"{name} is not a learner: send RAFT ROLE {name} LEARNER")
+            if member.node_id == self._member.identity.node_id:
+                return ErrorReply(f"BUSY {name} is a learner, but still leads; nothing was changed")
             lag = raft.commit_index - raft.followers_by_id[member.node_id].match_index
             is_up = self._member.links.is_up(member.node_id) and self._node_of(member) is not None
             if not is_up or lag > _LAG_MAX:
@@ -226,7 +228,7 @@ class Division:
         """RAFT DIVIDE CANCEL: take the slots back from a new group whose nodes are all lost for good."""
         table, slot = self.table, self._machine.stored_groups.awaited_slot
         row = None if slot is None else table.row_at(slot)
-        if row is None or self._moved or self._writes:
+        if row is None or self._has_new_group_begun or self._writes:
             answer(refused("no division waits for its new group"))
             return
         links = self._member.links
@@ -246,9 +248,17 @@ class Division:
     def _may_give_up(self, node_id: NodeId) -> bool:
         """Whether a dividing member may be removed: invariant 2."""
         row = self._row_founded_by(node_id)
-        is_awaited = self._machine.stored_groups.awaited_slot is not None
         is_dividing = node_id in self._raft.configuration.dividing
-        return is_dividing and row is not None and (bool(self._moved) or not is_awaited)
+        return is_dividing and row is not None and self._has_new_group_begun
+
+    @property
+    def _has_new_group_begun(self) -> bool:
+        """Whether the group of the last division has had a majority. No leader removes a founder before that."""
+        slot, dividing = self._machine.stored_groups.awaited_slot, self._raft.configuration.dividing
+        row = None if slot is None else self.table.row_at(slot)
+        return row is None or any(
+            node.node_id in self._moved or node.node_id not in dividing for node in row.founders
+        )
 
     def _row_founded_by(self, node_id: NodeId) -> Group | None:
         """The row of the division that has named a dividing member of this group."""
@@ -327,6 +337,9 @@ class Division:
                 settled.append(ChangeRole(node_id, MemberRole.LEARNER))
             elif node_id in self._moved or row.group_id == NO_GROUP:
                 settled.append(RemoveMember(node_id))
+            elif all(node.node_id != node_id for node in row.nodes):
+                # A majority of the new group has removed the node, or named it in the next division.
+                settled.append(RemoveMember(node_id))
             elif self._is_overdue(row) and self._may_give_up(node_id):
                 name = next(node.name for node in row.founders if node.node_id == node_id)
                 self._host.turn.warn(
@@ -345,7 +358,7 @@ class Division:
 
     def _ask_whether_moved(self, node_id: NodeId, row: Group) -> None:
         """Ask whether a node belongs to the new group, and knows a leader there: then that group has a majority."""
-        node = next(node for node in (*row.nodes, *row.founders) if node.node_id == node_id)
+        node = next(node for node in row.nodes if node.node_id == node_id)
         connection = GroupConnection(self._host, node.inner_address, row.group_id)
         self._asking[node_id] = connection
         timeout = Alarm(self._host.timers, lambda: connection.fail("no answer in time"))
@@ -381,11 +394,10 @@ class Division:
         if self._neighbours.table is None:
             return
         table, machine = self.table, self._machine
-        stored = machine.stored_groups
-        swept = stored.swept_shards
+        swept = machine.stored_groups.swept_shards
         if machine.groups is None or machine.groups.rows != table.rows:
             self.write(changes.learn(table.us, table.rows))
-        elif swept is not None and (self._moved or stored.awaited_slot is None):
+        elif swept is not None and self._has_new_group_begun:
             count = SHARD_COUNT * _KEYS_PER_SWEEP // max(machine.key_count, 1)
             end = swept + min(max(count, 1), _SHARDS_PER_SWEEP_MAX)
             self.write(changes.sweep(range(swept, min(end, SHARD_COUNT))))

@@ -9,8 +9,9 @@ from leto.server import WriteMode
 from leto.server.groups import division
 from leto.server.host.identity import Identity
 from leto.server.log import errors
-from leto.server.world import Port
+from leto.server.world import BytesReceived, Port
 
+ORDER = "RAFT DIVIDE 8192 id4 id5 id6"
 OLD_VOTERS = dict.fromkeys(["id1", "id2", "id3"], "voter")
 NEW_VOTERS = dict.fromkeys(["id4", "id5", "id6"], "voter")
 LEARNERS = dict.fromkeys(NEW_VOTERS, "learner")
@@ -20,10 +21,10 @@ def has_moved(machine, cluster):
     return machine.consensus.identity.cluster_id != cluster.old[0].consensus.identity.cluster_id
 
 
-def order_until(cluster, is_so):
+def order_until(cluster, is_so, order=ORDER):
     """Send the order, and stop the world as soon as something is so."""
     operator = cluster.world.client(cluster.leader)
-    operator.end.other.receive(b"RAFT DIVIDE 8192 id4 id5 id6\r\n")
+    operator.end.other.receive(f"{order}\r\n".encode())
     cluster.world.step_until(is_so)
     return operator
 
@@ -32,7 +33,7 @@ def is_marked(machine):
     return bool(machine.raft.configuration.dividing)
 
 
-def order_without(cluster, away):
+def order_without(cluster, away, order=ORDER):
     """Divide while these new nodes die after they have got their role, and before they get the entry."""
     leader = cluster.leader
     raft = leader.raft
@@ -43,7 +44,7 @@ def order_without(cluster, away):
             f.match_index >= raft.configuration_index for f in followers
         )
 
-    operator = order_until(cluster, all_have_their_role)
+    operator = order_until(cluster, all_have_their_role, order)
     for machine in away:
         machine.server = None  # at once: `kill` would let the others go on first
     for machine in away:
@@ -156,6 +157,113 @@ def test_the_members_stay_as_they_are_until_all_new_nodes_have_moved(undivided):
     assert "RAFT DIVIDE CANCEL" in undivided.warnings(undivided.leader)
 
 
+def test_a_client_that_was_held_back_is_answered_as_soon_as_any_other(with_learners, world):
+    cluster = with_learners(WriteMode.FORWARD)
+    order_without(cluster, cluster.new[1:])
+    client = world.client(cluster.new[0])
+
+    client.send("SET a 1")
+    world.run(cluster.new[0].settings.limits.reply_within_us // 1000 + 100)
+
+    assert [ErrorReply] == [type(reply) for reply in client.received()]
+
+
+def test_a_read_that_was_held_back_and_passed_on_in_vain_is_not_called_a_write(
+    with_learners, world
+):
+    cluster = with_learners(WriteMode.FORWARD)
+    order_without(cluster, cluster.new[1:])
+    client, second = world.client(cluster.new[0]), cluster.new[1]
+    client.send("GET b")
+    world.run(500)
+
+    second.start()
+    world.step_until(lambda: second.consensus and has_moved(second, cluster))
+    for machine in cluster.old:
+        machine.server = None
+    for machine in cluster.old:
+        machine.kill()
+    world.run(3_600)
+
+    assert [errors.NO_READ] == client.received()
+
+
+@pytest.mark.plain
+def test_the_next_leader_sweeps_if_the_last_one_has_removed_the_moved_nodes(
+    undivided, world, monkeypatch
+):
+    leader = undivided.leader
+    with monkeypatch.context() as patch:
+        patch.setattr(division.changes, "sweep", lambda _shards: division.reach_level(1))
+        undivided.order()
+        world.run_until(lambda: all(undivided.roles(one) == OLD_VOTERS for one in undivided.old))
+        leader.kill()
+
+    undivided.settle()
+
+    assert 1 == undivided.leader.node.status.key_count
+
+
+def test_an_earlier_division_is_no_reason_to_sweep_before_the_new_group_serves(divided, world):
+    first = divided.leader
+    for number in (7, 8):
+        world.machine(number, peer_bind=f":777{number}", join=1, writes=WriteMode.MOVED).start()
+        world.run_until(lambda number=number: f"id{number}" in first.members)
+        assert OK == divided.ask(first, f"RAFT ROLE id{number} LEARNER")
+    assert OK == divided.ask(first, "RAFT TRANSFER")
+    world.run(500)
+    order_without(divided, world.machines[-2:], "RAFT DIVIDE 3000 id7 id8")
+
+    assert OK == divided.ask(divided.leader, f"RAFT TRANSFER {first.name}")
+    world.run(2_000)
+
+    assert OK == divided.ask(first, "RAFT DIVIDE CANCEL")
+    assert b"stays" == divided.ask(first, "GET b")
+
+
+def test_a_node_may_found_the_next_group_before_its_first_group_has_seen_it_move(undivided, world):
+    late, old = undivided.new.pop(), list(undivided.old)
+    order_without(undivided, [late])
+    leader = undivided.new_leader
+    assert OK == undivided.ask(leader, "RAFT ROLE id6 LEARNER")
+    late.start()
+    world.step_until(lambda: late.consensus and has_moved(late, undivided))
+    for machine in old:
+        machine.kill()
+    world.run_until(lambda: undivided.ask(leader, "RAFT DIVIDE 12288 id6") == OK)
+    world.run(1_000)
+
+    for machine in old:
+        machine.start()
+    world.run(5_000)
+
+    assert OLD_VOTERS == undivided.roles(undivided.leader)
+
+
+def test_a_node_that_moves_does_not_take_its_old_groups_for_other_clusters(divided, world):
+    founder = next(machine for machine in divided.new if machine is not divided.new_leader)
+    before = divided.old[0].consensus.identity.cluster_id
+    assert OK == divided.ask(divided.new_leader, f"RAFT ROLE {founder.name} LEARNER")
+
+    operator = world.client(divided.new_leader)
+    operator.end.other.receive(f"RAFT DIVIDE 12288 {founder.name}\r\n".encode())
+    world.step_until(lambda: len(founder.raft.configuration.members) == 1)
+
+    assert not founder.consensus.own_membership.is_of_other_cluster(before)
+
+
+def test_a_leader_that_has_just_become_a_learner_is_not_divided_off(undivided, world):
+    leader = undivided.leader
+    first, second = world.client(leader), world.client(leader)
+    first.end.other.receive(f"RAFT ROLE {leader.name} LEARNER\r\n".encode())
+    world.step_until(lambda: not leader.raft.configuration.named(leader.name).is_voter)
+
+    leader.handle(BytesReceived(second.connection, f"RAFT DIVIDE 8192 {leader.name}\r\n".encode()))
+    world.run(100)
+
+    assert "still leads" in second.received()[0].message
+
+
 def test_a_node_that_was_away_gets_the_entry_and_not_a_snapshot(with_learners, world):
     cluster = with_learners(
         raft=attrs.evolve(world.quick, snapshot_after_entries=20, trailing_entries=0)
@@ -221,7 +329,7 @@ def test_a_new_node_that_has_moved_alone_continues_the_new_group_on_order(undivi
     world.run(2_000)
 
     assert b"moves" == undivided.ask(survivor, "GET a")
-    assert [OK, OK] == [undivided.ask(undivided.leader, f"LEAVE id{number}") for number in (5, 6)]
+    assert OLD_VOTERS == undivided.roles(undivided.leader)
 
 
 def test_a_division_cannot_be_cancelled_once_the_new_group_serves(divided):
