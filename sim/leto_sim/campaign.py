@@ -25,6 +25,7 @@ from leto_sim.world.randomness import stream
 STATE_FORMAT: Final = 1
 FAILED: Final = "the simulator failed"
 CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 4, 5, 5, 7)
+_SIZES_BEFORE_A_DIVISION: Final = (1, 2, 3, 3)  # further nodes join
 _SUBMITTED_PER_JOB: Final = 3  # so that no process waits for the next seed
 _LOOK_EVERY_SECONDS: Final = 0.2  # whether it is over
 _LOSSES_MAX: Final = 3  # of a seed: then it is what ends its workers
@@ -39,6 +40,7 @@ class Campaign:
     last_seed: int
     nodes: int | None = None  # None: each seed draws its own
     events_max: int = 10_000
+    divides: bool = False  # in every run
 
 
 @attrs.frozen(kw_only=True)
@@ -51,12 +53,13 @@ class Found:
     seed: int
     nodes: int
     events_max: int
+    divides: bool = False
     traceback: str = ""  # of an exception, by which the run has ended
 
     def command(self, name: str) -> str:
         """The command that does that with the run, such as `replay`."""
         size = f"--level {self.level} --nodes {self.nodes} --events {self.events_max}"
-        return f"leto-sim {name} {self.seed} {size}"
+        return f"leto-sim {name} {self.seed} {size}{' --divide' if self.divides else ''}"
 
 
 @attrs.frozen(kw_only=True)
@@ -109,6 +112,7 @@ def run_one(campaign: Campaign, seed: int) -> SeedOutcome:
             seed,
             nodes=_nodes_of(campaign, seed),
             events_max=campaign.events_max,
+            divides=campaign.divides,
         )
         if result.violation is None:
             return SeedOutcome(seed=seed, result=result)
@@ -121,7 +125,8 @@ def run_one(campaign: Campaign, seed: int) -> SeedOutcome:
 
 
 def _nodes_of(campaign: Campaign, seed: int) -> int:
-    return campaign.nodes or stream(seed, "cluster size").choice(CLUSTER_SIZES)
+    sizes = _SIZES_BEFORE_A_DIVISION if campaign.divides else CLUSTER_SIZES
+    return campaign.nodes or stream(seed, "cluster size").choice(sizes)
 
 
 def _found(
@@ -134,6 +139,7 @@ def _found(
         seed=seed,
         nodes=_nodes_of(campaign, seed),
         events_max=campaign.events_max,
+        divides=campaign.divides,
         traceback=traceback,
     )
 

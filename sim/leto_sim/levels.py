@@ -17,9 +17,11 @@ from leto_sim.scenario import AnyScenario
 
 LEVELS: Final[Mapping[str, str]] = {
     "node": "leto_sim.node_level.run",
-    "server": "leto_sim.server_level.run",
+    "server": "leto_sim.server_level.groups.run",
 }
 """Each level's name, and the module whose `LEVEL` it is."""
+
+_DIVIDING_SEEDS: Final = range(1_009, 1 << 64, 10)  # tests and planted bugs rely on lower seeds
 
 ScenarioT = TypeVar("ScenarioT", bound=AnyScenario)
 
@@ -42,6 +44,15 @@ class Level(Generic[ScenarioT]):
     new_run: Callable[..., Run]  # (scenario, parts, *, traced: bool)
     ways: Callable[[], Sequence[str]] = tuple  # in which commands can come, if there are any
     parts: Parts | None = None  # a user's, in place of the usual ones
+    draw_divided: Callable[..., ScenarioT] | None = None  # as `draw`, if clusters can divide
+
+    def scenario_of(
+        self, seed: int, *, nodes: int | None, events_max: int, divides: bool = False
+    ) -> ScenarioT:
+        """The scenario in which a seed tests Leto itself. Some seeds divide without being asked."""
+        divides |= seed in _DIVIDING_SEEDS
+        draw = self.draw_divided if divides and self.draw_divided else self.draw
+        return draw(seed, nodes=nodes, events_max=events_max)
 
     def begin(self, scenario: ScenarioT, *, traced: bool = False) -> Run:
         return self.new_run(scenario, self.parts or self.usual_parts(scenario), traced=traced)
@@ -69,5 +80,8 @@ def run_scenario(level: Level[Any], scenario: AnyScenario) -> RunResult:
     return result if result.violation is None else level.begin(scenario, traced=True).run()
 
 
-def run_seed(level: Level[Any], seed: int, *, nodes: int | None, events_max: int) -> RunResult:
-    return run_scenario(level, level.draw(seed, nodes=nodes, events_max=events_max))
+def run_seed(
+    level: Level[Any], seed: int, *, nodes: int | None, events_max: int, divides: bool = False
+) -> RunResult:
+    scenario = level.scenario_of(seed, nodes=nodes, events_max=events_max, divides=divides)
+    return run_scenario(level, scenario)

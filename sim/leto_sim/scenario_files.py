@@ -200,7 +200,8 @@ def write_scenario(saved: SavedScenario) -> str:
     tables = {key: value for key, value in scenario.items() if key not in simple}
     faults = "".join(f"    {{ {_in_a_line(fault)} }},\n" for fault in plan)
     plan_lines = f"plan = [\n{faults}]\n" if plan else ""
-    parts = [tomli_w.dumps(head), tomli_w.dumps({"scenario": simple}) + plan_lines]
+    keys, opening, arrays = tomli_w.dumps({"scenario": simple}).partition("\n[[")  # of tables
+    parts = [tomli_w.dumps(head), keys + plan_lines + opening + arrays]
     if tables:
         parts.append(tomli_w.dumps({"scenario": tables}))
     return "\n".join(parts)

@@ -74,9 +74,11 @@ def simulate(
     """
     if machine is not None and workload is None:
         raise ValueError("which commands do clients send? Say workload=CommandWorkload(...)")
-    if scenario is None:
-        scenario = level_named(level).draw(seed, nodes=nodes, events_max=events)
     brings_nothing = machine is None and workload is None
+    if scenario is None:
+        named, is_leto_alone = level_named(level), brings_nothing and not (invariants or faults)
+        draw = named.scenario_of if is_leto_alone else named.draw
+        scenario = draw(seed, nodes=nodes, events_max=events)
     usual = level_of(scenario).usual_parts(scenario) if brings_nothing else REGISTERS
     parts = Parts(
         machine=machine or usual.machine,

@@ -5,7 +5,7 @@
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias, get_args
+from typing import TYPE_CHECKING, Final, Self, TypeAlias, get_args
 
 import attrs
 
@@ -129,6 +129,28 @@ class Checkers:
         self.forcings.started(node)
         self.situations.started(node)
 
+    def divided(self, index: Index) -> "Checkers":
+        """The checkers of a new group, whose log is this group's up to that index."""
+        new = Checkers()
+        new.situations, new.on_change = self.situations, self.on_change
+        new.ledger.inherit(self.ledger, index)
+        new.configurations.inherit(self.configurations, index)
+        new.safety.inherit(self.safety, index)
+        return new
+
+    def node_moves(self, node: Observed, old: Self, applied: Index) -> None:
+        """A node of another group is about to order its first write in this group."""
+        self._nodes[node.node_id] = node
+        self._before[node.node_id] = _Before(node.status.standing, node.status.configuration)
+        self.configurations.moved(node, old.configurations)
+        self.safety.started(node, applied)
+        self._elections.moved(node, old._elections)
+
+    def disk_moves(self, node: Observed, old: Self) -> None:
+        """That write is about to be durable: the node's disk counts only in this group."""
+        old._platters.pop(node.node_id, None)
+        self._platters[node.node_id] = self._ever[node.node_id] = node.platter
+
     def was_sent(self, node_id: NodeId, term: Term) -> bool:
         """Whether a leader has asked this node to lead in its place, in that term."""
         return self._elections.was_sent(node_id, term)
@@ -154,7 +176,8 @@ class Checkers:
         truncates, names = write.truncate_from is not None, write.snapshot is not None
         if truncates:
             self._before[node.node_id].truncated = write.truncate_from
-            self.ledger.truncates(node, write)
+            if write.cluster_id is None:  # or it drops entries of the group that it leaves
+                self.ledger.truncates(node, write)
         if truncates or names:
             self.situations.write_issued(node, write)
         if write.entries and node.status.role in (_LEADER, _CANDIDATE):

@@ -7,7 +7,7 @@ Quorums are counted anew here: the code that is judged would hide its own mistak
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import combinations
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, Member, MemberRole
@@ -48,6 +48,7 @@ class Configurations:
         self.latest: Configuration | None = None  # of all logs
         self.issued: dict[EntryId, Configuration] = {}  # ever, by any node
         self._latest_id: EntryId = BEFORE_LOG
+        self._divisions: tuple[Index, ...] = ()  # behind each, other nodes continue the log
         # Of each log: where each configuration stands, oldest first.
         self._histories: dict[NodeId, list[tuple[Index, Configuration]]] = {}
 
@@ -84,6 +85,13 @@ class Configurations:
     def forced(self, forcing: "Forcing") -> None:
         self.issued = {e: c for e, c in self.issued.items() if not forcing.is_new(e.term)}
         self._latest_id = BEFORE_LOG
+
+    def inherit(self, old: Self, until: Index) -> None:
+        self.issued = {entry: one for entry, one in old.issued.items() if entry.index <= until}
+        self._divisions = (*old._divisions, until)
+
+    def moved(self, node: Observed, old: Self) -> None:
+        self._histories[node.node_id] = list(old._histories[node.node_id])
 
     def started(self, node: Observed) -> None:
         self._histories[node.node_id] = []
@@ -126,7 +134,8 @@ class Configurations:
             configuration, at = entry.payload, entry.id.index
             if type(configuration) is not Configuration or (history and at <= history[0][0]):
                 continue  # or behind a snapshot
-            _check_members(node, configuration, self.last_of(node))
+            before = EMPTY_CONFIGURATION if at - 1 in self._divisions else self.last_of(node)
+            _check_members(node, configuration, before)
             if node.status.role is _LEADER and not configuration.is_forced:
                 self._check_change(node, entry.id, after=history[-1][0] if history else 0)
             history.append((at, configuration))

@@ -4,7 +4,7 @@ Votes are counted on the voters' disks: so a vote that a candidate counts twice 
 """
 
 from collections.abc import Set as AbstractSet
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 from leto.raft import Config
 from leto.raft.actions import RoleName, Send
@@ -67,6 +67,13 @@ class Elections:
 
     def forced(self, forcing: "Forcing") -> None:
         self.leaders = {t: n for t, n in self.leaders.items() if not forcing.is_new(t)}
+
+    def moved(self, node: Observed, old: Self) -> None:
+        """A node brings its term and its vote from another group, where that term has begun."""
+        term = node.status.current_term
+        self._candidates[term] = old._candidates.get(term, {}) | self._candidates.get(term, {})
+        if node.node_id in old._known:
+            self._known[node.node_id] = old._known[node.node_id]
 
     def write_issued(self, node: Observed, hard_state: "HardState") -> None:
         term, voted_for = hard_state.current_term, hard_state.voted_for

@@ -7,7 +7,7 @@ disk's was overtaken while it waited: no node counts it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import Configuration
@@ -110,6 +110,9 @@ class Ledger:
         while index > log.before_log.index and log.id_at(index) != self._ids[index]:
             index -= 1
         return index
+
+    def inherit(self, old: Self, until: Index) -> None:
+        self._ids, self._terms = old._ids[: until + 1], old._terms[: until + 1]
 
     def forced(self, forcing: "Forcing") -> None:
         del self._ids[forcing.agreed + 1 :]

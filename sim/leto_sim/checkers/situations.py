@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 _BOTH = ("node", "server")
 _NODE = ("node",)
+_DIVIDED = ("divided",)  # only some seeds of whole servers divide
 
 
 class Situation(Enum):
@@ -32,6 +33,13 @@ class Situation(Enum):
     CORE_ALONE_HEALED = "a quorum must go on while everything else stays broken", _BOTH
     QUORUM_GIVEN_UP = "survivors of a lost quorum go on, on an operator's word", _BOTH
     FORCING_REFUSED = "an operator's word is refused, for a quorum may be alive", _BOTH
+    NODE_MOVED = "the write in which a node changes groups is durable", _DIVIDED
+    MOVE_INTERRUPTED = "a node dies before that write is durable", _DIVIDED
+    LOG_CUT_BY_A_MOVE = "that write drops entries of the old group", _DIVIDED
+    MOVED_LATE = "a node moves to a group that has a leader already", _DIVIDED
+    DIVISION_UNDONE = "dividing members become learners again", _DIVIDED
+    WRITE_OVERTAKEN = "a write enters the log, and its slot has moved by then", _DIVIDED
+    JOINED_NEW_GROUP = "an empty node joins a group that a division has made", _DIVIDED
 
     def __init__(self, sentence: str, levels: tuple[str, ...]) -> None:
         self.sentence = sentence

@@ -4,7 +4,7 @@ They are also compared with one that is never restored: two nodes may agree and 
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, runtime_checkable
+from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias, runtime_checkable
 
 import attrs
 
@@ -66,8 +66,13 @@ class StateMachineSafety:
     def entry_at(self, index: Index) -> Entry | None:
         return self._applied.get(index)
 
-    def started(self, node: Observed) -> None:
-        self._at[node.node_id] = self._restored[node.node_id] = 0
+    def started(self, node: Observed, at: Index = 0) -> None:
+        self._at[node.node_id] = self._restored[node.node_id] = at
+
+    def inherit(self, old: Self, until: Index) -> None:
+        self._applied = {index: one for index, one in old._applied.items() if index <= until}
+        if old._begin is not None:
+            self.compare_with(old._begin, old._command_at, old._contrast)
 
     def forced(self, forcing: "Forcing") -> None:
         self._applied = {i: e for i, e in self._applied.items() if not forcing.is_void(i)}

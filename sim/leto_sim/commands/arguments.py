@@ -43,6 +43,18 @@ def add_size(parser: ArgumentParser) -> None:
         help="nodes at the start (by default the seed chooses: 1 to 9, or 1 to 5 servers)",
     )
     add_count(parser, "--events", "end the faults after this many events", DEFAULT_EVENTS)
+    parser.add_argument(
+        "--divide",
+        action="store_true",
+        help="with --level server: further nodes join, and the cluster divides into groups",
+    )
+
+
+def wanted_level(arguments: Namespace) -> Level[Any]:
+    level = level_named(arguments.level or DEFAULT_LEVEL)
+    if arguments.divide and level.draw_divided is None:
+        raise CommandLineError("--divide needs --level server")
+    return level
 
 
 def add_count(parser: ArgumentParser, flag: str, meaning: str, default: int | None = None) -> None:
@@ -84,7 +96,7 @@ def made_executor(name: str) -> Executor:
 def add_scenario(parser: ArgumentParser) -> None:
     parser.add_argument("scenario", metavar="SEED|FILE", help="a seed, or a scenario file")
     add_size(parser)
-    parser.set_defaults(level=None, events=None)  # a file has its own
+    parser.set_defaults(level=None, events=None, divide=None)  # a file has its own
 
 
 def positive(text: str, most: int | None = None) -> int:
@@ -113,11 +125,15 @@ def duration(text: str) -> float:
 
 def wanted_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
     if _is_seed(arguments.scenario):
-        level = level_named(arguments.level or DEFAULT_LEVEL)
-        events_max = arguments.events or DEFAULT_EVENTS
-        scenario = level.draw(int(arguments.scenario), nodes=arguments.nodes, events_max=events_max)
+        level = wanted_level(arguments)
+        scenario = level.scenario_of(
+            int(arguments.scenario),
+            nodes=arguments.nodes,
+            events_max=arguments.events or DEFAULT_EVENTS,
+            divides=bool(arguments.divide),
+        )
         return SavedScenario(level=level.name, scenario=scenario), level
-    for flag in ("level", "nodes", "events"):
+    for flag in ("level", "nodes", "events", "divide"):
         if getattr(arguments, flag) is not None:
             raise CommandLineError(
                 f"--{flag} is for a seed; {arguments.scenario} says so itself: change it there"
@@ -142,7 +158,8 @@ def command_for(name: str, scenario: int | str, options: Namespace) -> str:
         return f"leto-sim {name} {scenario}"
     level, events = options.level or DEFAULT_LEVEL, options.events or DEFAULT_EVENTS
     founded = "" if options.nodes is None else f" --nodes {options.nodes}"
-    return f"leto-sim {name} {scenario} --level {level}{founded} --events {events}"
+    divide = " --divide" if options.divide else ""
+    return f"leto-sim {name} {scenario} --level {level}{founded} --events {events}{divide}"
 
 
 def green_outcome(saved: SavedScenario) -> str:

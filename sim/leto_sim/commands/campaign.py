@@ -56,11 +56,12 @@ def add_flags(parser: ArgumentParser) -> None:
 
 def run(arguments: Namespace) -> int:
     campaign = Campaign(
-        level=arguments.level,
+        level=shared.wanted_level(arguments).name,
         first_seed=arguments.seeds[0],
         last_seed=arguments.seeds[1],
         nodes=arguments.nodes,
         events_max=arguments.events,
+        divides=arguments.divide,
     )
     for flag, file in (("--json", arguments.json), ("--state", arguments.state)):
         if file not in (None, "-"):

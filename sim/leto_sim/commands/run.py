@@ -5,7 +5,6 @@ from argparse import ArgumentParser, Namespace
 from pathlib import Path
 
 from leto_sim.commands import arguments as shared
-from leto_sim.levels import level_named
 from leto_sim.screen import render
 
 
@@ -26,10 +25,12 @@ def add_flags(parser: ArgumentParser) -> None:
 
 def run(arguments: Namespace) -> int:
     """Runs the seed; if a property is violated, once more to see the last events."""
-    level = level_named(arguments.level)
+    level = shared.wanted_level(arguments)
     if arguments.history is not None:
         shared.check_writable("--history", Path(arguments.history))
-    scenario = level.draw(arguments.seed, nodes=arguments.nodes, events_max=arguments.events)
+    scenario = level.scenario_of(
+        arguments.seed, nodes=arguments.nodes, events_max=arguments.events, divides=arguments.divide
+    )
     course = level.begin(scenario)
     result = shared.run_watched(course, arguments.events)
     if arguments.history is not None:

@@ -18,6 +18,11 @@ def _run(name: str, seed: int, nodes: int, events: int, **changed: bool) -> RunR
     return level.begin(attrs.evolve(scenario, **changed)).run()
 
 
+def run_divided_seed(seed: int, nodes: int, events: int) -> RunResult:
+    level = level_named("server")
+    return level.begin(level.scenario_of(seed, nodes=nodes, events_max=events, divides=True)).run()
+
+
 run_node_seed = partial(_run, "node")
 run_server_seed = partial(_run, "server")
 # Of servers that replicate for the programs that they live in.

@@ -67,6 +67,11 @@ _WALK: Final = Walk(
         "Places._marks",  # one for many entries of the log, which snapshots bound
     },
 )
+_FOR_EACH_CONNECTION: Final = ("Clients.connected", "KeyClients.connected", "Tracking._connected")
+_FOR_EACH_NODE: Final = (  # of any group
+    *("GroupTable._first_slots", "Neighbours.by_id", "_Passage._connections", "Division._moved"),
+    *("Links.refused_for", "Timekeeper._warn_at"),
+)
 _ASKED_MAX: Final = 200  # pipelines that simulated clients wait for at once, all together
 
 
@@ -124,7 +129,7 @@ def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         for end in process.sockets.ends.values()
     )
     asked = BUSY_MAX if half_open else 0
-    return {
+    bounds = {
         **memory.core_at_rest(life),
         "Switchboard._endpoints": connections,
         "Clients.connected": half_open,
@@ -168,6 +173,12 @@ def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "SessionTable._sessions": BUSY_MAX,  # clients may come back to them
         "LiveSession.results": _ASKED_MAX,
     }
+    if cluster.scenario.divisions:
+        # Nodes of other groups are clients, also for their own clients that have not left.
+        bounds |= dict.fromkeys(_FOR_EACH_CONNECTION, connections)
+        bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.lives)
+        bounds |= {"Passing._passages": half_open, "GroupConnection._handshake": BUSY_MAX}
+    return bounds
 
 
 def tidiness_of(cluster: ServerCluster) -> Rest:

@@ -107,7 +107,8 @@ class ClientSockets:
         self._node = node
         self._patience_us = limits.reply_within_us + SECOND
         self._prompt_us = self._patience_us  # for commands on keys
-        self._checkers = checkers
+        self.checkers = checkers
+        self.may_divide = False
         self._answered = answered
         self._clients: dict[world.ConnectionId, _Client] = {}
         self._look_at: Micros = 0
@@ -184,7 +185,9 @@ class ClientSockets:
         self._told_ok.clear()
         if now < self._look_at:
             return
-        self._look_at = now + _BETWEEN_LOOKS_US
+        has_slept, self._look_at = now > self._look_at + SECOND, now + _BETWEEN_LOOKS_US
+        if has_slept and self.may_divide:
+            return  # requests that it has held back get their answers in its second turn
         for client in self._clients.values():
             if not client.owed or client.unsent_bytes:
                 continue
@@ -201,7 +204,7 @@ class ClientSockets:
                 raise violated(PUNCTUAL, self._node, what)
 
     def _check_members(self, request: Request) -> None:
-        configurations = self._checkers.configurations
+        configurations = self.checkers.configurations
         match request:
             case (b"JOIN", address, name):
                 members = [one.named(name.decode()) for one in configurations.ever_committed()]

@@ -174,6 +174,9 @@ class ServerCluster:
         leading = [life for life in lives if life and life.status.role is RoleName.LEADER]
         return max(leading, key=lambda life: life.status.current_term, default=None)
 
+    def has_group(self, cluster_id: int) -> bool:
+        return cluster_id == self.cluster_id
+
     def leads(self, client_address: str) -> bool:
         """Whether the server that clients find there is the leader."""
         leader = self.leader
@@ -246,7 +249,7 @@ class ServerCluster:
         own_machine = None
         if self._parts is not None:
             own_machine = OwnMachine(machine.name, self._parts, self.journal)
-        life = ServerLife(self, machine, own_machine)
+        life = self._new_life(machine, own_machine)
         names = (machine.name, machine.lives)
         rng = stream(self.scenario.seed, "server", *names)
         program = None if own_machine is None else ObjectMachine(own_machine, undoes_errors=False)
@@ -367,6 +370,9 @@ class ServerCluster:
         self.addresses.append(machine.client_address)
         self._by_name[name], self._names[host] = machine, name
         return machine
+
+    def _new_life(self, machine: ServerMachine, own_machine: OwnMachine | None) -> ServerLife:
+        return ServerLife(self, machine, own_machine)
 
     def _settings(self, machine: ServerMachine) -> Settings:
         host = machine.host if self.scenario.names_hosts else ""

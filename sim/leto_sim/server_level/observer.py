@@ -242,7 +242,7 @@ class ServerLife:
         assert consensus is not None, "it takes part"
         if cluster.cluster_id is None:
             cluster.cluster_id = consensus.identity.cluster_id
-        elif consensus.identity.cluster_id != cluster.cluster_id:
+        elif not cluster.has_group(consensus.identity.cluster_id):
             raise violated(ONE_CLUSTER, self, f"is in another one, of {self._committed}")
         ours = self._committed.member(self.node_id)
         if ours is not None and self._replaces is not None:

@@ -110,6 +110,8 @@ class ServerLevelRun(Run):
     level = "server"
     _can_join_under_load = False  # with some settings a node never catches up with the clients
     _core_share = 0.2  # it takes as long as all the rest
+    _cluster_kind: Callable[..., ServerCluster] = ServerCluster
+    _nemesis_kind: Callable[..., ServerNemesis] = ServerNemesis
 
     def __init__(
         self, scenario: ServerScenario, parts: Parts = KEYS_AND_VALUES, *, traced: bool = False
@@ -123,11 +125,11 @@ class ServerLevelRun(Run):
         # What a caller writes by hand may look like the clients' own values.
         promises = None if own or scenario.workload.clients else UnheardPromises()
         made = new_object if parts.machine is called_object else None
-        self.cluster = ServerCluster(
+        self.cluster = self._cluster_kind(
             scenario, own, traced=traced, promises=promises, new_object=made
         )
         self.servers = ServerOperator(self.cluster)
-        nemesis = ServerNemesis(self.cluster, self.servers)
+        nemesis = self._nemesis_kind(self.cluster, self.servers)
         super().__init__(self.cluster, parts, nemesis, self.servers)
         self._employ()
 

@@ -22,6 +22,7 @@ from leto_sim.nemesis.plan import (
 )
 from leto_sim.scenario import AnyScenario, Choices, changed, draw_config, draw_fields
 from leto_sim.server_level.disk import DiskTiming
+from leto_sim.server_level.groups.divisions import Division
 from leto_sim.server_level.network import StreamWeather
 from leto_sim.server_level.process import HostClock
 from leto_sim.server_level.redis_client import Manners
@@ -135,6 +136,7 @@ class ServerScenario(AnyScenario):
     secret: str = ""  # of the cluster
     older_level: int = 0  # of the commands that the second node knows at first; 0: of all
     older_at_us: Micros = 0  # when that one starts
+    divisions: tuple[Division, ...] = ()  # one after the other; see `groups.run`
     plan: tuple[PlannedServerFault, ...] = ()
 
     @property

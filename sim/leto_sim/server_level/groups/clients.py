@@ -1,0 +1,127 @@
+"""Clients of a cluster that divides. The keys of each transaction and script have one hash tag."""
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.resp import Reply
+from leto_sim.result import PropertyViolated
+from leto_sim.server_level.applications.lists import Lists, Steps
+from leto_sim.server_level.applications.roster import Asking
+from leto_sim.server_level.applications.workers import POPPED_ONCE, jobs_in
+from leto_sim.server_level.groups.owners import is_moved
+from leto_sim.server_level.history import History
+from leto_sim.server_level.promises import Fate
+from leto_sim.server_level.redis_client import Question, fate_of
+from leto_sim.server_level.requests import SessionRequests, Workload
+
+PASSED_ON: Final = "a node that forwards never tells a plain client MOVED"
+SESSIONS_DIFFER: Final = "no two sessions have one number"
+_TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the slots
+QUEUES: Final = tuple(f"{tag}queue".encode() for tag in _TAGS[:2])
+_WAITS_S: Final = (b"0.02", b"0.3")
+_HALF: Final = 0.5
+
+
+class TaggedLists(Lists):
+    def draw(self, rng: Random) -> Steps:
+        tag = rng.choice(_TAGS)
+        return [(tag + key, value) for key, value in super().draw(rng)]
+
+
+class SessionForKey(SessionRequests):
+    """Counts one key up, in sessions of the group that owns the key."""
+
+    def __init__(
+        self, name: str, workload: Workload, history: History, rng: Random, ids: set[int]
+    ) -> None:
+        super().__init__(name, workload, history, rng)
+        self._tallies = [rng.choice(self._tallies)]
+        self._ids = ids  # of all sessions
+
+    def __call__(self) -> Sequence[Question]:
+        return [self._for_key(question) for question in super().__call__()]
+
+    def _for_key(self, question: Question) -> Question:
+        def heard(reply: Reply) -> None:
+            if isinstance(reply, int):
+                if reply in self._ids:
+                    raise PropertyViolated(SESSIONS_DIFFER, f"session {reply} is opened again")
+                self._ids.add(reply)
+            question.heard(reply)
+
+        if question.arguments[1] == b"PERFORM":
+            return question
+        return Question((*question.arguments, b"FOR", self._tallies[0]), heard)
+
+
+@attrs.define
+class Jobs:
+    """What all workers know of their queues."""
+
+    count: int = 0
+    pushed: list[bytes] = attrs.field(factory=list[bytes])  # with an answer
+    refused: list[bytes] = attrs.field(factory=list[bytes])
+    popped: list[bytes] = attrs.field(factory=list[bytes])
+    unknown_pops: int = 0  # each may have taken a job
+
+    def judge(self, left: Sequence[bytes]) -> None:
+        found = Counter([*self.popped, *left])
+        wrong = [job for job, times in found.items() if times > 1 or job in self.refused]
+        gone = [job for job in self.pushed if job not in found]
+        if wrong or len(gone) > self.unknown_pops:
+            what = f"{wrong} were refused or found twice; {gone} are gone"
+            raise PropertyViolated(POPPED_ONCE, f"{what}, after {self.unknown_pops} unknown pops")
+
+
+@attrs.define
+class Worker:
+    """Pushes a job, or waits for one."""
+
+    _jobs: Jobs
+    _rng: Random
+    is_over: bool = False
+    _is_waiting: bool = False
+
+    def __call__(self) -> Sequence[Question]:
+        if self.is_over or self._is_waiting:
+            return ()
+        self._is_waiting, key = True, self._rng.choice(QUEUES)
+        if self._rng.random() < _HALF:
+            return [Question((b"BLPOP", key, self._rng.choice(_WAITS_S)), self._popped)]
+        self._jobs.count += 1
+        job = b"job%d" % self._jobs.count
+        return [Question((b"RPUSH", key, job), partial(self._pushed, job))]
+
+    def _pushed(self, job: bytes, reply: Reply) -> None:
+        self._is_waiting, fate = False, fate_of(reply)
+        if fate is not Fate.UNKNOWN:
+            (self._jobs.refused if fate is Fate.REFUSED else self._jobs.pushed).append(job)
+
+    def _popped(self, reply: Reply) -> None:
+        self._is_waiting = False
+        self._jobs.popped += jobs_in(reply)
+        self._jobs.unknown_pops += fate_of(reply) is Fate.UNKNOWN
+
+
+class Plain:
+    """A client that knows nothing of clusters, at nodes that forward."""
+
+    def __init__(self, asking: Asking) -> None:
+        self._asking = asking
+        self.connected = getattr(asking, "connected", lambda _address: None)
+
+    def __call__(self) -> Sequence[Question]:
+        return [attrs.evolve(one, heard=partial(_hear_plainly, one)) for one in self._asking()]
+
+
+def _hear_plainly(question: Question, reply: Reply) -> None:
+    if is_moved(reply):
+        raise PropertyViolated(
+            PASSED_ON, f"{b' '.join(question.arguments)!r} is answered {reply!r}"
+        )
+    question.heard(reply)

@@ -1,0 +1,286 @@
+"""A run of whole servers in which the cluster divides.
+
+All machines join the first group, and the further ones become its learners. Then clients and storm
+begin. In the calm, every division has to end. At last each group is asked to write in the slots at
+the groups' edges and in those of the clients' keys: exactly one group does it. The clients'
+history is judged as that of one store.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cache, partial
+from typing import Final
+
+import attrs
+
+from leto.kv import KeyValueMachine
+from leto.kv.groups.slots import SLOT_COUNT, slot_of
+from leto.resp import OK, Reply, Request
+from leto.server import WriteMode
+from leto_sim.checkers.memory import Rest
+from leto_sim.lincheck.strings import KeyCommand, KeyDialect, StringKey, Verb
+from leto_sim.parts import Parts, keys_and_values
+from leto_sim.result import PropertyViolated
+from leto_sim.run import Run
+from leto_sim.server_level import run as undivided
+from leto_sim.server_level.applications.lists import ListRequests
+from leto_sim.server_level.applications.workers import jobs_in
+from leto_sim.server_level.bounds import rest_of, tidiness_of
+from leto_sim.server_level.groups import clients
+from leto_sim.server_level.groups.cluster import DividingCluster
+from leto_sim.server_level.groups.nemesis import DividingNemesis
+from leto_sim.server_level.groups.owners import ONE_OWNER, Group, is_moved
+from leto_sim.server_level.groups.scenario import draw_divided_scenario
+from leto_sim.server_level.history import History
+from leto_sim.server_level.observer import ServerLife
+from leto_sim.server_level.operator import is_carried_out
+from leto_sim.server_level.redis_client import Manners, Question
+from leto_sim.server_level.requests import RandomRequests, ask_key, lasting_keys
+from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.workloads import check_order
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS
+
+SERVED: Final = "each slot is served after the storm"
+SWEPT: Final = "a group keeps no keys of other groups"
+_LAST: Final = Manners(think_us=MS, leave_chance=0.0, hurry_chance=0.0, follows=False)
+_AS_CLUSTER_CLIENT: Final = (b"CLUSTER", b"SLOTS")  # from then on, no request is passed on
+_HALF: Final = 0.5
+_BETWEEN_LOOKS_US: Final = 10 * MS
+_EVENTS_AFTERWARDS: Final = 500  # of the storm, when the last division has ended
+_RESTING: Final = 4  # one seed of so many waits until the nodes hold nothing, which takes time
+
+
+class DividedRun(undivided.ServerLevelRun):
+    cluster: DividingCluster
+    nemesis: DividingNemesis
+    _cluster_kind = DividingCluster
+    _nemesis_kind = DividingNemesis
+
+    def _employ(self) -> None:
+        """The clients begin with the storm."""
+        self.key_history = History(self.cluster.promises, lambda: self.scheduler.now)
+        self._lists, self._jobs = clients.TaggedLists(), clients.Jobs()
+
+    def _begin_clients(self) -> None:
+        scenario, history, session_ids = self._scenario, self.key_history, set[int]()
+        counts = scenario.workload
+        for letter, total in zip(
+            "cslq", (counts.clients, counts.counters, counts.lists, counts.queues), strict=True
+        ):
+            for name in [f"{letter}{number + 1}" for number in range(total)]:
+                rng = stream(scenario.seed, "errands", name)
+                is_plain = scenario.writes is WriteMode.FORWARD and rng.random() < _HALF
+                workload = attrs.evolve(counts, echoes=0.0) if is_plain else counts
+                asking: RandomRequests | clients.SessionForKey | ListRequests | clients.Worker
+                match letter:
+                    case "c":
+                        asking = RandomRequests(name, workload, history, rng)
+                    case "s":
+                        asking = clients.SessionForKey(name, workload, history, rng, session_ids)
+                    case "l":
+                        asking = ListRequests(name, self._lists, rng)
+                    case _:
+                        asking = clients.Worker(self._jobs, rng)
+                questions = clients.Plain(asking) if is_plain else asking
+                addresses, manners = self.cluster.addresses, scenario.manners
+                client = self.cluster.run_client(name, addresses, questions, manners)
+                self._redis_clients.append(client)
+                self._asking.append(asking)
+
+    # --- storm and calm -------------------------------------------------------------------
+
+    def _storm(self) -> None:
+        scheduler, journal, scenario = self.scheduler, self.journal, self._scenario
+        self._run_until(self._have_all_joined, "the nodes do not join")
+        for machine in self.cluster.further:
+            while self._answer_of_leader(("RAFT", "ROLE", machine.name, "LEARNER")) != OK:
+                self._run_for(scenario.config.heartbeat_interval_us)
+        self._begin_clients()
+        self.nemesis.begin()
+        end_us = scheduler.now + scenario.duration_us
+        # The storm's events count from the first order, so that a division falls into the storm.
+        self._run_for(scenario.divisions[0].after_us)
+        events_max = journal.events + scenario.events_max
+        while scheduler.now < end_us and journal.events < events_max:
+            self._run_for(_BETWEEN_LOOKS_US)
+            if not self.nemesis.to_divide and self._has_swept:
+                events_max = min(events_max, journal.events + _EVENTS_AFTERWARDS)
+
+    @property
+    def _has_swept(self) -> bool:
+        """Whether all nodes run, have swept, and wait for no dividing member."""
+        lives = [machine.life for machine in self.cluster.machines]
+        return all(
+            life
+            and life.has_begun
+            and not life.status.configuration.dividing
+            and _store_of(life).groups is not None
+            and _store_of(life).stored_groups.swept_shards is None
+            for life in lives
+        )
+
+    def _have_all_joined(self) -> bool:
+        leader = self.cluster.leader
+        members = leader.status.committed_configuration.members if leader else ()
+        return len(members) == len(self.names)
+
+    def _answer_of_leader(self, words: Sequence[str]) -> Reply:
+        replies: list[Reply] = []
+        self.nemesis.tell(self.cluster.first_group, words, replies.append)
+        self._run_until(lambda: bool(replies), f"{words} is not answered")
+        return replies[0]
+
+    def _calm(self) -> None:
+        self._custom_faults.heal()
+        self.view.mend_links()
+        self.nemesis.heal_all()
+        self._stop_clients()
+        self._run_until(lambda: not self.nemesis.to_divide, "RAFT DIVIDE is not answered OK")
+        self._run_until(self._are_clients_answered, "clients are not answered")
+        self._run_until(lambda: self.is_quiet, "the division does not end")
+
+    @property
+    def is_quiet(self) -> bool:
+        groups = self.cluster.groups
+        has_divided = len(groups) == 1 + len(self._scenario.divisions)
+        return has_divided and not self.nemesis.to_replace and all(map(self._is_settled, groups))
+
+    def _is_settled(self, group: Group) -> bool:
+        """Whether the group's members are the nodes that belong to it, and all have swept."""
+        leader, machines = self.cluster.leader_of(group), self.cluster.machines_of(group)
+        if leader is None or not leader.status.is_ready:
+            return False
+        status, held = leader.status, _store_of(leader)
+        members = {member.node_id for member in status.configuration.members}
+        return (
+            members == {machine.node_id for machine in machines}
+            and held.stored_groups.swept_shards is None
+            and all(
+                one.life
+                and one.takes_part
+                and one.life.status.last_applied == status.last_log.index
+                for one in machines
+            )
+        )
+
+    # --- judgement ------------------------------------------------------------------------
+
+    def _judge(self) -> None:
+        for process in self.cluster.clients.values():
+            process.kill()
+        keys = [*lasting_keys(self._scenario.workload), *clients.QUEUES]
+        owners = self._find_owners({slot_of(key) for key in keys})
+        left: list[bytes] = []
+        for group in self.cluster.groups:
+            self._read_at_last(group, [key for key in keys if owners[slot_of(key)] is group], left)
+        self._run_until(lambda: self.is_quiet, "the nodes do not come to agree")
+        for group in self.cluster.groups:
+            self._check_contents(group, owners)
+        self._come_to_rest()
+        self._invariants.look_at_last()
+        self._jobs.judge(left)
+        self._lists.judge()
+        self.cluster.promises.settle()
+        for asking in self._asking:
+            if isinstance(asking, RandomRequests):
+                asking.order.check(self.cluster.promises.place_of)
+        self.key_history.close()
+        for chapter in self.key_history.judged():
+            check_order(chapter, StringKey(), KeyDialect())
+
+    def _find_owners(self, slots: set[int]) -> dict[int, Group]:
+        """Which group writes in each of these slots, and in those at the edges of the groups."""
+        edges = [one.first_slot - side for one in self._scenario.divisions for side in (0, 1)]
+        asked = sorted({0, SLOT_COUNT - 1, *edges, *slots})
+        writes = [(b"SET", _keys_by_slot()[slot], b"") for slot in asked]
+        answers = {group: self._answers(group, writes) for group in self.cluster.groups}
+        owners: dict[int, Group] = {}
+        for number, slot in enumerate(asked):
+            serving = [group for group, replies in answers.items() if replies[number] == OK]
+            if len(serving) != 1:
+                told = {group.name: replies[number] for group, replies in answers.items()}
+                raise PropertyViolated(ONE_OWNER if serving else SERVED, f"slot {slot}: {told}")
+            owners[slot] = serving[0]
+        return owners
+
+    def _answers(self, group: Group, requests: Sequence[Request]) -> Sequence[Reply]:
+        """The answers of a group's leader: each request is done, or sent to another group."""
+        ours = [machine.client_address for machine in self.cluster.machines_of(group)]
+        answers: dict[int, Reply] = {}
+
+        def heard(number: int, reply: Reply) -> None:
+            is_foreign = is_moved(reply) and not any(f" {one}" in str(reply) for one in ours)
+            if is_foreign or is_carried_out(reply):
+                answers[number] = reply
+
+        give_up_at = self.scheduler.now + self._patience_us
+        while missing := [number for number in range(len(requests)) if number not in answers]:
+            if self.scheduler.now > give_up_at:
+                raise PropertyViolated(SERVED, f"{group.name} refuses {requests[missing[0]]}")
+            self._ask(group, [Question(requests[one], partial(heard, one)) for one in missing])
+        return [answers[number] for number in range(len(requests))]
+
+    def _ask(self, group: Group, questions: Sequence[Question]) -> None:
+        """Send one pipeline to a group's leader, and wait for the answers."""
+        cluster, pipelines = (
+            self.cluster,
+            [[Question(_AS_CLUSTER_CLIENT, lambda _: None), *questions]],
+        )
+        self._run_until(lambda: cluster.leader_of(group) is not None, f"{group.name} has no leader")
+        leader = cluster.leader_of(group)
+        assert leader is not None, "the run has waited for one"
+        address = cluster.machine_of(leader).client_address
+        client = cluster.run_client(
+            "last", [address], lambda: pipelines.pop() if pipelines else (), _LAST
+        )
+        self._run_until(lambda: not pipelines and client.is_idle, "the last requests fail")
+        cluster.clients.pop("last").kill()
+
+    def _read_at_last(self, group: Group, keys: Sequence[bytes], jobs: list[bytes]) -> None:
+        """Read the group's keys for the history, and add the jobs that are in its queues."""
+        strings = [key for key in keys if key not in clients.QUEUES]
+        reads = [ask_key(self.key_history, key, KeyCommand(Verb.GET)) for key in strings]
+        queues = [(b"LRANGE", key, b"0", b"-1") for key in keys if key in clients.QUEUES]
+        replies = self._answers(group, [*[read.arguments for read in reads], *queues])
+        for read, reply in zip(reads, replies, strict=False):
+            read.heard(reply)
+        jobs += jobs_in(tuple(replies[len(reads) :]))
+
+    def _check_contents(self, group: Group, owners: dict[int, Group]) -> None:
+        for machine in self.cluster.machines_of(group):
+            life = machine.life
+            assert life is not None, "the group is settled"
+            held = _store_of(life)
+            for key, _, _ in held.keyspace(0).freeze().entries():
+                if owners.get(slot_of(key), group) is not group:
+                    raise PropertyViolated(SWEPT, f"{life.name} holds {key!r}", node=life.name)
+            content = b"".join(held.snapshot())
+            group.panel.safety.has_content(life, life.status.last_applied, content)
+
+    def _rests(self) -> Iterable[Rest]:
+        if self._scenario.seed % _RESTING:
+            return ()
+        return [rest_of(self.cluster), tidiness_of(self.cluster)]
+
+
+def _store_of(life: ServerLife) -> KeyValueMachine:
+    held = life.server.status.machine
+    assert isinstance(held, KeyValueMachine), "only keys and values are divided"
+    return held
+
+
+@cache
+def _keys_by_slot() -> Mapping[int, bytes]:
+    """The checksum of two bytes takes each of its values once."""
+    keys = [b"probe" + number.to_bytes(2) for number in range(1 << 16)]
+    return {slot_of(key): key for key in keys}
+
+
+def _new_run(scenario: ServerScenario, parts: Parts, *, traced: bool) -> Run:
+    """Only keys and values can be divided."""
+    if scenario.divisions and parts.machine is keys_and_values:
+        return DividedRun(scenario, parts, traced=traced)
+    return undivided.LEVEL.new_run(scenario, parts, traced=traced)
+
+
+LEVEL: Final = attrs.evolve(undivided.LEVEL, new_run=_new_run, draw_divided=draw_divided_scenario)

@@ -1,0 +1,89 @@
+"""Runs in which the cluster divides. `tests/mutants` shows that their checks find bugs."""
+
+import attrs
+import pytest
+
+from leto.raft.types import EntryId
+from leto.server import WriteMode
+from leto_sim.checkers import Checkers
+from leto_sim.command_line import main
+from leto_sim.faults import CutPower, PlannedServerFault
+from leto_sim.levels import level_named
+from leto_sim.result import PropertyViolated
+from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
+from leto_sim.server_level.groups.divisions import Cue, Division, Moment
+from leto_sim.server_level.groups.owners import ONE_OWNER, Group, Owners
+from leto_sim.server_level.requests import Workload
+from leto_sim.server_level.scenario import ServerScenario
+
+LEVEL = level_named("server")
+CALM = ServerScenario(
+    seed=1,
+    nodes=1,
+    events_max=1_000,
+    writes=WriteMode.FORWARD,
+    workload=Workload(clients=2, counters=1, lists=1, queues=1),
+)
+
+
+def run_with(*divisions):
+    result = LEVEL.begin(attrs.evolve(CALM, divisions=divisions)).run()
+    result.raise_if_violated()
+    return result
+
+
+def test_a_node_loses_its_power_during_the_write_in_which_it_changes_groups():
+    cut = PlannedServerFault(0, CutPower(0, 50_000))
+    cue = Cue(moment=Moment.MOVING, hits_that_node=True, faults=(cut,))
+
+    seen = run_with(Division(cues=(cue,))).sometimes
+
+    assert (1, 3) == (seen["move interrupted"], seen["node moved"])
+
+
+def test_a_node_moves_twice_when_its_new_group_divides():
+    result = run_with(Division(nodes=(0, 1)), Division(first_slot=12_000, nodes=(1,)))
+
+    assert 3 == result.sometimes["node moved"]
+
+
+@pytest.mark.parametrize("index, is_common", [(10, True), (11, False)])
+def test_two_groups_execute_requests_of_one_slot_only_up_to_the_dividing_entry(index, is_common):
+    owners, old = Owners(), Group("old", Checkers())
+    new = Group("new", Checkers(), inherited={old: 10})
+    owners.executed(old, EntryId(1, index), (b"INCR", b"a"))
+    owners.executed(new, EntryId(2, 14), (b"INCR", b"b"))
+
+    violated = None
+    try:
+        owners.executed(new, EntryId(2, 15), (b"INCR", b"{a}2"))
+    except PropertyViolated as fault:
+        violated = fault.property_name
+
+    assert (None if is_common else ONE_OWNER) == violated
+
+
+def test_only_high_seeds_divide_without_being_asked():
+    seeds = [*range(30), *range(1_000, 1_030)]
+
+    drawn = [LEVEL.scenario_of(seed, nodes=3, events_max=100) for seed in seeds]
+
+    assert [1_009, 1_019, 1_029] == [scenario.seed for scenario in drawn if scenario.divisions]
+
+
+def test_a_scenario_file_keeps_the_divisions():
+    for seed in range(20):
+        scenario = LEVEL.scenario_of(seed, nodes=None, events_max=100, divides=True)
+
+        text = write_scenario(SavedScenario(level="server", scenario=scenario))
+
+        assert scenario == read_scenario(text).scenario
+
+
+def test_the_command_line_divides_only_whole_servers(capsys):
+    replay = ["replay", "1", "--nodes", "1", "--events", "1000", "--divide"]
+
+    assert 0 == main([*replay, "--level", "server", "--node", "id2"])
+    assert "id2" in capsys.readouterr().out
+    assert 2 == main(replay)
+    assert "--divide needs --level server" in capsys.readouterr().err
