@@ -98,6 +98,22 @@ def test_all_that_command_level_3_knows_is_there():
     assert [5, 5] == [again.ask("RPUSH list e"), again.ask("LLEN list")]
 
 
+def test_data_of_command_level_4_is_there_and_knows_no_groups_before_an_upgrade():
+    client = client_of("command-level-4", 1_798_227_352_000, 38179)
+
+    expected = {
+        "MGET text a b scripts": (b"hello", b"1", b"2", b"1"),
+        "HPEXPIRETIME hash FIELDS 2 stays expires": (-1, IN_2100_MS),
+        "HPEXPIRETIME later FIELDS 1 field": (IN_2100_MS + 1,),
+        "SESSION PERFORM 1 1 1 INCR once": 1,
+        "DBSIZE": 7,
+    }
+    assert expected == {command: client.ask(command) for command in expected}
+    assert "RAFT UPGRADE" in client.ask("RAFT DIVIDE 8192 id2").message
+    assert OK == client.ask("RAFT UPGRADE")
+    assert "RAFT UPGRADE" not in client.ask("RAFT DIVIDE 8192 id2").message
+
+
 TWO = Member(node_id=NodeId(2), name="id2", address="b:1", role=MemberRole.LEARNER, priority=0)
 MEMBERS = Configuration((Member(node_id=NodeId(1), name="id1", address="a:1"), TWO), lease_us=5)
 LAST = EntryId(2, 9)
