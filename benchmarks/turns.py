@@ -46,6 +46,7 @@ from leto.server.world import (
 WITHIN_S = 300
 CLIENTS = (1, 50)
 ROUNDS = 10
+ALONE_ROUNDS = 200  # of a single client: so many that a heartbeat among them changes little
 ROOT = Path(__file__).resolve().parents[1] / "leto"
 TURN_US = 100
 WAIT_US = 5_000  # while nothing is counted
@@ -223,7 +224,7 @@ class Cluster:
         """Have so many clients ask a machine, several times; return what these have executed."""
         connections = [asked.accept(Port.CLIENT) for _ in range(clients)]
         executed: Executed = Counter()
-        for number in range(-1, ROUNDS):
+        for number in range(-1, _rounds(clients)):
             if number <= 0:  # the first time connections are made, too
                 executed.clear()
                 self.pass_time(WAIT_US)
@@ -261,7 +262,7 @@ def measure() -> Turns:
         for clients in CLIENTS:
             executed = cluster.ask(cluster.leader, command, clients, cluster.leader)
             label = f"{command[0].decode()}, {_clients(clients)}"
-            bytecodes[label] = _by_part(executed, clients * ROUNDS)
+            bytecodes[label] = _by_part(executed, clients * _rounds(clients))
     bytecodes["propose"] = _by_part(Cluster(WriteMode.REFUSE, Length).propose(), ROUNDS)
     cluster = Cluster(WriteMode.FORWARD)
     return Turns(
@@ -274,13 +275,17 @@ def measure() -> Turns:
 
 
 def _both(cluster: Cluster, asked: Machine, clients: int) -> Both:
-    both, commands = (cluster.leader, cluster.follower), clients * ROUNDS
+    both, commands = (cluster.leader, cluster.follower), clients * _rounds(clients)
     executed = cluster.ask(asked, SET, clients, *both)
     return Both(
         bytecodes=_by_part(executed, commands)["together"],
         received=sum(machine.counts[BytesReceived] for machine in both) / commands,
         sent=sum(machine.counts[Transmit] for machine in both) / commands,
     )
+
+
+def _rounds(clients: int) -> int:
+    return ALONE_ROUNDS if clients == 1 else ROUNDS
 
 
 def _clients(number: int) -> str:
