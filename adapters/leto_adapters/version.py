@@ -7,27 +7,25 @@ before Leto's dependencies are there, so it imports nothing of Leto's.
 import runpy
 import subprocess
 from functools import cache
-from importlib import metadata, resources
 from pathlib import Path
 from typing import Final
 
 _SOURCES: Final = Path(__file__).resolve().parents[2]  # if this is not an installed copy
+_INSTALLED: Final = Path(__file__).parents[1]  # if it is one: usually site-packages
 
 
 @cache
 def running_version() -> str:
-    """What this process runs.
-
-    In a checkout that is its commit of now: an editable install knows that of its own day.
-    """
-    if (_SOURCES / ".git").exists() and (_SOURCES / "leto").exists():
-        return version_of(_SOURCES)
-    return metadata.version("leto-raft")
+    """The version of the installed wheel; in a checkout, the version of the sources as they are now."""
+    # The name of this folder is enough. `importlib.metadata` would take 2 MB in each program that embeds a node.
+    for folder in _INSTALLED.glob("leto_raft-*.dist-info"):
+        return folder.stem.removeprefix("leto_raft-")
+    return version_of(_SOURCES)
 
 
 def why_not_compiled() -> str:
-    """Why this build is the slower one, though its maker had asked for the other; else empty."""
-    told = resources.files("leto") / "not_compiled.txt"
+    """Why the build could not compile Leto; empty if it could, or did not try."""
+    told = _INSTALLED / "leto" / "not_compiled.txt"
     return told.read_text("utf-8") if told.is_file() else ""
 
 

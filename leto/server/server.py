@@ -11,7 +11,6 @@ from leto.raft.types import Dice, Micros
 from leto.server.admin.door import AdminDoor
 from leto.server.host.host import Host
 from leto.server.inner_server import InnerServer
-from leto.server.keys.door import KeyDoor
 from leto.server.log.applier import ShowAnswer
 from leto.server.log.log import Log
 from leto.server.log.machine import LoggedMachine
@@ -54,6 +53,9 @@ class Server(InnerServer):
             door = AdminDoor.alone(host, log, process_use, clock)
             outcomes = machine.outcomes
         else:
+            # A program that embeds a node does not need the memory of this door's modules.
+            from leto.server.keys.door import KeyDoor  # noqa: PLC0415
+
             assert isinstance(machine, KeyValueMachine), "there are no other machines"
             forwards = settings.writes is WriteMode.FORWARD
             log = Log.of(host, machine, forwards=forwards, show_answer=show_answer)
