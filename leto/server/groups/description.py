@@ -5,6 +5,8 @@ Responsible for the texts. `leto status`, the node's page and the metrics read t
 
 from collections.abc import Iterator
 
+import attrs
+
 from leto.kv import KeyValueMachine
 from leto.kv.groups.slots import SLOT_COUNT, written
 from leto.kv.groups.table import Group, GroupTable
@@ -19,20 +21,14 @@ from leto.server.groups.neighbours import Neighbour, Neighbours
 from leto.server.groups.report import SHARED
 
 
+@attrs.define(eq=False)
 class Description:
     """Describes the groups, as far as this node knows them."""
 
-    def __init__(
-        self,
-        status: ServerStatus,
-        machine: KeyValueMachine,
-        neighbours: Neighbours,
-        directing: Directing,
-    ) -> None:
-        self._status = status
-        self._machine = machine
-        self._neighbours = neighbours
-        self._directing = directing
+    _status: ServerStatus
+    _machine: KeyValueMachine
+    _neighbours: Neighbours
+    _directing: Directing
 
     @property
     def own_slots(self) -> range:

@@ -19,6 +19,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeAlias
 
+import attrs
+
 from leto.kv import Blocking, KeyValueMachine, in_database, undo_with_expiry
 from leto.kv.errors import BUSY_KEY
 from leto.kv.groups.slots import slot_in
@@ -126,30 +128,22 @@ class Attempt(WriteSlot):
         return self._waiter.encoded is not None or super().is_given_up(asked_by)
 
 
+@attrs.define(eq=False)
 class Waiting:
     """The waiting clients of this node."""
 
-    def __init__(
-        self,
-        timers: Timers,
-        machine: KeyValueMachine,
-        batches: Batches,
-        when_recent: WhenRecent,
-        patience_us: Micros,
-        groups: Groups,
-    ) -> None:
-        self._groups = groups
-        self.timers = timers
-        self._when_recent = when_recent
-        self.patience_us = patience_us  # how long to wait for an attempt after the client's timeout
-        self._machine = machine
-        self._batches = batches
-        self._waiters: dict[
-            tuple[int, bytes], dict[Waiter, None]
-        ] = {}  # by key, the first client first
-        self._changed: list[tuple[int, bytes]] = []  # the keys that are being offered
-        # Keys from which clients of this node have taken elements, with the number of other nodes' late attempts.
-        self._taken: dict[tuple[int, bytes], int] = {}
+    timers: Timers
+    _machine: KeyValueMachine
+    _batches: Batches
+    _when_recent: WhenRecent
+    patience_us: Micros  # how long to wait for an attempt after the client's timeout
+    _groups: Groups
+    # By key, the first client first.
+    _waiters: dict[tuple[int, bytes], dict[Waiter, None]] = attrs.field(factory=dict, init=False)
+    # The keys that are being offered.
+    _changed: list[tuple[int, bytes]] = attrs.field(factory=list, init=False)
+    # Keys from which clients of this node have taken elements, with the number of other nodes' late attempts.
+    _taken: dict[tuple[int, bytes], int] = attrs.field(factory=dict, init=False)
 
     def begin(self, connection: ClientConnection, request: Request) -> None:
         """Let a client wait for an element."""

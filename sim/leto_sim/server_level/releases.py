@@ -34,15 +34,13 @@ def saying(level: int, data: bytes) -> bytes:
     return encode(attrs.evolve(hello, command_level=level)) + data[size:]
 
 
+@attrs.define(eq=False)
 class KnownCommands:
-    def __init__(
-        self, machines: Sequence["ServerMachine"], committed: Callable[[], Configuration | None]
-    ) -> None:
-        self._machines = machines
-        self._committed = committed
-        self._until = 0  # an index
-        self._is_new = True  # the log holds no client's command yet
-        self._begins_anew = False
+    _machines: Sequence["ServerMachine"]
+    _committed: Callable[[], Configuration | None]
+    _until: int = 0  # an index
+    _is_new: bool = True  # the log holds no client's command yet
+    _begins_anew: bool = False
 
     def applied(self, entries: Sequence[Entry]) -> None:
         """A node has applied these; each is judged when the first one has."""

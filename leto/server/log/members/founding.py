@@ -18,6 +18,8 @@ Invariants:
 from collections.abc import Callable, Iterable
 from typing import Final
 
+import attrs
+
 from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import Entry
 from leto.raft.events import Event, MessageReceived
@@ -31,23 +33,17 @@ from leto.wire import NO_CLUSTER, ClusterId
 _FOUNDING_LEADER: Final = NodeId(0)
 
 
+@attrs.define(eq=False)
 class Founding:
     """The answers of the other nodes in one round of questions, and the decisions that follow."""
 
-    def __init__(
-        self,
-        identity: Identity,
-        status: Status,
-        tell: Callable[[Event], None],
-        targets: tuple[str, ...],
-    ) -> None:
-        self._identity = identity
-        self._status = status
-        self._tell = tell
-        self._targets = targets  # the addresses that -join names
-        self._answered: dict[str, None] = {}  # an ordered set of targets
-        self._blank: dict[str, Sighting] = {}  # by target
-        self.without: tuple[str, ...] = ()  # targets that the operator has named as dead
+    _identity: Identity
+    _status: Status
+    _tell: Callable[[Event], None]
+    _targets: tuple[str, ...]  # the addresses that -join names
+    _answered: dict[str, None] = attrs.field(factory=dict, init=False)  # an ordered set of targets
+    _blank: dict[str, Sighting] = attrs.field(factory=dict, init=False)  # by target
+    without: tuple[str, ...] = ()  # targets that the operator has named as dead
 
     def begin_round(self) -> None:
         """Forget the answers: this node asks all targets again."""
