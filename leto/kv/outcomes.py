@@ -96,9 +96,8 @@ class Outcomes:
             is_one = inner[0] != TRANSACTION
             slot = slot_in(inner) if is_one else (yield from slot_of_transaction(*inner[1:3]))
             if objection := groups.objection_to_slot(slot):
-                return _outcome(
-                    objection
-                )  # without its session, which must not remember this answer
+                # The session is left out, because it must not remember this answer.
+                return _outcome(objection)
         if inner[0] != TRANSACTION:
             return (yield from self._run((DATABASE, number, *inner)))
         name, watched, commands, *rest = inner

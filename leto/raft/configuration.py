@@ -29,9 +29,8 @@ class MemberRole(Enum):
     VOTER = "voter"
     LEARNER = "learner"  # receives the log, has no vote (§4.2.1 "non-voting")
     JOINING = "joining"  # a learner that the leader promotes once it has caught up
-    DIVIDING = (
-        "dividing"  # a learner that is about to leave for a new cluster: `leto.raft.division`
-    )
+    # A learner that is about to leave for a new cluster: `leto.raft.division`.
+    DIVIDING = "dividing"
 
 
 @attrs.frozen(kw_only=True)

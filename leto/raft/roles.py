@@ -106,9 +106,8 @@ class Leader:
     latest: AppendEntries | None = None  # sent: the next follower is often to be told the same
     commit_due: Micros | None = None  # when followers that lack the commit index are told of it
     # What may have consequences, so that they are looked for only then.
-    may_commit: bool = (
-        True  # a durable index that counts has grown, or which voters count has changed
-    )
+    # A durable index that counts has grown, or which voters count has changed.
+    may_commit: bool = True
     is_anybody_full: bool = False  # a follower has said that its disk is
     makes_room: bool = False  # while disks were too full for others, it has taken such commands
     is_changing: bool = True  # the configuration is joint, or a removed node has not left yet

@@ -55,9 +55,8 @@ class State:
         factory=deque[tuple[EntryId, RequestId]]
     )  # in the log, to be answered when applied; of this node's own leadership
     snapshots: SnapshotWork = attrs.field(factory=SnapshotWork)
-    entry_reads: dict[int, ReadEntries] = attrs.field(
-        factory=dict[int, ReadEntries]
-    )  # ordered and not answered yet; by `ReadEntries.read`
+    # The reads that were ordered and are not answered yet, by `ReadEntries.read`.
+    entry_reads: dict[int, ReadEntries] = attrs.field(factory=dict[int, ReadEntries])
     follower_reads: FollowerReads = attrs.field(factory=FollowerReads)
     readable: deque[ReadableAt] = attrs.field(factory=deque[ReadableAt])
     ids_issued: int = 0

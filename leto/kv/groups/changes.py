@@ -111,9 +111,8 @@ class StoredGroups:
         stored.put(_US, words[1])
         stored.put(_ROWS, encode_groups(changed.rows))
         if changed.own is None:
-            stored.remove(
-                _SWEPT
-            )  # a restored group has replaced this one, whose keys the operator may want
+            # A restored group has replaced this one, whose keys the operator may want.
+            stored.remove(_SWEPT)
         elif table is None or changed.own_slots != table.own_slots:
             stored.put(_SWEPT, b"0")
         awaited = self.awaited_slot

@@ -46,9 +46,8 @@ if TYPE_CHECKING:
     from lupa.lua51 import LuaRuntime
 
 MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # of a script
-_LOGGED_BYTES_MAX: Final = (
-    64 * 1024 * 1024
-)  # in a log of before outcomes: nodes of that time have so much
+# For scripts in logs that are older than outcomes: nodes of that time have this limit.
+_LOGGED_BYTES_MAX: Final = 64 * 1024 * 1024
 _READ_BYTES_MAX: Final = 64 * 1024 * 1024  # of the reply to one of its commands
 _RESERVE_BYTES: Final = 1024 * 1024
 _KEPT_BYTES_MAX: Final = 4 * 1024 * 1024  # with more of them left, a Lua is not used again

@@ -36,13 +36,8 @@ command("CLUSTER SHARDS", "7.0.0", "List the nodes and slots of each shard")
 command("CLUSTER SLAVES node-id", "admin; 3.0.0", "List the followers of the leader")
 command("CLUSTER SLOTS", "3.0.0", "List the slots and their nodes")
 
-_OF_NODES: Final = {
-    b"SLOTS": 2,
-    b"SHARDS": 2,
-    b"NODES": 2,
-    b"REPLICAS": 3,
-    b"SLAVES": 3,
-}  # and words
+# The subcommands about nodes, with their number of words.
+_OF_NODES: Final = {b"SLOTS": 2, b"SHARDS": 2, b"NODES": 2, b"REPLICAS": 3, b"SLAVES": 3}
 _NO_SLOT: Final = ErrorReply("ERR Invalid slot")
 _NO_SLOT_OR_COUNT: Final = ErrorReply("ERR Invalid slot or number of keys")
 _NO_MASTER: Final = ErrorReply("ERR The specified node is not a master")

@@ -46,9 +46,8 @@ UNREAD_MESSAGES_BYTES_MAX: Final = 32 * 1024 * 1024  # Redis's, for clients that
 _COUNTED_BYTES: Final = 16 * 1024  # clients for which less is held are not counted
 _MUCH_BYTES: Final = 1024 * 1024  # larger requests take long to parse
 _WHOLE: Final = 1 << 62  # bytes: more than any reply has
-_ARGUMENT_BYTES: Final = (
-    16  # the least that is counted for an argument: small ones take memory, too
-)
+# The least that is counted for an argument: small ones take memory, too.
+_ARGUMENT_BYTES: Final = 16
 
 
 class ConnectionOwner(Protocol):
@@ -111,9 +110,8 @@ class ClientConnection(Requester, Endpoint):
     guard: Guard | None = None  # checks the commands of a user who may not do everything
     is_sure = True  # the users' rules are the newest, so a refusal is final: see `routing`
     doubted: Request | None = None  # refused by rules that may be old, and served again
-    challenge: Challenge | None = (
-        None  # while a node proves the secret; see `leto.server.host.secret`
-    )
+    # Set while a node proves the secret; see `leto.server.host.secret`.
+    challenge: Challenge | None = None
 
     def __init__(
         self, accepted: ConnectionAccepted, owner: ConnectionOwner, turn: Turn, limits: Limits
@@ -133,9 +131,8 @@ class ClientConnection(Requester, Endpoint):
         self.waiter: BlockedSlot | None = None  # while a blocking command waits; see `waiting`
         self.subscriptions: dict[Kind, dict[bytes, None]] = {}  # see `channels`
         self.is_monitoring = False  # see `gate`
-        self.backup: Backup | None = (
-            None  # while the client gets one; see `leto.server.admin.backups`
-        )
+        # Set while the client gets a backup; see `leto.server.admin.backups`.
+        self.backup: Backup | None = None
         self.tracked: Tracked | None = None  # CLIENT TRACKING; see `tracking`
         self.owed: deque[Slot | bytes] = deque()
         self.open_reads: deque[ReadSlot] = deque()  # since the last open write; see `routing`
@@ -156,15 +153,13 @@ class ClientConnection(Requester, Endpoint):
         self._is_paused = False
         self.is_leaving = False  # ignores input, and closes when all requests are answered
         self._has_input_ended = False  # the client will send nothing more, but still reads
-        self._is_parting = (
-            False  # ignores new input, and closes when all earlier requests are served
-        )
+        # A parting connection ignores new input, and closes when all earlier requests are served.
+        self._is_parting = False
         self.unsent_bytes = 0  # of replies that the client has not read
         self._held_bytes = 0  # of unanswered requests and unread replies, if these are large
         self._owed_bytes = 0  # of input that had no answer when all earlier input had one
-        self._just_sent_bytes = (
-            0  # in the turn `_sent_in`: the world has not said yet how many of them wait
-        )
+        # Bytes of the turn `_sent_in`: the world has not said yet how many of them wait.
+        self._just_sent_bytes = 0
         self._sent_in = 0
         self._is_held_back = False
         self._half_sent: Slot | None = None  # a part of its long reply has left
@@ -322,9 +317,8 @@ class ClientConnection(Requester, Endpoint):
         if self.guard is None:
             return errors.USERS_CHANGED if self.is_leaving else None
         if slot.then is not None:
-            return (
-                errors.USERS_CHANGED
-            )  # a transaction, or a change of users: the client may repeat it
+            # A transaction, or a change of users: the client may repeat it.
+            return errors.USERS_CHANGED
         for request in slot.requests:
             objection = self._judge(self.guard, request)
             if objection is not None:

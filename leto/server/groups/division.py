@@ -47,9 +47,8 @@ Answer: TypeAlias = Callable[[Reply], None]
 GIVE_UP_AFTER_MS: Final = 3_600_000
 """How long the group keeps its log for a dividing member that is away, once the new group has a majority."""
 
-_LAG_MAX: Final = (
-    1_000  # entries: clients of the moving slots wait until the learners have applied these
-)
+# Clients of the moving slots wait until the learners have applied this many entries.
+_LAG_MAX: Final = 1000
 _MARKED_WITHIN_US: Final = 2_000_000  # less than dividing members hold their clients back
 _SOON_US: Final = 2_000
 _ASK_EVERY_US: Final = 100_000

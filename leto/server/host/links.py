@@ -143,9 +143,8 @@ class Links(LinkOwner):
         self._encoded: tuple[Word | None, Body] = (None, b"")
         self._ping = Alarm(host.timers, self._ping_all)
         self._is_open = False
-        self._moved_at: dict[
-            NodeId, Micros
-        ] = {}  # when dividing members last answered for their new group
+        # When dividing members last answered for their new group.
+        self._moved_at: dict[NodeId, Micros] = {}
 
     def open(self, identity: Identity, user: LinkUser, tell: Callable[[Event], None]) -> None:
         """Serve a log from now on, under this identity; `tell` takes events for its core."""

@@ -607,9 +607,8 @@ class Router(Commands):
     def _wait(self, connection: ClientConnection, request: Request) -> None:
         objection = self._objection_to_write(connection)
         if connection.persona is Persona.SENTINEL and command_in(request)[0].upper() == b"XREAD":
-            objection = self._objections.to_writes(
-                is_passed_on=True
-            )  # a replica of Redis accepts XREAD
+            # A replica of Redis accepts XREAD.
+            objection = self._objections.to_writes(is_passed_on=True)
         if objection is None and may_grow(request):
             objection = self._objections.to_growth()
         if objection is not None:

@@ -81,9 +81,8 @@ class Waiter(BlockedSlot):
         self.due_ms: dict[bytes, int] = {}  # the expiry of these keys when the attempt began
         self.last_ids: dict[bytes, bytes | None] = {}  # of streams, after the last attempt
         self.missed: dict[bytes, None] = {}  # keys that have changed since the attempt was proposed
-        self.verdict: Reply = (
-            None  # the answer if the attempt finds nothing; None: continue to wait
-        )
+        # The answer if the attempt finds nothing; None: continue to wait.
+        self.verdict: Reply = None
 
     @property
     def may_block(self) -> bool:
@@ -171,9 +170,8 @@ class Waiting:
                 self._let_take(waiter.number, key)  # the first client in the queue takes it
                 return
             if type_name != _NO_KEY:
-                self._try(
-                    waiter, blocking.keys
-                )  # the attempt returns the error about the wrong type
+                # The attempt returns the error about the wrong type.
+                self._try(waiter, blocking.keys)
                 return
 
     def keys_changed(self) -> None:

@@ -62,9 +62,8 @@ class Applier:
         self._steps: Steps[None] | None = None  # of the entry that is being applied
         self.is_amid_entry = False  # the machine is between two states, and must not be read
         self.is_paused = False  # the entry waits for another node; see `pause`
-        self.author: Requester | None = (
-            None  # of this request, if a client of this node has sent it
-        )
+        # The author of this request, if a client of this node has sent it.
+        self.author: Requester | None = None
         self._changed: Collection[object] = ()  # keys that clients want to hear of
         self._tell_changed: Callable[[Requester | None], None] = lambda _author: None
         self._tell_vain: Callable[[Request], None] = lambda _request: None

@@ -164,9 +164,8 @@ class Member(LinkUser):
         # Given by `leto.server.groups`.
         self.serve_groups: Callable[[Request, Callable[[Reply], None]], None] = _have_no_groups
         self.when_configured: Callable[[], None] = lambda: None
-        self._next_cluster: ClusterId | None = (
-            None  # until the core has ordered the write that names it
-        )
+        # Set until the core has ordered the write that names this cluster.
+        self._next_cluster: ClusterId | None = None
         self.is_retiring = False  # another node is to lead, since this one stops; written here
         self._is_withdrawing = False  # another node is to lead, since this one's disk is full
         self._compare = Alarm(host.timers, self._compare_clocks)
@@ -340,9 +339,8 @@ class Member(LinkUser):
         if term != batches.applied_term:
             batches.follow(term)
             if not (is_leading or self._objections.forwards):
-                batches.withdraw(
-                    self._objections.who_leads()
-                )  # writes that were lost with its leadership
+                # These writes were lost with this node's leadership.
+                batches.withdraw(self._objections.who_leads())
         self._log.reads.time_has_passed()
         self._listener.applied(entries)
         for entry in entries:

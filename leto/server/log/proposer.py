@@ -285,9 +285,8 @@ class Proposer:
 
     def _settle_refused(self, refusal: Refusal, draft: Draft) -> None:
         """The core has refused the entry, so nothing of it was done."""
-        is_passing = (
-            refusal in _PASSING and self._objections.forwards
-        )  # the next leader may take it
+        # The next leader may take the batch.
+        is_passing = refusal in _PASSING and self._objections.forwards
         code = RefusalCode.GROWTH if refusal in _FULL else RefusalCode.LATER
         self._give_back(draft, errors.of_refusal(refusal), code, is_passing=is_passing)
 

@@ -64,9 +64,8 @@ class Reads:
         self._until_time_passes: list[ReadSlot] = []
         self._returning = Returning(READS)
         self._asked_in = 0  # the turn of that request
-        self._takes_time = (
-            False  # the core's answers take a round trip: a cluster of one needs none
-        )
+        # The core's answers take a round trip: a cluster of one needs none.
+        self._takes_time = False
         self._turns = 0  # for which the reads have waited for others
         self._next_turn = Alarm(timers, lambda: None)  # the same
 

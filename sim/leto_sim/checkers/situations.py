@@ -58,9 +58,8 @@ def situations_of(level: str) -> tuple[Situation, ...]:
 class Situations:
     def __init__(self) -> None:
         self._counts: dict[str, int] = {}  # by title
-        self.commands = Counter[
-            str
-        ]()  # that clients had done, and how (`applications.any_command`)
+        # The commands that clients have sent, and how (`applications.any_command`).
+        self.commands = Counter[str]()
         self._chunks: dict[tuple[NodeId, NodeId], tuple[int, int]] = {}  # transfer, and its end
 
     @property

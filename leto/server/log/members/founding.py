@@ -92,9 +92,8 @@ class Founding:
         if founder is None:  # this node has supported none, or the founder is gone
             choice = min(nodes)
         elif founder.node_id == self._identity.node_id:
-            choice = min(
-                [founder.node_id, *founders]
-            )  # of two founders, the one with the larger id gives up
+            # Of two founders, the one with the larger id gives up.
+            choice = min([founder.node_id, *founders])
         elif founder.cluster_id in {NO_CLUSTER, support}:
             return None
         else:

@@ -47,9 +47,8 @@ class Hints:
         self._own_membership = own_membership
         self._other_cluster = other_cluster
         self._strange = self._join_addresses  # the ones at which no peer has answered yet
-        self._to_ask: dict[
-            str, bool
-        ] = {}  # the addresses of this round, and whether each was asked
+        # The addresses of this round, and whether each was asked.
+        self._to_ask: dict[str, bool] = {}
         self._inquiry: Inquiry | None = None
         self._alarm = Alarm(host.timers, self._ask)
 

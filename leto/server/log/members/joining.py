@@ -74,9 +74,8 @@ class Joining:
         self.founding = Founding(identity, status, tell, self._targets)
         self._backoff_us = self._limits.dial_backoff_min_us
         self._reasons: dict[str, str] = {}  # why this node could not join in this round, by target
-        self.waits_for = (
-            f"it asks {', '.join(self._targets)}"  # what the last round has shown, for operators
-        )
+        # What the last round has shown, for operators.
+        self.waits_for = f"it asks {', '.join(self._targets)}"
         self._is_over = False
         self._order: Callable[[Reply], None] | None = None  # answers RAFT FOUND
         self._answer_by = Alarm(host.timers, lambda: self._answer_order(_NOT_FOUNDED))

@@ -165,9 +165,8 @@ class Membership:
         """The next change that the joiner needs; None if it is a member at its address."""
         configuration, here = self._status.configuration, self._identity.peer_address
         ours = configuration.member(self._identity.node_id)
-        is_joiner = (
-            ours is not None and ours.node_id == joiner.node_id
-        )  # this node gets a new address
+        # If so, this node gets a new address.
+        is_joiner = ours is not None and ours.node_id == joiner.node_id
         if ours and not is_joiner and here.names_a_host and ours.address != str(here):
             return ChangeAddress(ours.node_id, str(here))
         known = configuration.member(joiner.node_id)

@@ -40,9 +40,8 @@ class Relocation:
         self._links = links
         self._identity = identity
         self._not_before: dict[NodeId, Micros] = {}  # when to try again, by member
-        self._found: dict[
-            NodeId, str
-        ] = {}  # remote ends of links whose members answer at their old address
+        # Remote ends of links whose members answer at their old address.
+        self._found: dict[NodeId, str] = {}
         self._alarm = Alarm(host.timers, self._look)
 
     def look_soon(self) -> None:

@@ -20,9 +20,8 @@ from leto_sim.server_level.redis_client import LOST, Question, fate_of
 
 STRICTLY_SERIALIZABLE: Final = "transactions are strictly serializable"
 
-Steps: TypeAlias = Sequence[
-    tuple[str, Value | None]
-]  # a key, and what is appended; None: it is read
+# A key, and what is appended; None: it is read.
+Steps: TypeAlias = Sequence[tuple[str, Value | None]]
 
 _KEPT_MAX: Final = 40  # values of a list: then another one begins
 _LISTS: Final = 3  # that are in use
