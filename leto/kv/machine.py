@@ -459,7 +459,7 @@ class KeyValueMachine(Holdings):
             return error.reply
 
     def begin_stale_read(self, request: Request, unix_ms: int) -> Reply | Long[Reply]:
-        """The same, but keys that are due by then are gone, though the log has not said so yet."""
+        """Like `begin_read`, but keys that are due by then are gone, though the log has not said so yet."""
         with self._databases.seen_at(unix_ms):
             return self.begin_read(request, unix_ms)
 
@@ -623,7 +623,7 @@ def _all_of(
 
 
 def lean(request: Request, refusal: ErrorReply) -> Request:
-    """The same request for the log; if it is a script, nothing in it makes the data larger."""
+    """Wrap a request for the log, so that a script in it cannot make the data larger."""
     number, inner = (request[1], request[2:]) if request[0] == DATABASE else (b"0", request)
     ticketed, inner = (inner[:2], inner[2:]) if inner[0] == FORWARDED else ((), inner)
     if runs_script(inner[2:] if inner[0] == AS_USER else inner):

@@ -65,7 +65,7 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
     disk_has_hung = state.disk_has_hung
     if disk_has_hung or not _may_campaign(state):
         if isinstance(role, Follower) and role.leader is not None and not disk_has_hung:
-            # It is lost: clients must not be sent there for ever.
+            # The leader is lost: clients must not be sent there for ever.
             role = become_follower(state, state.current_term, None)
         role.deadline = state.now + state.election_timeout()
         if isinstance(role, Follower) and disk_has_hung:

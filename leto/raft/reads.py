@@ -217,7 +217,7 @@ def deadline(state: State) -> Micros:
     """When a node must look at its reads: at those, too, that it waited for when it was elected."""
     reads = state.follower_reads
     ask_again_at = reads.ask_again_at if reads.read else NEVER
-    # They were appended in the order of time.
+    # The reads were appended in the order of time.
     return min(ask_again_at, state.readable[0].give_up_at) if state.readable else ask_again_at
 
 

@@ -64,7 +64,7 @@ def force_when_agreed(state: State, candidate: Candidate) -> None:
 
 
 def conclude(state: State, candidate: Candidate) -> None:
-    """It stands no more, for whatever reason: if nothing was forced, nothing will be."""
+    """End a recovery when the node stops being a candidate: if nothing was forced, nothing will be."""
     if candidate.recovery is None:
         return
     if state.failed:

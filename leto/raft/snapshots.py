@@ -86,7 +86,7 @@ def _take(state: State) -> None:
     if configuration.member(state.node_id) is None and state.configurations.have_admitted(
         state.node_id, state.commit_index
     ):
-        # It was removed. A snapshot would make its log forget that it ever was a member, and it
+        # This node was removed. A snapshot would make its log forget that it ever was a member, and it
         # would take the removal for an admission that was lost, and ask for another one.
         _refuse_requests(state, Refusal.NOT_A_MEMBER)
         return
@@ -114,7 +114,7 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
     if work.naming is not None:
         return  # a leader's snapshot overtakes ours: it answers the requests, once it counts
     if state.log.before_log.index > taking.last_included.index:
-        _answer_requests(state)  # the same, and it counts already
+        _answer_requests(state)  # a leader's snapshot has overtaken ours, and counts already
         return
     mark = SnapshotMark(
         last_included=taking.last_included,

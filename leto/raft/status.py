@@ -37,12 +37,12 @@ class FollowerView(Protocol):
 
     @property
     def mode(self) -> Mode:
-        """How entries reach it."""
+        """How entries reach the follower."""
         ...
 
     @property
     def acked_round(self) -> int:
-        """The latest round that it has acknowledged."""
+        """The latest round that the follower has acknowledged."""
         ...
 
     @property
@@ -95,7 +95,7 @@ class Status:
 
     @property
     def role(self) -> RoleName:
-        """Which role it plays."""
+        """The node's role."""
         return self._state.role.name
 
     @property
@@ -111,17 +111,17 @@ class Status:
 
     @property
     def hard_state(self) -> HardState:
-        """What its disk says of it, once all writes are done (§3.8)."""
+        """The state on the node's disk, once all writes are done (§3.8)."""
         return self._state.hard_state
 
     @property
     def current_term(self) -> Term:
-        """The latest term it has seen."""
+        """The latest term that the node has seen."""
         return self._state.hard_state.current_term
 
     @property
     def voted_for(self) -> NodeId | None:
-        """The candidate that it voted for in that term."""
+        """The candidate that the node voted for in that term."""
         return self._state.hard_state.voted_for
 
     @property
@@ -131,34 +131,34 @@ class Status:
 
     @property
     def is_without_quorum(self) -> bool:
-        """Whether it has heard of no quorum for so long that an operator may give the quorum up."""
+        """Whether the node has heard of no quorum for so long that an operator may give the quorum up."""
         return without_quorum_since(self._state) is not None
 
     @property
     def heard_at(self) -> Micros | None:
-        """When, by its own clock, the leader that it follows last spoke to it, if it lives."""
+        """When a follower last heard its leader, by the follower's clock; None without a live leader."""
         role = self._state.role
         return role.heard_at if isinstance(role, Follower) else None
 
     @property
     def is_ready(self) -> bool:
-        """Whether it leads and has committed an entry of its own term."""
+        """Whether the node leads and has committed an entry of its own term."""
         role = self._state.role
         return isinstance(role, Leader) and self._state.commit_index >= role.noop_index
 
     @property
     def commit_index(self) -> Index:
-        """Up to where it knows the log to be committed."""
+        """The last index that the node knows to be committed."""
         return self._state.commit_index
 
     @property
     def last_applied(self) -> Index:
-        """Up to where its state machine has come."""
+        """The last index that the state machine has applied."""
         return self._state.last_applied
 
     @property
     def lag(self) -> int:
-        """How many entries it has yet to apply that are committed, as far as it has been told."""
+        """How many entries the node knows to be committed, and has not applied yet."""
         role, state = self._state.role, self._state
         told = role.leader_commit if isinstance(role, Follower) else 0
         return max(told, state.commit_index) - state.last_applied
@@ -175,17 +175,17 @@ class Status:
 
     @property
     def log_bytes(self) -> int:
-        """What the log weighs."""
+        """The size of the log."""
         return self._state.log.size_bytes
 
     @property
     def log_memory_bytes(self) -> int:
-        """What the entries in memory weigh: all of them, unless `Config.log_memory_bytes` is set."""
+        """The size of the entries in memory: all of them, unless `Config.log_memory_bytes` is set."""
         return self._state.log.memory_bytes
 
     @property
     def durable_index(self) -> Index:
-        """Up to where its log is durable."""
+        """The last index that is on the node's disk."""
         return self._state.lane.durable_index
 
     @property
@@ -210,7 +210,7 @@ class Status:
 
     @property
     def committed_configuration(self) -> Configuration:
-        """The latest configuration that it knows to be committed."""
+        """The latest configuration that the node knows to be committed."""
         return self._state.configurations.as_of(self._state.commit_index)
 
     @property
@@ -225,13 +225,13 @@ class Status:
 
     @property
     def followers_by_id(self) -> Mapping[NodeId, FollowerView]:
-        """How far the others are, if it leads: what it goes by itself, for a look at once."""
+        """A leader's own records of its followers. They change with the next event."""
         role = self._state.role
         return role.progress if isinstance(role, Leader) else _NO_FOLLOWERS
 
     @property
     def followers(self) -> tuple[FollowerStatus, ...]:
-        """How far the others are, if it leads."""
+        """A copy of what a leader knows of its followers."""
         role = self._state.role
         if not isinstance(role, Leader):
             return ()
@@ -251,12 +251,12 @@ class Status:
 
     @property
     def incarnation(self) -> int:
-        """Which of its lives this is."""
+        """The number of this start of the node."""
         return self._state.incarnation
 
     @property
     def uncommitted_bytes(self) -> int:
-        """What the log weighs beyond what is known to be committed."""
+        """The size of the entries that are not known to be committed."""
         state = self._state
         first = max(state.commit_index, state.log.before_log.index) + 1
         return state.log.size_of(first, until=state.log.last.index)
@@ -273,21 +273,21 @@ class Status:
 
     @property
     def transfer_target(self) -> NodeId | None:
-        """The node to which it hands leadership over at the moment."""
+        """The node to which this leader hands leadership over at the moment."""
         role = self._state.role
         hand_over = role.hand_over if isinstance(role, Leader) else None
         return None if hand_over is None else hand_over.to
 
     @property
     def is_withdrawing(self) -> bool:
-        """Whether it hands over unasked, since full disks keep it from committing."""
+        """Whether the leader hands over by itself, because full disks prevent commits."""
         role = self._state.role
         hand_over = role.hand_over if isinstance(role, Leader) else None
         return hand_over is not None and hand_over.request_id is None
 
     @property
     def leased_until(self) -> Micros | None:
-        """Until when, of its own clock, it may answer alone, as far as was looked (§6.4.1)."""
+        """Until when the leader may answer reads alone, by its own clock and its last calculation (§6.4.1)."""
         state, role = self._state, self._state.role
         if not isinstance(role, Leader) or role.has_asked_another:
             return None
@@ -295,7 +295,7 @@ class Status:
 
     @property
     def promised_until(self) -> Micros:
-        """Until when, of its own clock, it grants no vote (§6.4.1)."""
+        """Until when the node grants no vote, by its own clock (§6.4.1)."""
         return self._state.promised_until
 
     @property
@@ -314,16 +314,16 @@ class Status:
 
     @property
     def growth_refusal(self) -> Refusal | None:
-        """Why it takes no commands as leader, but for those that make room; None if it does."""
+        """Why the leader takes only commands that make room; None if it takes all."""
         role = self._state.role
         return growth_refusal(self._state, role) if isinstance(role, Leader) else None
 
     @property
     def disk_has_hung(self) -> bool:
-        """Whether a write was outstanding for so long, at the last event, that it is silent."""
+        """Whether the node is silent because a write has taken too long, as of the last event."""
         return self._state.disk_has_hung
 
     @property
     def has_failed(self) -> bool:
-        """Whether its disk has failed, so that it is silent for good."""
+        """Whether the disk has failed, so that the node is silent for good."""
         return self._state.failed

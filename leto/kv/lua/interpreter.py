@@ -155,7 +155,7 @@ def fresh_lua(memory_bytes_max: int = MEMORY_BYTES_MAX, *, is_jit: bool = False)
     places = [lua.table() for _ in range(2 * _VALUES_AT_ONCE)]
     del places
     lua.eval(b"function() end")(object())
-    lua.gccollect()  # the same for Python's objects that Lua refers to
+    lua.gccollect()  # frees the place for a Python object that Lua refers to
     return lua
 
 

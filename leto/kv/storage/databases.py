@@ -37,7 +37,7 @@ TellFlushed: TypeAlias = Callable[[str, int], None]
 
 
 def let_go(databases: FrozenDatabases) -> None:
-    """Nobody looks at them any more."""
+    """Release frozen databases that are not needed any more."""
     for keys in databases.values():
         keys.let_go()
 
@@ -152,7 +152,7 @@ class Databases:
             keyspace.command_level = level
 
     def used(self, number: int) -> Keyspace | None:
-        """The same, unless nothing ever was there."""
+        """The keyspace of a database; None if the database was never used."""
         return self._keyspaces.get(number)
 
     def __iter__(self) -> Iterator[Keyspace]:

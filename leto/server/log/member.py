@@ -278,7 +278,7 @@ class Member(LinkUser):
             self.replica.request_transfer(None, self._retired)
 
     def _retired(self, outcome: Outcome) -> None:
-        # It is over when another node leads: until then the next leader may need our vote.
+        # Retiring ends when another node leads: until then the next leader may need our vote.
         self.is_retiring = isinstance(outcome, Transferred)
 
     def _compare_clocks(self) -> None:

@@ -67,7 +67,7 @@ class Reads:
         # The core's answers take a round trip: a cluster of one needs none.
         self._takes_time = False
         self._turns = 0  # for which the reads have waited for others
-        self._next_turn = Alarm(timers, lambda: None)  # the same
+        self._next_turn = Alarm(timers, lambda: None)  # brings a turn while reads wait
 
     def add(self, slot: ReadSlot) -> None:
         """Ask the core on behalf of these reads, by the end of the turn."""
