@@ -5,7 +5,7 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import Limits, WriteMode
-from leto.server.keys.waiting import LEADS_NO_MORE, UNBLOCKED
+from leto.server.keys.waiting import LEADS_NO_MORE, UNBLOCKED, Waiting
 from leto.server.log import errors
 from leto.server.world import InputEnded
 
@@ -265,10 +265,12 @@ def test_a_consumer_is_told_that_its_group_has_gone_before_its_first_attempt(wor
 
 
 @pytest.mark.plain
-def test_a_client_that_has_left_before_its_attempt_was_refused_is_forgotten(world, clients):
+def test_a_client_that_has_left_before_its_attempt_was_refused_is_forgotten(
+    world, clients, monkeypatch
+):
     gone, other, *_ = clients
-    waiting, proposed = world.machines[0].door._waiting, []
-    waiting._propose = proposed.append
+    proposed = []
+    monkeypatch.setattr(Waiting, "_propose", lambda _, slot: proposed.append(slot))
     gone.send("BLPOP k 0")
     assert 1 == other.ask("RPUSH k 1")
     world.machines[0].tell(InputEnded(gone.connection))
@@ -441,7 +443,7 @@ def test_an_element_is_found_though_an_attempt_was_refused_when_the_time_was_up(
     world.run(500)
     attempts = []
     with monkeypatch.context() as on_its_way:
-        on_its_way.setattr(follower.door._waiting, "_propose", attempts.append)
+        on_its_way.setattr(Waiting, "_propose", lambda _, slot: attempts.append(slot))
         client.send("BLPOP q 0.02")
         world.run(30)
 
