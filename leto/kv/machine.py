@@ -393,7 +393,7 @@ class KeyValueMachine(Holdings):
         return self.publish(channel, message, command.name == "spublish")
 
     def _forwarded(self, number: int, request: Request) -> Reply | Long[Reply]:
-        """Execute a write that a node of release 0.2 has passed on."""
+        """Execute a write that a node of an earlier version has passed on."""
         if self._events is not None and request[0].upper() not in _PUBLISHING:
             return self._events.execute(number, request)
         return self.begin(in_database(number, request), self.stamp_ms)

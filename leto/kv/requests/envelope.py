@@ -1,7 +1,7 @@
 """What stands before a client's command in the log, two words each.
 
     DATABASE number    it is for another database than 0; the server writes it after SELECT
-    FORWARDED ticket   a node of release 0.2 has passed it on, and knows it by the ticket
+    FORWARDED ticket   a node of an earlier version has passed it on, and knows it by the ticket
     LEAN refusal       in this script, commands that may make the data larger get that error
     AS user            in this script, commands are held against what the user may do
 

@@ -47,7 +47,7 @@ command("SESSION CLOSE session [FOR key-name]", "0.1.0", "Close a session")
 command(
     "FORWARDED ticket command [arg ...]",
     "write denyoom noscript no_multi; 0.2.0",
-    "Perform a write that a node of release 0.2 passes on",
+    "Perform a write that a node of an earlier version passes on",
     level=2,
 )
 
