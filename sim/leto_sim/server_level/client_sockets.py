@@ -31,6 +31,7 @@ _LISTENING: Final = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"})
 _LEAVING: Final = frozenset({b"QUIT", b"SYNC"})  # what comes behind SYNC is not a reply
 _ENDING: Final = frozenset({b"EXEC", b"DISCARD", b"RESET"})  # a transaction
 _FULL: Final = pattern("(^|: )(MISCONF|OOM command) ")
+_RECOVERY_WAITS_US: Final = 10 * SECOND
 _BETWEEN_LOOKS_US: Final = SECOND // 4
 
 
@@ -78,7 +79,9 @@ def _kind_of(request: Request) -> Kind | None:
 
 @lru_cache(maxsize=64)
 def waits_us(request: Request) -> float:
-    """How long its client wants to wait for something to take."""
+    """How long its client wants to wait for something to take, or for news of a quorum."""
+    if request[:2] == (b"RAFT", b"RECOVER"):
+        return _RECOVERY_WAITS_US
     command = command_for(request) if request else None
     if not isinstance(command, Command) or not command.is_blocking:
         return 0

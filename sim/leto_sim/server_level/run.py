@@ -18,6 +18,7 @@ from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
 from leto.raft.types import Micros
 from leto.resp import OK, Reply, Request
+from leto.server import WriteMode
 from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
 from leto_sim.checkers.memory import Rest
@@ -41,6 +42,7 @@ from leto_sim.scenario import changed
 from leto_sim.screen import Asked
 from leto_sim.server_level.applications.any_command import AnyRequests, ways
 from leto_sim.server_level.applications.roster import Applications, Asking
+from leto_sim.server_level.applications.rules import KNOWN_EVERYWHERE
 from leto_sim.server_level.audit import WRITE_BRIEFLY, Audit, check_holdings
 from leto_sim.server_level.bounds import check_at_work, rest_of, tidiness_of
 from leto_sim.server_level.client_sockets import waits_us
@@ -95,6 +97,9 @@ _CHANGED: Final = 0.4  # the share of runs in which a node comes to hold somethi
 _ODD_ONE_OUT: Final = 3  # so many nodes tell which of them is wrong
 _BACK_US: Final = 5 * SECOND  # until nodes have dialled each other again
 _TRAILING: Final = 10  # entries behind a snapshot
+_TRAILING_MAX: Final = 20  # so many are written, so that a node needs a snapshot
+_RULE: Final = (b"ACL", b"SETUSER", b"zoe", b"reset")
+_USERS: Final = (b"ACL", b"LIST")
 _SLOW_ENTRIES: Final = 16  # a slow node applies so many in an election timeout
 _YEAR_MS: Final = 365 * 86_400_000
 _COUNTERS_ABANDON: Final = 0.02  # hang up so often: then they have something to repeat
@@ -236,6 +241,13 @@ class ServerLevelRun(Run):
 
     def _work_on(self) -> None:
         """Meanwhile nodes are restarted, restored and not heard of; and another one leads."""
+        rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
+        # Where users change all the time, the leader refuses each late batch for that reason.
+        if self.cluster.promises.final_after is None and not self._scenario.workload.guests:
+            if self._scenario.writes is WriteMode.FORWARD and self._cut_off(self._follower(rng)):
+                self._let_work()
+                self._outlast()
+            nemesis.mend_links()
         if self.cluster.promises.final_after is not None:
             self._run_for(_BACK_US)
             self.cluster.promises.final_after = None
@@ -248,7 +260,6 @@ class ServerLevelRun(Run):
             return
         for asking in self._asking:
             asking.is_over |= isinstance(asking, _NOT_AT_WORK)
-        rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
         if len(self.names) >= _ODD_ONE_OUT and rng.random() < _CHANGED:
             nemesis.perform(ChangeKey(rng.randrange(len(self.names))))
         self.answer_to((b"CONFIG", b"SET", b"notify-keyspace-events", rng.choice(_EVENTS)))
@@ -258,13 +269,55 @@ class ServerLevelRun(Run):
         self._applications.end_shifts(self)
         if self.cluster.panel.safety.may_differ:
             self._heal_content()
+        self._return_to_silence(self._follower(rng))
         self._let_rest(rests=False)
+
+    def _follower(self, rng: Random) -> str:
+        leader = self.nemesis.pick(LEADER)
+        return rng.choice([name for name in self.names if name != leader] or self.names)
+
+    def _cut_off(self, name: str) -> bool:
+        """Cut a follower off from the leader, if the others can go on."""
+        leader = self.nemesis.pick(LEADER)
+        if (
+            leader is None
+            or leader == name
+            or len(self.names) < _ODD_ONE_OUT
+            or not self.cluster.is_whole
+        ):
+            return False
+        self.nemesis.cut(leader, name)
+        return True
+
+    def _return_to_silence(self, name: str) -> None:
+        """A node comes back by a snapshot, or restarts alone, and no later entry helps it."""
+        shift, nemesis = self._applications.begin_shift(self, [name]), self.nemesis
+        self.pause()
+        if self._cut_off(name):
+            shift.supply()
+            for number in range(min(self._scenario.config.trailing_entries, _TRAILING_MAX) + 1):
+                self._answer_at(nemesis.pick(LEADER) or name, (*_RULE, b"~%d" % number))
+            self._answer_at(nemesis.pick(LEADER) or name, (b"SAVE",))
+            for other in self.cluster.machines:  # or the entries would still be on their way
+                self.cluster.network.reset(other.host, nemesis.machine(name).host)
+            self.pause()
+            nemesis.mend_links()
+        self._applications.end_shifts(self)
+        self.answer_to((*_RULE, b">new"))
+        self._run_until(lambda: self.is_quiet, "the nodes do not come to agree")
+        users = self._answer_at(name, _USERS)
+        nemesis.isolate(name)
+        nemesis.crash(name)
+        nemesis.start(name)
+        if (shown := self._answer_at(name, _USERS)) != users:
+            what = f"{name} had the users {users!r}, and has {shown!r} after a restart without a leader"
+            raise PropertyViolated(KNOWN_EVERYWHERE, what, node=name)
+        nemesis.mend_links()
 
     def _disturb(self, rng: Random) -> None:
         """One short fault, during which workers that have begun to wait get their jobs."""
         nemesis, kind, leader = self.nemesis, rng.randrange(7), self.nemesis.pick(LEADER)
-        followers = [name for name in self.names if name != leader]
-        name = rng.choice(followers if kind in {4, 5} and followers else self.names)
+        name = self._follower(rng) if kind in {4, 5} else rng.choice(self.names)
         shift = self._applications.begin_shift(self, rng.choice(([name], [name], self.names)))
         self._let_work()
         shift.supply()
@@ -285,7 +338,6 @@ class ServerLevelRun(Run):
                 nemesis.fill_disk(name, is_full=False)
             case 4 | 5 if leader not in {None, name}:  # what it asks for is done
                 nemesis.cut(leader, name, one_way=True)
-                self._order((b"ACL", b"SETUSER", b"zoe", b"~%d" % self.scheduler.now))
                 self._let_work()
                 nemesis.take_snapshot(leader)
                 self._let_work()
@@ -399,6 +451,11 @@ class ServerLevelRun(Run):
         for chapter in self.key_history.judged():
             known = [operation for operation in chapter if operation.key not in unknowable]
             check_order(known, StringKey(), KeyDialect())
+        if (
+            self._scenario.joins_all
+        ):  # empty machines start, and must wait for the one with the data
+            self.servers.lose_quorum(self.cluster.machines)
+            self._run_for(_BACK_US)
 
     def _look_at_removed(self) -> None:
         """Nodes that have left know it by now: else they would serve old data for ever."""
@@ -412,10 +469,15 @@ class ServerLevelRun(Run):
             f"nodes that were removed, {names}, do not learn it",
         )
 
-    def answer_to(self, request: Request) -> Reply:
-        """What a client is told that tries everywhere."""
+    def _answer_at(self, name: str, request: Request) -> Reply:
+        return self.answer_to(request, [self.nemesis.machine(name).client_address])
+
+    def answer_to(self, request: Request, addresses: Sequence[str] = ()) -> Reply:
+        """What a client is told that tries these addresses, or all."""
         replies: list[Reply] = []
-        self.servers.ask(self.cluster.addresses, request, is_carried_out, replies.append)
+        self.servers.ask(
+            addresses or self.cluster.addresses, request, is_carried_out, replies.append
+        )
         self._run_until(lambda: bool(replies), f"{request} is not answered")
         return replies[0]
 

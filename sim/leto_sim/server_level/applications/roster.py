@@ -101,7 +101,9 @@ class Applications:
                 yield name, employ(name, stream(seed, "errands", name)), self._manners(letter)
 
     def _manners(self, letter: str) -> Manners:
-        manners = {"q": _PATIENT, "o": _AT_LEISURE, "b": _EAGER, "x": _BUSY}.get(letter, _RESTLESS)
+        manners = {"q": _PATIENT, "o": _AT_LEISURE, "x": _BUSY}.get(
+            letter, _EAGER if letter in "bgw" else _RESTLESS
+        )
         follows = self._cluster.scenario.writes is not WriteMode.FORWARD
         return attrs.evolve(manners, follows=follows)
 
@@ -185,11 +187,17 @@ class Applications:
         self._lists.judge()
 
     def _watch_expiry(self, world: World) -> None:
-        """Keys expire while hardly any write lets the log's time pass."""
+        """Keys expire while hardly any write lets the log's time pass, and leaders change."""
         rng = stream(self._cluster.scenario.seed, "errands", "expiry")
         client = LifetimeRequests(self._lifetimes, rng, reads=_WATCHING_READS)
         for name in world.names:
             world.employ(f"expiry-{name}", name, client)
+
+        def transfer() -> None:
+            world.command((b"RAFT", b"TRANSFER"), None, lambda _: None)
+
+        for after_ms in (100, 200, 300):
+            world.after(after_ms * MS, transfer)
         world.pause()
         client.is_over = True
 

@@ -9,25 +9,20 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply
+from leto.resp import ErrorReply, Reply, Request
 from leto_sim.result import PropertyViolated
+from leto_sim.server_level.applications.conversations import flat
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Question, fate_of
 
 TAKEN_BACK: Final = "what a user may not read any more, it does not see"
 NOTHING_OLD: Final = "a node that has taken a new password takes no older one"
 
-_SECRET: Final = b"nobody-is-to-see-this"
 _OLD_PASSWORDS: Final = 2
 _HANGS_UP: Final = 0.05
 _TRANSACTIONS: Final = 0.3
-_ROUND: Final = (  # `USER`, `KEY` and `PW` stand for those of the loan
-    b"ACL SETUSER USER reset on >PW ~KEY +@all",
-    b"ACL SETUSER USER resetkeys",
-    b"SET KEY " + _SECRET,
-    b"SET KEY for-all",
-)
-_LOOKS: Final = (b"GET KEY", b"EVAL return\tredis.call('GET',KEYS[1]) 1 KEY")
+_KEYS_PER_PASSWORD: Final = 8  # a new password ends the connections of guests
+_LOOKS: Final = ((b"GET",), (b"EVAL", b"return redis.call('GET',KEYS[1])", b"1"))
 
 
 class Loan:
@@ -37,43 +32,49 @@ class Loan:
         self.node_at = node_at
         self.user = 0  # the number of the one that may read
         self.password = 0  # the same of its password
+        self.key = 0  # the number of the key that is lent
         self.taken: dict[tuple[int, object], int] = {}  # the newest password of each user and node
+        self.secrets: dict[
+            bytes, None
+        ] = {}  # values that were written after their key was taken back
+        self.seen: dict[bytes, str] = {}  # values that guests have read, and how
 
-    def words(self, text: bytes, password: int = 0) -> Request:
-        names = {b"USER": b"guest%d" % self.user, b"KEY": b"lent:%d" % self.user}
-        words = [names.get(word, word).replace(b"\t", b" ") for word in text.split(b" ")]
-        return tuple(
-            word.replace(b"KEY", names[b"KEY"]).replace(b"PW", b"pw%d" % password)
-            if word[:1] in b"~>"
-            else word
-            for word in words
-        )
+    def check(self, value: bytes) -> None:
+        if value in self.secrets and value in self.seen:
+            raise PropertyViolated(TAKEN_BACK, self.seen[value])
 
 
 class OwnerRequests:
-    """One step after the other; where the fate of one is unknown, it goes on with another user."""
+    """Lends the next key in place of the last one, and writes a secret into the last one at once."""
 
     def __init__(self, loan: Loan) -> None:
         self.is_over = False
         self._loan = loan
-        self._step = 0
+        self._count = 0  # of secrets
         self._is_waiting = False
 
     def __call__(self) -> Sequence[Question]:
         if self.is_over or self._is_waiting:
             return ()
-        self._is_waiting = True
-        words = self._loan.words(_ROUND[self._step], self._loan.password + (self._step == 0))
-        return [Question(words, self._heard)]
+        self._is_waiting, self._count, loan = True, self._count + 1, self._loan
+        is_new = not loan.password or loan.key % _KEYS_PER_PASSWORD == 0
+        login = (b"reset", b"on", b"+@all", b">pw%d" % (loan.password + 1)) if is_new else ()
+        rules = (b"guest%d" % loan.user, *login, b"resetkeys", b"~lent:%d" % (loan.key + 1))
+        secret = b"secret-%d" % self._count
+        lend = Question((b"ACL", b"SETUSER", *rules), partial(self._heard, secret, is_new=is_new))
+        return lend, Question((b"SET", b"lent:%d" % loan.key, secret), lambda _: None)
 
-    def _heard(self, reply: Reply) -> None:
-        self._is_waiting = False
-        fate = fate_of(reply)
-        if fate is Fate.UNKNOWN:
-            self._loan.user, self._loan.password, self._step = self._loan.user + 1, 0, 0
-        elif fate is Fate.ACKNOWLEDGED and not isinstance(reply, ErrorReply):
-            self._loan.password += self._step == 0
-            self._step = (self._step + 1) % len(_ROUND)
+    def _heard(self, secret: bytes, reply: Reply, *, is_new: bool) -> None:
+        self._is_waiting, loan = False, self._loan
+        if fate_of(reply) is Fate.UNKNOWN:  # another user follows, with other keys
+            loan.user, loan.password, loan.key = loan.user + 1, 0, loan.key + 2
+        elif not isinstance(reply, ErrorReply):
+            loan.password, loan.key, loan.secrets[secret] = (
+                loan.password + is_new,
+                loan.key + 1,
+                None,
+            )
+            loan.check(secret)
 
 
 class GuestRequests:
@@ -99,7 +100,7 @@ class GuestRequests:
             newest = loan.taken.get(place, 0)
             told = partial(self._authenticated, place, password, newest)
             return [Question((b"AUTH", b"guest%d" % loan.user, b"pw%d" % password), told)]
-        look = loan.words(rng.choice(_LOOKS))
+        look = (*rng.choice(_LOOKS), b"lent:%d" % loan.key)
         words = [(b"MULTI",), look, (b"EXEC",)] if rng.random() < _TRANSACTIONS else [look]
         if rng.random() < _HANGS_UP:  # to come back with another password
             return [Question((b"PING",), lambda _: None, is_last=True)]
@@ -117,6 +118,9 @@ class GuestRequests:
         self._loan.taken[place] = max(password, self._loan.taken.get(place, 0))
 
     def _look(self, look: Request, reply: Reply) -> None:
-        if _SECRET in encode_reply(reply, RESP3):
-            what = f"{b' '.join(look)!r} is answered {reply!r} at {self._address}"
-            raise PropertyViolated(TAKEN_BACK, what)
+        for value in flat(reply):
+            if isinstance(value, bytes):
+                self._loan.seen[value] = (
+                    f"{b' '.join(look)!r} is answered {reply!r} at {self._address}"
+                )
+                self._loan.check(value)

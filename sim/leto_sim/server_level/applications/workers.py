@@ -261,11 +261,6 @@ class Shift:
         for job in self._listener.owed or ():
             if (times := self._listener.heard.count(job)) != 1:
                 return PropertyViolated(HEARD, f"{job!r} is published, and heard {times} times")
-        if self._reader is not None and self._reader.waits:
-            self._world.answer_to((b"DEL", self._stream))
-            return PropertyViolated(
-                WOKEN, f"{self._stream!r} is deleted, and XREADGROUP still waits"
-            )
         lists = (*self._lists.values(), *[worker.own for worker in self._workers])
         held = {key: jobs_in(self._world.answer_to((b"LRANGE", key, b"0", b"-1"))) for key in lists}
         there = [job for jobs in held.values() for job in jobs]
@@ -295,6 +290,11 @@ class Shift:
         if wrong:
             what = f"jobs were told to workers or are there {wrong} times, beside {held}"
             return PropertyViolated(POPPED_ONCE, what)
+        if self._reader is not None and self._reader.waits:  # last: a write may wake workers
+            self._world.answer_to((b"DEL", self._stream))
+            return PropertyViolated(
+                WOKEN, f"{self._stream!r} is deleted, and XREADGROUP still waits"
+            )
         return None
 
 

@@ -46,7 +46,7 @@ def loan():
     """A user has been given a key, and a second password."""
     loan = Loan(lambda _address: "a node")
     owner = OwnerRequests(loan)
-    for _ in range(5):
+    for _ in range(9):
         owner()[0].heard(OK)
     return loan
 
@@ -57,7 +57,7 @@ def test_a_guest_does_not_see_what_the_owner_has_taken_back(loan):
     guest()[0].heard(OK)
 
     with pytest.raises(PropertyViolated, match="does not see"):
-        guest()[0].heard(b"nobody-is-to-see-this")
+        guest()[0].heard(b"secret-9")
 
 
 def test_a_node_that_has_taken_a_new_password_takes_no_older_one(loan):
