@@ -344,15 +344,18 @@ class Links(LinkOwner):
     def _open(self, link: Link) -> Link:
         """A connection is open: say hello."""
         self._links[link.connection] = link
-        ours = attrs.evolve(self._our_hello(), sought=link.expected or NO_NODE)
-        link.greeting = self._secret.greet(ours, dialled=link.dialled)
-        self._say(link, encode(next(link.greeting)))
+        if self._is_open:  # or the old group would take the hello, lose the link, and dial at once
+            ours = attrs.evolve(self._our_hello(), sought=link.expected or NO_NODE)
+            link.greeting = self._secret.greet(ours, dialled=link.dialled)
+            self._say(link, encode(next(link.greeting)))
         self._timers.call_in(self._limits.handshake_within_us, lambda: self._check(link))
         return link
 
     def _greet(self, link: Link, word: Word) -> None:
         """Continue the handshake: until its end, no other word of the peer counts."""
-        assert link.greeting is not None, "it began when the link was opened"
+        if link.greeting is None:
+            self.drop(link, "this node is moving to a new group")
+            return
         try:
             self._say(link, encode(link.greeting.send(word)))
         except StopIteration as end:
@@ -363,9 +366,6 @@ class Links(LinkOwner):
 
     def _meet(self, link: Link, theirs: Hello) -> None:
         ours = self._our_hello()
-        if not self._is_open:
-            self.drop(link, "this node is moving to a new group")
-            return
         if (ours.node_id, ours.incarnation) == (theirs.node_id, theirs.incarnation):
             # This node itself has the address at which another node was expected.
             link.introduce(ours)
