@@ -9,7 +9,9 @@ Responsible for these commands, for sending a JOIN to the group that has the nam
 for a new group.
 """
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Sequence
+from itertools import pairwise
+from typing import Final
 
 import attrs
 
@@ -18,6 +20,8 @@ from leto.kv.groups import changes
 from leto.kv.groups.table import Group, GroupTable, decode_groups
 from leto.kv.requests.envelope import RELAYED
 from leto.log_words import GROUPS_LEVEL, internal
+from leto.raft.configuration import Configuration
+from leto.raft.entries import Entry
 from leto.resp import OK, ErrorReply, Request, encode_requests, parse_integer
 from leto.server.addresses import complete_address
 from leto.server.admin.administration import text_of
@@ -40,9 +44,6 @@ from leto.server.log.slots import NoClient, WriteSlot
 from leto.server.settings import CLIENT_PORT
 from leto.steps import Steps
 from leto.wire import ClusterId
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _OTHER_GROUP: Final = ErrorReply("CLUSTERDOWN this node does not serve that group")
 _MEET_WITHIN_US: Final = 2_000_000
@@ -72,8 +73,12 @@ class Groups:
         """The description of the groups for this node's status."""
         return Description(status, self._machine, self.neighbours, self.directing)
 
-    def booted(self, member: Member) -> None:
-        """The node has booted."""
+    def booted(self, member: Member, entries: Sequence[Entry]) -> None:
+        """The node has booted, with these entries in its log."""
+        changed = [one.payload for one in entries if isinstance(one.payload, Configuration)]
+        member.identity.awaits_groups = any(
+            after.voters == before.dividing for before, after in pairwise(changed)
+        )
         self._member = member
         self._division = Division(self._host, self._log, self._machine, member, self.neighbours)
         self.neighbours.booted(member.consensus)

@@ -218,8 +218,8 @@ class Neighbours:
         rows = (*(() if stored is None else stored.rows), *self._heard)
         table = self.table = GroupTable(rows, us) if rows and self.serves(us) else None
         others = [group for group in table.groups if group.group_id != us] if table else []
-        known = GroupTable(rows, us).groups if table or self._left else ()
-        consensus.identity.other_groups = tuple([group.group_id for group in known])
+        consensus.identity.other_groups = tuple([row.group_id for row in rows])
+        consensus.identity.awaits_groups &= not rows
         before, self.by_id = self.by_id, {}
         for group in others:
             if group.nodes:

@@ -19,7 +19,7 @@ class Identity:
     """The identity of this node.
 
     `cluster_id` is written by boot, by joining and by a division, `seen_host` by `learn_host`,
-    `rival` by `leto.server.log.members.other_cluster`, `other_groups` by `leto.server.groups`.
+    `rival` by `leto.server.log.members.other_cluster`, the last two fields by `leto.server.groups`.
     """
 
     settings: Settings
@@ -29,6 +29,7 @@ class Identity:
     seen_host: str = ""
     rival: ClusterId = NO_CLUSTER  # another cluster, whose nodes take this node for their member
     other_groups: tuple[int, ...] = ()  # the clusters that share the keys; may include this one
+    awaits_groups: bool = False  # its log has a division, which this process has not applied yet
 
     def learn_host(self, text: str, *, is_certain: bool = False) -> None:
         """Take in an address at which other nodes may reach this machine; `is_certain`: one of them has."""

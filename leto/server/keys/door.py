@@ -151,7 +151,7 @@ class KeyDoor(AdminDoor):
         host, log, restored = self._host, self._log, opened.restored
         self._comparison = Comparison(host, log, self._machine, member, self.status)
         member.compare = self._comparison.begin
-        self._groups.booted(member)
+        self._groups.booted(member, restored.entries)
         users = self._machine.users
         self._early_users = EarlyUsers(host, self.access, users, member.consensus, restored)
         host.background.add(self._early_users.find(restored.entries))

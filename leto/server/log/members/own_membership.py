@@ -83,7 +83,8 @@ class OwnMembership:
     def is_of_other_cluster(self, cluster_id: ClusterId) -> bool:
         """Whether that cluster exists and is neither this node's own nor another of its groups."""
         identity = self._identity
-        return cluster_id not in {NO_CLUSTER, identity.cluster_id, *identity.other_groups}
+        known = {NO_CLUSTER, identity.cluster_id, *identity.other_groups}
+        return cluster_id not in known and not identity.awaits_groups
 
     def has_seen_leave(self, node_id: NodeId) -> bool:
         """Whether the other node is certainly not a member any more."""

@@ -252,6 +252,31 @@ def test_a_node_that_moves_does_not_take_its_old_groups_for_other_clusters(divid
     assert not founder.consensus.own_membership.is_of_other_cluster(before)
 
 
+def test_a_moved_node_that_has_applied_nothing_since_its_start_knows_no_other_cluster(
+    undivided, world
+):
+    alone, old = undivided.new[0], undivided.leader.consensus.identity.cluster_id
+    order_without(undivided, undivided.new[1:])
+    for machine in (alone, *undivided.old):
+        machine.kill()
+
+    alone.start()
+    world.run(100)
+
+    assert not alone.consensus.own_membership.is_of_other_cluster(old)
+
+
+def test_a_node_whose_move_waits_for_its_disk_is_not_dialled_without_a_pause(undivided, world):
+    slow, leader = undivided.new[0], undivided.leader
+    order_until(undivided, lambda: leader.node.status.machine.groups is not None)
+    slow.holds_disk, before = True, len(leader.logs)
+
+    world.run(1_000)
+
+    assert slow.messages("moving to a new group")
+    assert "link up" not in [log.event for log in leader.logs[before:]]
+
+
 def test_a_leader_that_has_just_become_a_learner_is_not_divided_off(undivided, world):
     leader = undivided.leader
     first, second = world.client(leader), world.client(leader)
