@@ -1,13 +1,14 @@
 """Clients of a cluster that divides. The keys of each transaction and script have one hash tag."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 from typing import Final
 
 import attrs
 
+from leto.raft.types import Micros
 from leto.resp import Reply
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.lists import Lists, Steps
@@ -18,12 +19,13 @@ from leto_sim.server_level.history import History
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Question, fate_of
 from leto_sim.server_level.requests import SessionRequests, Workload
+from leto_sim.world.time import MS, SECOND
 
 PASSED_ON: Final = "a node that forwards never tells a plain client MOVED"
 SESSIONS_DIFFER: Final = "no two sessions have one number"
 _TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the slots
 QUEUES: Final = tuple(f"{tag}queue".encode() for tag in _TAGS[:2])
-_WAITS_S: Final = (b"0.02", b"0.3")
+_WAITS_US: Final = (20 * MS, 300 * MS)
 _HALF: Final = 0.5
 
 
@@ -84,6 +86,8 @@ class Worker:
 
     _jobs: Jobs
     _rng: Random
+    _now: Callable[[], Micros]
+    _patience_us: Micros  # of a node, for a pop that is in the log when the client's time is up
     is_over: bool = False
     _is_waiting: bool = False
 
@@ -92,7 +96,9 @@ class Worker:
             return ()
         self._is_waiting, key = True, self._rng.choice(QUEUES)
         if self._rng.random() < _HALF:
-            return [Question((b"BLPOP", key, self._rng.choice(_WAITS_S)), self._popped)]
+            wait_us = self._rng.choice(_WAITS_US)
+            popped = partial(self._popped, self._now() + wait_us + self._patience_us)
+            return [Question((b"BLPOP", key, b"%.3f" % (wait_us / SECOND)), popped)]
         self._jobs.count += 1
         job = b"job%d" % self._jobs.count
         return [Question((b"RPUSH", key, job), partial(self._pushed, job))]
@@ -102,10 +108,13 @@ class Worker:
         if fate is not Fate.UNKNOWN:
             (self._jobs.refused if fate is Fate.REFUSED else self._jobs.pushed).append(job)
 
-    def _popped(self, reply: Reply) -> None:
+    def _popped(self, given_up_at: Micros, reply: Reply) -> None:
+        """A node that has given up its pop answers null, and puts the job back unless it dies."""
         self._is_waiting = False
         self._jobs.popped += jobs_in(reply)
-        self._jobs.unknown_pops += fate_of(reply) is Fate.UNKNOWN
+        self._jobs.unknown_pops += fate_of(reply) is Fate.UNKNOWN or (
+            not jobs_in(reply) and self._now() >= given_up_at
+        )
 
 
 class Plain:

@@ -33,6 +33,7 @@ from leto_sim.server_level.groups.scenario import draw_divided_scenario
 from leto_sim.server_level.history import History
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.operator import is_carried_out
+from leto_sim.server_level.promises import ACKNOWLEDGED_SURVIVES
 from leto_sim.server_level.redis_client import Manners, Question
 from leto_sim.server_level.requests import RandomRequests, ask_key, lasting_keys
 from leto_sim.server_level.scenario import ServerScenario
@@ -44,6 +45,7 @@ SERVED: Final = "each slot is served after the storm"
 SWEPT: Final = "a group keeps no keys of other groups"
 _LAST: Final = Manners(think_us=MS, leave_chance=0.0, hurry_chance=0.0, follows=False)
 _AS_CLUSTER_CLIENT: Final = (b"CLUSTER", b"SLOTS")  # from then on, no request is passed on
+_KEPT: Final = b"kept"
 _HALF: Final = 0.5
 _BETWEEN_LOOKS_US: Final = 10 * MS
 _EVENTS_AFTERWARDS: Final = 500  # of the storm, when the last division has ended
@@ -80,7 +82,10 @@ class DividedRun(undivided.ServerLevelRun):
                     case "l":
                         asking = ListRequests(name, self._lists, rng)
                     case _:
-                        asking = clients.Worker(self._jobs, rng)
+                        patience_us = scenario.limits.reply_within_us
+                        asking = clients.Worker(
+                            self._jobs, rng, lambda: self.scheduler.now, patience_us
+                        )
                 questions = clients.Plain(asking) if is_plain else asking
                 addresses, manners = self.cluster.addresses, scenario.manners
                 client = self.cluster.run_client(name, addresses, questions, manners)
@@ -95,6 +100,8 @@ class DividedRun(undivided.ServerLevelRun):
         for machine in self.cluster.further:
             while self._answer_of_leader(("RAFT", "ROLE", machine.name, "LEARNER")) != OK:
                 self._run_for(scenario.config.heartbeat_interval_us)
+        probes = [word for key in self._probes for word in (key, _KEPT)]
+        self._answers(self.cluster.first_group, [(b"MSET", *probes)])
         self._begin_clients()
         self.nemesis.begin()
         end_us = scheduler.now + scenario.duration_us
@@ -168,8 +175,7 @@ class DividedRun(undivided.ServerLevelRun):
     def _judge(self) -> None:
         for process in self.cluster.clients.values():
             process.kill()
-        keys = [*lasting_keys(self._scenario.workload), *clients.QUEUES]
-        owners = self._find_owners({slot_of(key) for key in keys})
+        keys, owners = self._keys, self._find_owners()
         left: list[bytes] = []
         for group in self.cluster.groups:
             self._read_at_last(group, [key for key in keys if owners[slot_of(key)] is group], left)
@@ -188,18 +194,30 @@ class DividedRun(undivided.ServerLevelRun):
         for chapter in self.key_history.judged():
             check_order(chapter, StringKey(), KeyDialect())
 
-    def _find_owners(self, slots: set[int]) -> dict[int, Group]:
-        """Which group writes in each of these slots, and in those at the edges of the groups."""
+    @property
+    def _probes(self) -> Sequence[bytes]:
+        """A key in each slot at the edge of a group, and in each slot of the clients' keys."""
         edges = [one.first_slot - side for one in self._scenario.divisions for side in (0, 1)]
-        asked = sorted({0, SLOT_COUNT - 1, *edges, *slots})
-        writes = [(b"SET", _keys_by_slot()[slot], b"") for slot in asked]
+        slots = {0, SLOT_COUNT - 1, *edges, *map(slot_of, self._keys)}
+        return [_keys_by_slot()[slot] for slot in sorted(slots)]
+
+    @property
+    def _keys(self) -> Sequence[bytes]:
+        return [*lasting_keys(self._scenario.workload), *clients.QUEUES]
+
+    def _find_owners(self) -> dict[int, Group]:
+        """Which group writes each probe, and still has its value from before the storm."""
+        writes = [(b"SET", key, _KEPT, b"GET") for key in self._probes]
         answers = {group: self._answers(group, writes) for group in self.cluster.groups}
         owners: dict[int, Group] = {}
-        for number, slot in enumerate(asked):
-            serving = [group for group, replies in answers.items() if replies[number] == OK]
+        for number, slot in enumerate(map(slot_of, self._probes)):
+            told = {group: replies[number] for group, replies in answers.items()}
+            serving = [group for group, reply in told.items() if not is_moved(reply)]
+            what = f"a write in slot {slot} finds { {one.name: told[one] for one in told} }"
             if len(serving) != 1:
-                told = {group.name: replies[number] for group, replies in answers.items()}
-                raise PropertyViolated(ONE_OWNER if serving else SERVED, f"slot {slot}: {told}")
+                raise PropertyViolated(ONE_OWNER if serving else SERVED, what)
+            if told[serving[0]] != _KEPT:
+                raise PropertyViolated(ACKNOWLEDGED_SURVIVES, what)
             owners[slot] = serving[0]
         return owners
 
