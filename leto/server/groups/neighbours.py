@@ -62,6 +62,7 @@ class Neighbour:
         self.report: Report | None = None  # the last one
         self.complaint = ""  # why the last question had no answer
         self.heard_at = host.turn.now  # or when this node began to ask
+        self.last_failure: tuple[GroupNode, Micros] | None = None  # of a question
         self._host = host
         self._neighbours = neighbours
         self._connection: GroupConnection | None = None
@@ -123,6 +124,7 @@ class Neighbour:
             return
         self._is_asking, leader = False, None
         if isinstance(report, str):
+            self.last_failure = node, self._host.turn.now
             self.complaint = f"{node.name} at {node.inner_address}: {report}"
         else:
             self.report, self.complaint, self.heard_at = report, "", self._host.turn.now

@@ -118,6 +118,7 @@ class _Passage:
         self._queue: deque[_Request] = deque()
         self._connections: dict[int, tuple[list[Request], GroupConnection]] = {}  # by group
         self._asking: tuple[Neighbour, GroupNode, GroupConnection] | None = None
+        self._asked_at: Micros = 0
         self._looks = 0  # since the request was sent
         self._doubts = 0  # looks at which another node has led the group
         self._watching: GroupConnection | None = None
@@ -162,8 +163,8 @@ class _Passage:
             self._finish(encode_reply(NULL_ARRAY, request.protocol))  # invariant 3
             return
         self._asking, self._looks, self._doubts = (neighbour, node, connection), 0, 0
-        now = self._host.turn.now
-        self._alarm.set(now + _LOOK_EVERY_US if request.is_blocking else request.give_up_at)
+        self._asked_at = self._host.turn.now
+        self._set_next_look(request)
         commands = self._commands_for(request, connection)
         connection.ask(commands, partial(self._answered, neighbour, node))
 
@@ -201,13 +202,23 @@ class _Passage:
         return [(b"UNWATCH",), *commands] if is_stale else commands
 
     def _look(self, neighbour: Neighbour, node: GroupNode, connection: GroupConnection) -> None:
-        """A blocked client waits as long as the node that it waits at seems to lead."""
+        """A blocked client waits as long as the node that it waits at answers questions, and seems to lead."""
         self._looks += connection.is_ready
         self._doubts = 0 if neighbour.node == node else self._doubts + 1
-        if self._queue[0].is_blocking and self._doubts <= 1:
-            self._alarm.set_in(_LOOK_EVERY_US)
-        else:
+        failure = neighbour.last_failure  # the node may have lost this connection, too
+        has_failed = failure is not None and failure[0] == node and failure[1] > self._asked_at
+        if has_failed or self._doubts > 1 or not self._set_next_look(self._queue[0]):
             connection.fail("no answer in time")
+
+    def _set_next_look(self, request: _Request) -> bool:
+        """Set the alarm for a request that has been sent; False if its answer is overdue."""
+        now = self._host.turn.now
+        at = request.give_up_at
+        if request.is_blocking:
+            wait_us = self._passing.timeout_us(request)
+            at = min(at + wait_us, now + _LOOK_EVERY_US) if wait_us else now + _LOOK_EVERY_US
+        self._alarm.set(at)
+        return at > now
 
     def _answered(
         self, neighbour: Neighbour, node: GroupNode, replies: list[bytes] | Broken
@@ -417,6 +428,11 @@ class Passing:
         for client in list(self._passages):
             if isinstance(client.waiter, _PassedSlot):
                 client.waiter.end(error)
+
+    def timeout_us(self, request: _Request) -> Micros:
+        """How long a blocking command waits; 0: without a limit."""
+        taken_apart = self._machine.take_apart(request.database, request.commands[0])
+        return 0 if isinstance(taken_apart, ErrorReply) else taken_apart[1] * 1000
 
     def has_source(self, command: Request) -> bool:
         """Whether a command is an EVALSHA of a script that this group knows."""

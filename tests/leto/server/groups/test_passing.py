@@ -220,3 +220,18 @@ def test_a_client_is_not_sent_to_a_leader_that_this_node_cannot_reach(divided, w
     world.run(4_000)
 
     assert {"CLUSTERDOWN"} == {client.received()[0].message.split()[0] for client in clients}
+
+
+@pytest.mark.parametrize("timeout_s, within_ms", [(0.1, 4_100), (0, 6_000)])
+def test_a_client_does_not_wait_for_ever_on_a_connection_that_is_lost_in_silence(
+    client, divided, world, timeout_s, within_ms
+):
+    client.send(f"BLPOP d {timeout_s}")
+    world.run(10)
+    for end in divided.new_leader.ends.values():
+        if end.other is not None and end.other.machine in divided.old:
+            end.other.other = end.other = None
+
+    world.run(within_ms)
+
+    assert [errors.UNKNOWN] == client.received()
