@@ -37,7 +37,7 @@ class DividingNemesis(ServerNemesis):
         self.to_replace: dict[str, None] = {}  # machines whose nodes know that they were removed
         self._cues: Sequence[Cue] = ()
         self._moments = Counter[Moment]()
-        self._told_to_leave: set[str] = set()
+        self._may_be_removed: set[str] = set()
         self._restart = cluster.on_stop
         cluster.on_moment, cluster.on_stop = self._reached, self._stopped
 
@@ -53,10 +53,15 @@ class DividingNemesis(ServerNemesis):
         match fault:
             case f.TypeCommand(words):
                 # At once, and at a leader: the moment of a division would be over otherwise.
-                self._told_to_leave.update(words[1:] if words[:1] == ("LEAVE",) else ())
+                self._may_be_removed.update(words[1:] if words[:1] == ("LEAVE",) else ())
                 self.tell(self.cluster.first_group, words, lambda _: None)
             case _:
                 super().perform(fault)
+
+    def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
+        """A leader that needs the room gives up the dividing members that are away."""
+        self._may_be_removed.update(one.name for one in self.cluster.further if is_full)
+        super().fill_disk(name, is_full=is_full, to_the_brim=to_the_brim)
 
     def tell(self, group: Group, words: Sequence[str], then: Callable[[Reply], None]) -> None:
         """Send a command once to the leader of a group, as soon as there is one."""
@@ -116,12 +121,12 @@ class DividingNemesis(ServerNemesis):
                     fault = against(fault, self.machines.index(machine))
                 self.after(planned.at_us, self._say_and_perform, fault)
 
-    # --- nodes that were told to leave -----------------------------------------------------
+    # --- nodes that were removed -----------------------------------------------------------
 
     def _stopped(self, machine: ServerMachine, stop: Stop) -> None:
         if _IS_REMOVED not in stop.message:
             self._restart(machine, stop)
-        elif machine.name in self._told_to_leave:
+        elif machine.name in self._may_be_removed:
             self.to_replace[machine.name], machine.is_gone = None, True
             self._replace(machine, self.cluster.groups)
         else:
