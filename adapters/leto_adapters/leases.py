@@ -26,16 +26,8 @@ class LeaseLost(Exception):
     """What the block had was not renewed in time, and others may have it. The block was cancelled."""
 
 
+# One block of this process at a time asks for a lease: else all would ask whenever one block ends.
 _turns: WeakValueDictionary[tuple[int, str, int], asyncio.Lock] = WeakValueDictionary()
-
-
-def turn_of(owner: object, name: str) -> asyncio.Lock:
-    """Lets one block of this process at a time ask for the same: else each would ask whenever one ends."""
-    key = id(owner), name, id(asyncio.get_running_loop())
-    turn = _turns.get(key)
-    if turn is None:
-        turn = _turns[key] = asyncio.Lock()
-    return turn
 
 
 class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
@@ -54,7 +46,8 @@ class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
         self._ttl_s = ttl_s
         self._ttl_ms = round(ttl_s * 1000)
         self._key = secrets.token_hex(8)
-        self._asks_for = owner, name
+        self._owner = owner
+        self._lease = name
         self._is_one = is_one
 
     @abstractmethod
@@ -75,7 +68,7 @@ class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
 
     async def __aenter__(self) -> ResultT:
         loop = asyncio.get_running_loop()
-        self._turn = turn_of(*self._asks_for)
+        self._turn = _turns.setdefault((id(self._owner), self._lease, id(loop)), asyncio.Lock())
         await self._turn.acquire()
         try:
             until = loop.time() + self._ttl_s

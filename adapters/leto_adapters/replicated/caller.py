@@ -6,7 +6,7 @@ a call is done once is `leto.server.program`'s business.
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from leto.log_words import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
@@ -14,7 +14,7 @@ from leto.replicated.machine import common_of
 from leto.server.program import Answered
 from leto.server.program.calls import Calls, LogAccess, NotHeard
 from leto.server.program.shared_machine import SharedMachine
-from leto_adapters.replicated.node import RETRY_S
+from leto_adapters.replicated.node import RETRY_S, Asked
 
 if TYPE_CHECKING:
     from types import CoroutineType
@@ -24,43 +24,10 @@ HEARD_WITHIN_S: Final = 3.0  # after a start nodes need a moment to meet
 ResultT = TypeVar("ResultT")
 
 
-class Node(Protocol):
-    """What a `Caller` asks: `ReplicatedNode`, or `sharing.Guest`."""
-
-    name: str
-
-    @property
-    def is_here(self) -> bool:
-        """Whether this is the thread in which it runs."""
-        ...
-
-    def check_process(self) -> None:
-        """Raise `Refused` in a process that was forked from that of the node."""
-        ...
-
-    async def ask(self, ask: Callable[[Answered], None]) -> bytes:
-        """Have `ask` ask it something, and wait for the answer."""
-        ...
-
-    async def query(
-        self, read: Callable[[Any], ResultT], *, policy: ReadPolicy, patience_s: float | None
-    ) -> ResultT:
-        """Read the machine when that is allowed."""
-        ...
-
-    async def there(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
-        """Have something awaited in its loop, from another one."""
-        ...
-
-    async def while_it_runs(self, future: asyncio.Future[ResultT]) -> ResultT:
-        """Wait for something that will not come once the node has ended."""
-        ...
-
-
 class Caller:
     """Asks the node on behalf of one machine."""
 
-    def __init__(self, machine: SharedMachine, node: "Node", way: LogAccess) -> None:
+    def __init__(self, machine: SharedMachine, node: Asked[Any], way: LogAccess) -> None:
         self.node = node
         self.machine = machine
         self._commands = machine.commands
@@ -86,9 +53,8 @@ class Caller:
                 f"{name} is a command, and one is at work: let both share a plain method"
             )
         result = self._result(name, self._question(name, arguments, named, call))
-        cast(
-            "CoroutineType[Any, Any, Any]", result
-        ).__qualname__ = name  # Python warns of a forgotten `await` by that name
+        # Python warns of a forgotten `await` by this name.
+        cast("CoroutineType[Any, Any, Any]", result).__qualname__ = name
         return result
 
     def _question(

@@ -47,7 +47,7 @@ class NodeStopped(NotDone):
     """The node has ended: whether the request was carried out is not known."""
 
 
-class Asked(ABC):
+class Asked(ABC, Generic[MachineT]):
     """What answers a program's questions, from any event loop, until it ends.
 
     Args:
@@ -68,6 +68,10 @@ class Asked(ABC):
     @abstractmethod
     def next_turn(self) -> None:
         """Have it look at what it was asked."""
+
+    @abstractmethod
+    async def _query_once(self, read: Callable[[MachineT], ResultT], policy: ReadPolicy) -> ResultT:
+        """Read the machine if the policy allows that now; else raise `NotDone`."""
 
     @property
     def is_running(self) -> bool:
@@ -116,6 +120,41 @@ class Asked(ABC):
             why = f"no answer within {self._timeout_s:g} s: it may have been done, or may be yet"
             raise Unknown(why) from None
 
+    async def query(
+        self,
+        read: Callable[[MachineT], ResultT],
+        *,
+        policy: ReadPolicy = ReadPolicy.INDEX,
+        patience_s: float | None = QUERY_PATIENCE_S,
+    ) -> ResultT:
+        """Read the machine, on any node: nothing acknowledged anywhere before is missing.
+
+        `read` is called at the moment at which that holds; it must not change the machine.
+        By `INDEX` a majority is asked each time; by `LEASE` a leader answers alone as long as
+        `change_lease` allows; `STALE` asks no other node, and may miss anything recent.
+
+        Raises:
+            NotDone: no leader has confirmed it in `patience_s`, for the reason given; None: it waits
+                as long as a command does.
+        """
+        patience_s = self._timeout_s if patience_s is None else patience_s
+        failure: NotDone = Refused(f"no leader has confirmed it within {patience_s} s")
+        limit = asyncio.timeout(patience_s)
+        try:
+            async with limit:
+                while True:
+                    try:
+                        return await self._query_once(read, policy)
+                    except NodeStopped:
+                        raise
+                    except NotDone as refused:  # a read that was not done may be asked for again
+                        failure = refused
+                    await asyncio.sleep(RETRY_S)
+        except TimeoutError:
+            if limit.expired():
+                raise failure from None
+            raise  # the reader's own
+
     async def there(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Have something awaited in its loop, from another one."""
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
@@ -141,7 +180,7 @@ class Asked(ABC):
                 future.set_exception(stopped(run))
 
 
-class ReplicatedNode(Asked, Generic[MachineT]):
+class ReplicatedNode(Asked[MachineT]):
     """A node that runs. Made by `replicate`; its coroutines may be awaited in any event loop."""
 
     def __init__(
@@ -198,41 +237,6 @@ class ReplicatedNode(Asked, Generic[MachineT]):
             NodeStopped: the node has ended; the same as Unknown.
         """
         return await self.ask(lambda answer: self.program.propose(command, answer))
-
-    async def query(
-        self,
-        read: Callable[[MachineT], ResultT],
-        *,
-        policy: ReadPolicy = ReadPolicy.INDEX,
-        patience_s: float | None = QUERY_PATIENCE_S,
-    ) -> ResultT:
-        """Read the machine, on any node: nothing acknowledged anywhere before is missing.
-
-        `read` is called at the moment at which that holds; it must not change the machine.
-        By `INDEX` a majority is asked each time; by `LEASE` a leader answers alone as long as
-        `change_lease` allows; `STALE` asks no other node, and may miss anything recent.
-
-        Raises:
-            NotDone: no leader has confirmed it in `patience_s`, for the reason given; None: it waits
-                as long as a command does.
-        """
-        patience_s = self._timeout_s if patience_s is None else patience_s
-        failure: NotDone = Refused(f"no leader has confirmed it within {patience_s} s")
-        limit = asyncio.timeout(patience_s)
-        try:
-            async with limit:
-                while True:
-                    try:
-                        return await self._query_once(read, policy)
-                    except NodeStopped:
-                        raise
-                    except NotDone as refused:  # a read that was not done may be asked for again
-                        failure = refused
-                    await asyncio.sleep(RETRY_S)
-        except TimeoutError:
-            if limit.expired():
-                raise failure from None
-            raise  # the reader's own
 
     async def transfer_leadership(self, to: str | None = None) -> None:
         """Let another node lead: the one of that name, or the one that lacks least.

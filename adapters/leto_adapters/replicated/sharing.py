@@ -185,7 +185,7 @@ class Host:
             self._tell(data)
 
 
-class Guest(Asked):
+class Guest(Asked[Any]):
     """The node of another process, as this one knows it. It is a `LogAccess` of its calls."""
 
     def __init__(
@@ -225,36 +225,25 @@ class Guest(Asked):
         self._puts[self._last] = request, then
         self._send(b"R", self._last, encode_requests([request]))
 
-    async def query(
-        self,
-        read: Callable[[Any], ResultT],
-        *,
-        policy: ReadPolicy = ReadPolicy.INDEX,
-        patience_s: float | None = None,
-    ) -> ResultT:
+    async def _query_once(self, read: Callable[[Any], ResultT], policy: ReadPolicy) -> ResultT:
         """Read the machine when the node's process says so."""
-        patience_s = self._timeout_s if patience_s is None else patience_s
-        limit = asyncio.timeout(patience_s)
-        try:
-            async with limit:
-                while True:
-                    try:
-                        return await self.while_it_runs(self._asked_to_read(read, policy))
-                    except Refused:
-                        await asyncio.sleep(RETRY_S)
-        except TimeoutError:
-            if limit.expired():
-                raise Refused(f"no leader has confirmed it within {patience_s} s") from None
-            raise  # the reader's own
-
-    def _asked_to_read(
-        self, read: Callable[[Any], ResultT], policy: ReadPolicy
-    ) -> asyncio.Future[ResultT]:
         result: asyncio.Future[ResultT] = self._loop.create_future()
+
+        def look(refused: str) -> None:
+            if result.done():
+                return
+            if refused:
+                result.set_exception(Refused(refused))
+                return
+            try:
+                result.set_result(read(self._machine.machine))
+            except Exception as error:  # noqa: BLE001 - the reader's own
+                result.set_exception(error)
+
         self._last += 1
-        self._reads[self._last] = lambda refused: _look(result, refused, read, self._machine)
+        self._reads[self._last] = look
         self._send(b"L", self._last, policy.value.encode())
-        return result
+        return await self.while_it_runs(result)
 
     async def follow(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Do what the machine does there, until the other side ends."""
@@ -322,23 +311,6 @@ class Guest(Asked):
     def _send(self, kind: bytes, number: int, content: bytes) -> None:
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(frame(kind, _NUMBER.pack(number), content))
-
-
-def _look(
-    result: asyncio.Future[ResultT],
-    refused: str,
-    read: Callable[[Any], ResultT],
-    machine: SharedMachine,
-) -> None:
-    if result.done():
-        return
-    if refused:
-        result.set_exception(Refused(refused))
-        return
-    try:
-        result.set_result(read(machine.machine))
-    except Exception as error:  # noqa: BLE001 - the reader's own
-        result.set_exception(error)
 
 
 @asynccontextmanager

@@ -188,9 +188,7 @@ async def _run(
             caller = common_of(machine).caller = Caller(shared, node, node.program)
         try:
             await _until_settled(server, run, patience_s)
-            if (
-                caller is not None
-            ):  # the fields are read as they are: not without what was long done
+            if caller is not None:  # programs read fields directly, so the machine catches up first
                 with suppress(NotDone, TimeoutError):
                     async with asyncio.timeout(_CAUGHT_UP_WITHIN_S):
                         await node.query(lambda _: None, patience_s=None)
