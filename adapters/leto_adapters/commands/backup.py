@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Final, TypeAlias
 
 from leto.kv.groups.slots import SLOT_COUNT
@@ -41,16 +40,12 @@ class Passing(Failed):
 def main(arguments: Sequence[str]) -> int:
     """Write a backup; 0 if the file is there and was read back."""
     parser = subcommand.Parser("backup")
-    parser.add_argument(
-        "file",
-        type=Path,
-        metavar="FILE",
-        help="file to write; an old file is replaced only when the new one is complete",
+    parser.add_path(
+        "file", "file to write; an old file is replaced only when the new one is complete"
     )
-    parser.add_argument(
+    parser.add_switch(
         "--local",
-        action="store_true",
-        help="save only the data of the node at --address, without asking a leader or other groups; recent writes may be missing",
+        "save only the data of the node at --address, without asking a leader or other groups; recent writes may be missing",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)

@@ -25,10 +25,8 @@ from leto_adapters.commands.subcommand import Failed
 def main(arguments: Sequence[str]) -> int:
     """Say what a directory holds; 0 if it is whole."""
     parser = subcommand.Parser("check")
-    parser.add_argument(
-        "path", type=Path, metavar="DIR", help="data directory of a stopped node, or a backup"
-    )
-    parser.add_argument("--json", action="store_true", help="print JSON, for programs")
+    parser.add_path("path", "data directory of a stopped node, or a backup", "DIR")
+    parser.add_switch("--json", "print JSON, for programs")
     options = parser.parse_args(arguments)
 
     def work() -> int:

@@ -42,10 +42,8 @@ def main(arguments: Sequence[str]) -> int:
         metavar="N",
         help="the first slot of the new group (default: the slot that halves the data)",
     )
-    parser.add_argument(
-        "--anyway",
-        action="store_true",
-        help="divide although applications use commands with keys of several slots",
+    parser.add_switch(
+        "--anyway", "divide although applications use commands with keys of several slots"
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)

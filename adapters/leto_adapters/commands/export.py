@@ -27,11 +27,9 @@ _EXPIRING: Final = ",subexpiry="  # in INFO, and behind it how many hashes have 
 def main(arguments: Sequence[str]) -> int:
     """Write a dump; 0 if the file is there."""
     parser = subcommand.Parser("export")
-    parser.add_argument(
+    parser.add_path(
         "file",
-        type=Path,
-        metavar="FILE",
-        help="file to write; an old file is replaced only when the new one is complete. With several groups, each"
+        "file to write; an old file is replaced only when the new one is complete. With several groups, each"
         " group gets a file with its slots in the name",
     )
     subcommand.add_client_flags(parser)

@@ -51,22 +51,15 @@ def main(arguments: Sequence[str]) -> int:
         " redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// with TLS;"
         " the password can also be set in REDISCLI_AUTH",
     )
-    parser.add_argument(
+    parser.add_switch(
         "--replace",
-        action="store_true",
-        help="import into a cluster that has keys, and replace keys of the same name; with an"
+        "import into a cluster that has keys, and replace keys of the same name; with an"
         " append-only file or --follow, first delete all keys of the cluster",
     )
-    parser.add_argument(
-        "--skip-unknown",
-        action="store_true",
-        help="skip the types and commands of a file that Leto does not know",
+    parser.add_switch(
+        "--skip-unknown", "skip the types and commands of a file that Leto does not know"
     )
-    parser.add_argument(
-        "--follow",
-        action="store_true",
-        help="keep copying the writes of a running server until you switch",
-    )
+    parser.add_switch("--follow", "keep copying the writes of a running server until you switch")
     parser.add_argument(
         "--pause",
         type=int,
@@ -75,16 +68,9 @@ def main(arguments: Sequence[str]) -> int:
         help="with --follow: how long the old server pauses writes after the switch, before"
         f" it refuses them (at least {PAUSED_S_MIN}; default {PAUSED_S})",
     )
-    parser.add_argument(
-        "--from-cacert",
-        type=Path,
-        metavar="FILE",
-        help="CA certificates for the old server (default: --cacert)",
-    )
-    parser.add_argument(
-        "--from-cert", type=Path, metavar="FILE", help="client certificate for the old server"
-    )
-    parser.add_argument("--from-key", type=Path, metavar="FILE", help="private key of --from-cert")
+    parser.add_path("--from-cacert", "CA certificates for the old server (default: --cacert)")
+    parser.add_path("--from-cert", "client certificate for the old server")
+    parser.add_path("--from-key", "private key of --from-cert")
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
     if options.follow and (isinstance(options.origin, Path) or options.origin.database is not None):

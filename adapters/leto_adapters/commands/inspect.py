@@ -7,7 +7,6 @@ terminal as a command to it.
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Final
 
 from leto.raft.configuration import Configuration
@@ -25,10 +24,10 @@ _ALL: Final = 1 << 30
 def main(arguments: Sequence[str]) -> int:
     """Print entries; 0 if the log is whole."""
     parser = subcommand.Parser("inspect")
-    parser.add_argument("path", type=Path, metavar="DIR", help="data directory of a stopped node")
+    parser.add_path("path", "data directory of a stopped node", "DIR")
     parser.add_argument("--from", type=int, default=1, metavar="INDEX", help="first entry")
     parser.add_argument("--to", type=int, metavar="INDEX", help="last entry")
-    parser.add_argument("--json", action="store_true", help="print a line of JSON for each entry")
+    parser.add_switch("--json", "print a line of JSON for each entry")
     options = parser.parse_args(arguments)
 
     def work() -> int:

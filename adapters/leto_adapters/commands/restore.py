@@ -36,7 +36,7 @@ from leto_adapters.disk import Files
 def main(arguments: Sequence[str]) -> int:
     """Make the data directory; 0 if a node can start with it."""
     parser = subcommand.Parser("restore")
-    parser.add_argument("file", type=Path, metavar="FILE", help="a file from `leto backup`")
+    parser.add_path("file", "a file from `leto backup`")
     parser.add_argument(
         *("-raftdir", "--raftdir"),
         type=Path,

@@ -81,7 +81,7 @@ def main(arguments: Sequence[str]) -> int:
         metavar="ADDRESS",
         help="the same as --address",
     )
-    parser.add_argument("--json", action="store_true", help="print JSON, for programs")
+    parser.add_switch("--json", "print JSON, for programs")
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
 

@@ -66,6 +66,14 @@ class Parser(ArgumentParser):
     def __init__(self, name: str) -> None:
         super().__init__(f"leto {name}", description=COMMANDS[name], allow_abbrev=False)
 
+    def add_path(self, name: str, meaning: str, metavar: str = "FILE") -> None:
+        """Add an argument or a flag that names a file or a folder."""
+        self.add_argument(name, type=Path, metavar=metavar, help=meaning)
+
+    def add_switch(self, flag: str, meaning: str) -> None:
+        """Add a flag without a value."""
+        self.add_argument(flag, action="store_true", help=meaning)
+
     def error(self, message: str) -> NoReturn:
         """Say in one line what is wrong, and where help is."""
         self.exit(EXIT_WRONG_USE, f"{self.prog}: {message}; see {self.prog} -h\n")
@@ -83,7 +91,7 @@ class Access:
     tls: ssl.SSLContext | None = None
 
 
-def add_client_flags(parser: ArgumentParser) -> None:
+def add_client_flags(parser: Parser) -> None:
     """The flags by which a subcommand finds a node and is let in."""
     parser.add_argument(
         "--config",
@@ -98,17 +106,11 @@ def add_client_flags(parser: ArgumentParser) -> None:
         help=f"client addresses of nodes, separated by commas (default 127.0.0.1:{PORT})",
     )
     parser.add_argument("--user", default="", help="user name for AUTH")
-    parser.add_argument(
-        "--password-file", type=Path, metavar="FILE", help="file that holds the password for AUTH"
-    )
-    parser.add_argument("--tls", action="store_true", help="use TLS")
-    parser.add_argument(
-        "--cacert", type=Path, metavar="FILE", help="CA certificates (default: the system's)"
-    )
-    parser.add_argument(
-        "--cert", type=Path, metavar="FILE", help="client certificate, if the nodes need one"
-    )
-    parser.add_argument("--key", type=Path, metavar="FILE", help="private key of --cert")
+    parser.add_path("--password-file", "file that holds the password for AUTH")
+    parser.add_switch("--tls", "use TLS")
+    parser.add_path("--cacert", "CA certificates (default: the system's)")
+    parser.add_path("--cert", "client certificate, if the nodes need one")
+    parser.add_path("--key", "private key of --cert")
 
 
 def addresses(text: str) -> Sequence[Address]:
