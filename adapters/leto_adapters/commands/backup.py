@@ -18,7 +18,7 @@ from leto.resp import ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Description, write_backup
-from leto_adapters.commands.groups import ALL_SLOTS, Group, other_groups
+from leto_adapters.commands.groups import ALL_SLOTS, Group, other_groups, slots_in
 from leto_adapters.commands.status import members_in
 from leto_adapters.commands.subcommand import Access, Client, Failed, Unreachable
 
@@ -110,8 +110,7 @@ def _connect_to(group: Group, access: Access) -> Client:
 
 def _check_slots(descriptions: Sequence[Description]) -> None:
     """Each slot must be in exactly one copy: a group may have divided since the first node was asked."""
-    ranges = [str(told.get("slots", ALL_SLOTS)).partition("-") for told in descriptions]
-    slots = [slot for first, _, last in ranges if last for slot in range(int(first), int(last) + 1)]
+    slots = [slot for told in descriptions for slot in slots_in(str(told.get("slots", ALL_SLOTS)))]
     if sorted(slots) != list(range(SLOT_COUNT)):
         raise Passing("a group is being divided: try again in a moment")
 

@@ -36,9 +36,8 @@ def main(arguments: Sequence[str]) -> int:
             print(json.dumps(found, indent=2))
         else:
             print(f"{path} is whole.")
-            print(
-                "\n".join([f"{name.replace('_', ' '):<14}{_shown(found[name])}" for name in found])
-            )
+            for name, value in found.items():
+                print(f"{name.replace('_', ' '):<14}{_shown(value)}")
         return 0
 
     return subcommand.run("check", work)

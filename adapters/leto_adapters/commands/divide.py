@@ -23,7 +23,7 @@ from leto_adapters.commands.groups import (
     until_done,
 )
 from leto_adapters.commands.status import shortened
-from leto_adapters.commands.subcommand import Client, Failed, Unreachable
+from leto_adapters.commands.subcommand import Failed, Unreachable
 
 RECENT_S: Final = 86_400  # commands across slots that are older do not count
 
@@ -128,8 +128,8 @@ class _Division:
         for fields in leader.members.values():
             address = parse_address(fields["client_address"])
             if address is not None:
-                with suppress(Unreachable), Client(address, leader.access) as client:
-                    yield subcommand.information(client)
+                with suppress(Unreachable):
+                    yield subcommand.information_at(address, leader.access)
 
     def _weigh(self, leader: Leader) -> int:
         match leader.order("RAFT", "WEIGH"):

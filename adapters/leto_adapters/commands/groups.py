@@ -7,6 +7,7 @@ divided has one group.
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Final
 
@@ -37,9 +38,7 @@ class Group:
     """A group of nodes with a log of its own."""
 
     slots: str  # first-last
-    nodes: Mapping[
-        str, Address
-    ]  # the client addresses by name; empty if the group has to be restored
+    nodes: Mapping[str, Address]  # client addresses by name; empty if the group has to be restored
 
 
 def numbered(told: Information, name: str) -> Iterator[str]:
@@ -53,6 +52,12 @@ def numbered(told: Information, name: str) -> Iterator[str]:
 def parts_of(line: str) -> Information:
     """The parts of a field such as `name=id1,role=voter`."""
     return dict([part.partition("=")[::2] for part in line.split(",")])
+
+
+def slots_in(text: str) -> range:
+    """The slots that a text such as `0-8191` names."""
+    first, _, last = text.partition("-")
+    return range(int(first), int(last) + 1) if last else range(0)
 
 
 def other_groups(told: Information) -> Sequence[Group]:
@@ -90,10 +95,8 @@ class Leaders:
         self._addresses += [one for nodes in groups for one in nodes if one not in self._addresses]
         leaders: list[Leader] = []
         for nodes in [None, *filter(None, groups)]:
-            try:
+            with suppress(NotYet):
                 leaders.append(self._leader(told if nodes is None else self._ask(nodes)))
-            except NotYet:
-                continue
         return leaders
 
     def of_member(self, name: str) -> "Leader":
@@ -116,8 +119,7 @@ class Leaders:
         answers: list[Information] = []
         for address in list(addresses):
             try:
-                with Client(address, self._access) as client:
-                    answers.append(subcommand.information(client))
+                answers.append(subcommand.information_at(address, self._access))
             except Unreachable:
                 continue
             known = [parse_address(m["client_address"]) for m in members_of(answers[-1]).values()]
@@ -166,7 +168,7 @@ class Leader:
     @property
     def first_slot(self) -> int:
         """The first of these."""
-        return int(self.slots.partition("-")[0])
+        return slots_in(self.slots).start
 
     def order(self, *words: str | int) -> Reply:
         """Send a command that may be repeated.

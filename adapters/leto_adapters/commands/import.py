@@ -4,7 +4,6 @@ Responsible for what is asked for. How data comes and goes is `leto_adapters.imp
 """
 
 import os
-import ssl
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Sequence
 from contextlib import closing
@@ -107,11 +106,7 @@ def _target_of(options: Namespace, access: Access, report: Report) -> Target:
 
 
 def _copy(
-    server: Server,
-    target: Target,
-    report: Report,
-    database: int | None,
-    options: Namespace,
+    server: Server, target: Target, report: Report, database: int | None, options: Namespace
 ) -> None:
     """Follow a running server, or copy its keys."""
     if options.follow:
@@ -146,15 +141,8 @@ def _origin(text: str) -> Origin | Path:
 
 
 def _access_to(origin: Origin, options: Namespace) -> Access:
-    access = origin.access
-    if origin.is_tls:
-        path = options.from_cacert or options.cacert
-        try:
-            tls = ssl.create_default_context(cafile=path)
-            if options.from_cert is not None:
-                path = options.from_cert
-                tls.load_cert_chain(path, options.from_key)
-        except OSError as error:
-            raise Failed(f"cannot use {path}: {error.strerror or error}") from error
-        access = attrs.evolve(access, tls=tls)
-    return access
+    if not origin.is_tls:
+        return origin.access
+    authority = options.from_cacert or options.cacert
+    tls = subcommand.tls_context(authority, options.from_cert, options.from_key)
+    return attrs.evolve(origin.access, tls=tls)

@@ -27,7 +27,7 @@ from leto.server.settings import InvalidSettings, Settings
 from leto.wal import Recovered, SyncFile, WriteAt, snapshot_name
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup, read_backup
-from leto_adapters.commands.groups import ALL_SLOTS
+from leto_adapters.commands.groups import ALL_SLOTS, slots_in
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import Files
@@ -76,8 +76,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _slots_of(backup: Backup) -> range:
-    first, _, last = str(backup.description.get("slots", ALL_SLOTS)).partition("-")
-    return range(int(first), int(last) + 1) if last else range(0)
+    return slots_in(str(backup.description.get("slots", ALL_SLOTS)))
 
 
 def _chosen(backups: Sequence[Backup], slot: int | None) -> Backup:

@@ -23,8 +23,9 @@ from leto_adapters.commands.groups import (
     members_of,
     numbered,
     other_groups,
+    slots_in,
 )
-from leto_adapters.commands.subcommand import Access, Client, Failed
+from leto_adapters.commands.subcommand import Access, Failed
 
 MEMBER_WITHIN_S: Final = 3.0
 ASKED_AT_ONCE: Final = 16
@@ -55,13 +56,15 @@ class Member:
 class Report:
     """What is known of a cluster."""
 
-    cluster: str
-    leader: str
-    last_index: int  # up to where the log is committed, as far as any member knows
-    compared: str  # whether the members hold the same, and as of when; empty if that is not known
-    members: Sequence[Member]
+    cluster: str = ""
+    leader: str = ""
+    last_index: int = 0  # up to where the log is committed, as far as any member knows
+    compared: str = (
+        ""  # whether the members hold the same, and as of when; empty if that is not known
+    )
+    members: Sequence[Member] = ()
     problems: Sequence[str]
-    warnings: Sequence[str]
+    warnings: Sequence[str] = ()
     slots: str = ALL_SLOTS
     others: Sequence[Group] = ()  # the other groups of a cluster that has divided
 
@@ -89,7 +92,7 @@ def main(arguments: Sequence[str]) -> int:
         access = subcommand.access_from(options)
         report = look(options.target or options.address, access)
         groups = [report, *[_look_at_group(group, access) for group in report.others]]
-        groups.sort(key=lambda group: int(group.slots.partition("-")[0]))
+        groups.sort(key=lambda group: slots_in(group.slots).start)
         whole = _joined(report, groups)
         print(
             json.dumps(as_json(whole, groups), indent=2) if options.json else as_text(whole, groups)
@@ -108,8 +111,8 @@ def look(addresses: Sequence[Address], access: Access) -> Report:
     with subcommand.connect(addresses, access) as client:
         first, asked = subcommand.information(client), client.address
     for address in [] if first.get("leader") else addresses:  # it may have started just now
-        with suppress(Failed), Client(address, access, MEMBER_WITHIN_S) as client:
-            told = subcommand.information(client)
+        with suppress(Failed):
+            told = subcommand.information_at(address, access, MEMBER_WITHIN_S)
             if told.get("leader"):
                 first, asked = told, address
                 break
@@ -146,16 +149,7 @@ def _look_at_group(group: Group, access: Access) -> Report:
             return attrs.evolve(look(list(group.nodes.values()), access), slots=group.slots)
     except Failed as failed:
         problem = str(failed)
-    return Report(
-        cluster="",
-        leader="",
-        last_index=0,
-        compared="",
-        members=(),
-        problems=(problem,),
-        warnings=(),
-        slots=group.slots,
-    )
+    return Report(problems=(problem,), slots=group.slots)
 
 
 def _joined(asked: Report, groups: Sequence[Report]) -> Report:
@@ -190,8 +184,8 @@ def members_in(told: Information, asked: Address) -> Sequence[Member]:
 def _find(members: Sequence[Member], addresses: Sequence[Address], access: Access) -> None:
     """Look for members whose address the node does not know that was asked: older ones say none."""
     for address in addresses:
-        with suppress(Failed), Client(address, access, MEMBER_WITHIN_S) as client:
-            told = subcommand.information(client)
+        with suppress(Failed):
+            told = subcommand.information_at(address, access, MEMBER_WITHIN_S)
             for member in members:
                 if member.node_id == told.get("node_id"):
                     member.address, member.told = str(address), told
@@ -207,8 +201,7 @@ def _ask(member: Member, access: Access) -> None:
         member.objection = "its address for clients is unknown, because the node that was asked has not reached it yet"
         return
     try:
-        with Client(address, access, MEMBER_WITHIN_S) as client:
-            told = subcommand.information(client)
+        told = subcommand.information_at(address, access, MEMBER_WITHIN_S)
     except Failed as failed:
         member.objection = str(failed)
         return

@@ -7,7 +7,7 @@ for whether the state machine can read the snapshot. What is damaged is said in 
 import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import attrs
@@ -40,20 +40,17 @@ def directory_at_rest(path: Path) -> Iterator[int]:
         Failed: a node runs there.
         OSError: it cannot be read.
     """
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    lock = None
-    try:
+    with ExitStack() as opened:
+        directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        opened.callback(os.close, directory)
         if LOCK_FILE in os.listdir(directory):  # noqa: PTH208 - the one that was opened
             lock = os.open(LOCK_FILE, os.O_RDONLY, dir_fd=directory)
+            opened.callback(os.close, lock)
             try:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError as error:
                 raise Failed(f"a node runs with {path}: stop it first, or ask it") from error
         yield directory
-    finally:
-        if lock is not None:
-            os.close(lock)
-        os.close(directory)
 
 
 def read_log(directory: int) -> StoredLog:

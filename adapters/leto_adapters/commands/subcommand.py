@@ -152,16 +152,30 @@ def access_from(options: Namespace) -> Access:
         if path is not None or options.user:
             user = options.user
             password = "" if path is None else path.read_text("utf-8").strip("\r\n")
-        path, tls = authority, None
-        if options.tls or path is not None:
-            tls = ssl.create_default_context(cafile=path)
-            if certificate is not None:
-                path = certificate
-                tls.load_cert_chain(path, key)
     except (OSError, UnicodeError) as error:
         reason = _in_words(error) if isinstance(error, OSError) else "it is not text"
         raise Failed(f"cannot use {path}: {reason}") from error
+    tls = tls_context(authority, certificate, key) if options.tls or authority else None
     return Access(user=user, password=password, tls=tls)
+
+
+def tls_context(
+    authority: Path | None, certificate: Path | None, key: Path | None
+) -> ssl.SSLContext:
+    """The context of a client that trusts this CA, or else the system's CAs.
+
+    Raises:
+        Failed: a file cannot be used.
+    """
+    path = authority
+    try:
+        tls = ssl.create_default_context(cafile=path)
+        if certificate is not None:
+            path = certificate
+            tls.load_cert_chain(path, key)
+    except OSError as error:
+        raise Failed(f"cannot use {path}: {_in_words(error)}") from error
+    return tls
 
 
 def _found_by(settings: Mapping[str, str]) -> Sequence[Address]:
@@ -320,6 +334,18 @@ def information(client: Client) -> Mapping[str, str]:
         Failed: the reply is an error.
     """
     return fields_of(client.must("INFO"))
+
+
+def information_at(
+    address: Address, access: Access, within_s: float = ANSWER_WITHIN_S
+) -> Mapping[str, str]:
+    """The INFO of the node at this address, over a connection of its own.
+
+    Raises:
+        Failed: the node does not answer, or answers with an error.
+    """
+    with Client(address, access, within_s) as client:
+        return information(client)
 
 
 def fields_of(reply: Reply) -> Mapping[str, str]:
