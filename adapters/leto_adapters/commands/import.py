@@ -119,7 +119,7 @@ def _copy(
         else:
             return
     for address in layout_of(server).slots:
-        with closing(attrs.evolve(server, address=address).connect()) as client:
+        with attrs.evolve(server, address=address).connect() as client:
             copy_keys(client, target, report, database)
 
 

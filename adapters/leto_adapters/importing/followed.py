@@ -38,15 +38,6 @@ class Followed:
         self._parser = RequestParser()
         self._read_bytes = 0  # of the writes
 
-    def start(self) -> None:
-        """Begin to follow.
-
-        Raises:
-            NotToBeFollowed: the server does not let us.
-            Failed: it cannot be reached, or does not let us in.
-        """
-        self.link.start()
-
     def close(self) -> None:
         """Hang up."""
         self.link.close()

@@ -227,9 +227,8 @@ class _Source:
         name = as_bytes(about[b"name"])
         read = about.get(b"entries-read")
         counts = ("ENTRIESREAD", read) if isinstance(read, int) else ()
-        yield words_of(
-            "XGROUP", "CREATE", key, name, as_bytes(about[b"last-delivered-id"]), *counts
-        )
+        last_id = as_bytes(about[b"last-delivered-id"])
+        yield words_of("XGROUP", "CREATE", key, name, last_id, *counts)
         for consumer in as_tuple(self._client.must("XINFO", "CONSUMERS", key, name)):
             yield words_of(
                 "XGROUP", "CREATECONSUMER", key, name, as_bytes(fields_of(consumer)[b"name"])

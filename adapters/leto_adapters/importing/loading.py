@@ -12,7 +12,7 @@ from typing import Final
 from leto.kv import DATABASE_COUNT, command_for
 from leto.kv.rdb import Key, Strings, Untaken
 from leto.resp import ErrorReply, Request
-from leto_adapters.commands.subcommand import Failed, readable, words_of
+from leto_adapters.commands.subcommand import Failed, readable
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.files import DataFiles, Found
 from leto_adapters.importing.report import NO_DATABASE, Report
@@ -20,8 +20,6 @@ from leto_adapters.importing.target import Target
 from leto_adapters.importing.writes import WriteStream
 
 NAMED_MAX: Final = 20
-HELD_MS: Final = 300_000  # ends without us, if this process ends
-HELD_EVERY_S: Final = 30.0
 
 _SHOWN_EVERY: Final = 1_000
 
@@ -82,14 +80,12 @@ def write_files(files: DataFiles, target: Target, report: Report, *, has_writes:
     Writes belong to the keys that are in the files, so with them the cluster begins empty. No key
     expires until all writes are done: a later one may have renewed it.
     """
-    held_at = 0.0
     if has_writes:
         target.write(0, b"*", (b"FLUSHALL",))
     writer, stream = DumpWriter(target, report), WriteStream()
     for number, found in enumerate(files.read(was_checked=True)):
-        if has_writes and time.monotonic() - held_at > HELD_EVERY_S:
-            held_at = time.monotonic()
-            target.write(0, b"*", words_of("HOLDEXPIRY", HELD_MS))
+        if has_writes:
+            target.hold_expiry()
         if isinstance(found, tuple):
             writer.flush()
             stream.do(found, time.time_ns() // 1_000_000, target, report)
@@ -100,7 +96,7 @@ def write_files(files: DataFiles, target: Target, report: Report, *, has_writes:
             report.show(f"{report.key_count} keys, {100 * files.read_bytes // files.size_bytes} %")
     writer.flush()
     if has_writes:
-        target.write(0, b"*", words_of("HOLDEXPIRY", 0))
+        target.release_expiry()
     target.flush()
     for note in files.notes:
         report.say(note)

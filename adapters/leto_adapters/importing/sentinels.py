@@ -10,7 +10,7 @@ import re
 import shlex
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final
 
 import attrs
@@ -49,7 +49,7 @@ class Sentinel:
         """For how many seconds it waits for a silent server; 0 if it does not say."""
         with (
             suppress(Failed, ValueError, KeyError),
-            closing(Client(self.address, access, _ASKED_WITHIN_S)) as client,
+            Client(self.address, access, _ASKED_WITHIN_S) as client,
         ):
             told = client.must("SENTINEL", "MASTER", self.server_name)
             return int(as_bytes(fields_of(told)[b"down-after-milliseconds"])) / 1000
@@ -58,7 +58,7 @@ class Sentinel:
 
 def remedies_for(server: Server, paused_s: float) -> Sequence[str]:
     """What to tell Sentinels that would promote a replica if the server let its writers wait so long."""
-    with closing(server.connect()) as client:
+    with server.connect() as client:
         clients = client.ask("CLIENT", "LIST")
     found = {
         run_id: host
@@ -85,7 +85,7 @@ def _hear(server: Server, run_ids: set[bytes]) -> Mapping[bytes, Sentinel]:
     """Listen where Sentinels say who they are, until all have, or for a while."""
     heard: dict[bytes, Sentinel] = {}
     ends = time.monotonic() + _HEARD_WITHIN_S
-    with suppress(Failed), closing(server.connect()) as client:
+    with suppress(Failed), server.connect() as client:
         if isinstance(client.ask("SUBSCRIBE", _CHANNEL), ErrorReply):
             return {}
         while heard.keys() != run_ids and (left_s := ends - time.monotonic()) > 0:

@@ -6,7 +6,7 @@ takes over: writers first wait, and are refused once nothing that was acknowledg
 
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final
 
 import attrs
@@ -50,7 +50,7 @@ def layout_of(named: Server) -> Layout:
     Raises:
         Failed: slots of a Redis Cluster are moving just now.
     """
-    with closing(named.connect()) as client:
+    with named.connect() as client:
         if subcommand.information(client).get("cluster_enabled") != "1":
             return Layout({named.address: ()})
         slots: dict[Address, list[tuple[int, int]]] = {}
@@ -62,7 +62,7 @@ def layout_of(named: Server) -> Layout:
             slots.setdefault(address, []).append((as_integer(first), as_integer(last)))
         epoch = subcommand.fields_of(client.must("CLUSTER", "INFO"))["cluster_current_epoch"]
     for address in slots:
-        with closing(attrs.evolve(named, address=address).connect()) as client:
+        with attrs.evolve(named, address=address).connect() as client:
             _check_settled(address, as_bytes(client.must("CLUSTER", "NODES")))
     return Layout({address: sorted(slots[address]) for address in sorted(slots, key=str)}, epoch)
 
@@ -81,7 +81,7 @@ def master_above(server: Server) -> Server:
         Failed: that cannot be reached.
     """
     for _ in range(_REPLICAS_ABOVE_MAX):
-        with closing(server.connect()) as client:
+        with server.connect() as client:
             told = subcommand.fields_of(client.must("INFO", "replication"))
         if told.get("role") != "slave":
             return server

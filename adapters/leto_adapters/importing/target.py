@@ -27,7 +27,10 @@ BATCH_COMMANDS: Final = 200
 BATCH_BYTES: Final = 512 << 10
 BATCHES_AT_ONCE: Final = 3  # the cluster works while we read on; a session remembers 1,000 replies
 
+HELD_MS: Final = 300_000  # keys expire again after this time, if this process ends
+_HELD_EVERY_S: Final = 30.0
 _RETRY_S: Final = 0.2
+
 # The first words of errors after which the same may be tried again, and of those that all meet.
 _PASSING: Final = frozenset(
     ["not", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY", "MOVED", "READONLY"]
@@ -67,6 +70,7 @@ class Target:
                 "the cluster has several groups: import into one group, and divide it then"
             )
         self._number = 0  # of the last command
+        self._held_at = -_HELD_EVERY_S
         self._batch = _Batch()
         self._under_way: deque[_Batch] = deque()
         self._answered = 0  # the number of the last command whose batch is done
@@ -94,6 +98,17 @@ class Target:
         batch.size_bytes += sum(map(len, request))
         if len(batch.requests) >= BATCH_COMMANDS or batch.size_bytes >= BATCH_BYTES:
             self._send()
+
+    def hold_expiry(self) -> None:
+        """Keep keys from expiring, for as long as this is called again and again."""
+        if time.monotonic() - self._held_at > _HELD_EVERY_S:
+            self._held_at = time.monotonic()
+            self.write(0, b"*", words_of("HOLDEXPIRY", HELD_MS))
+
+    def release_expiry(self) -> None:
+        """Let keys expire again."""
+        self._held_at = -_HELD_EVERY_S
+        self.write(0, b"*", words_of("HOLDEXPIRY", 0))
 
     def order(self, *words: str | bytes) -> Reply:
         """Have the node do something that is not a write of keys, and may be done twice; its reply."""
