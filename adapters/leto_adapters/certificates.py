@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 
 import attrs
 
-from leto.server.world import Log, LogLevel, Port
+from leto.server.world import LogLevel, Port
 from leto_adapters import logs
 
 _DAY_S: Final = 86_400
@@ -69,6 +69,8 @@ class Tls:
     """
 
     def __init__(self, files: TlsFiles) -> None:
+        self.authority = files.authority  # the certificate of the CA, which clients need
+        self.is_optional = files.is_optional  # connections without TLS are taken and made, too
         self._files = files
         self._changed_at = files.changed_at()
         self._contexts = _load(files)
@@ -92,20 +94,10 @@ class Tls:
         try:
             self.reload()
         except TlsUnusable as error:
-            _log(LogLevel.ERROR, "new certificates refused, old ones kept", reason=str(error))
+            logs.log(LogLevel.ERROR, "new certificates refused, old ones kept", reason=str(error))
             return False
-        _log(LogLevel.INFO, "certificates read again", days_left=self.days_left)
+        logs.log(LogLevel.INFO, "certificates read again", days_left=self.days_left)
         return True
-
-    @property
-    def authority(self) -> Path:
-        """The CA's certificate, which clients need."""
-        return self._files.authority
-
-    @property
-    def is_optional(self) -> bool:
-        """Whether connections without TLS are taken and made, too."""
-        return self._files.is_optional
 
     @property
     def dialling(self) -> ssl.SSLContext:
@@ -125,10 +117,6 @@ class Tls:
     def days_left(self) -> int:
         """For how long other nodes will accept the certificate."""
         return int((self._contexts.expires_at - time.time()) // _DAY_S)
-
-
-def _log(level: LogLevel, event: str, **fields: str | int) -> None:
-    logs.write(Log(level, event, tuple(fields.items())))
 
 
 # --- reading -------------------------------------------------------------------------------

@@ -176,18 +176,10 @@ class SubcommandModule(Protocol):
         ...
 
 
-class Stoppable(Protocol):
-    """What a signal stops: the runtime."""
-
-    def request_stop(self, reason: str) -> None:
-        """Begin to stop."""
-        ...
-
-
 class Stopper:
     """Stops the node at the first signal; exits at once when SIGINT follows."""
 
-    def __init__(self, runtime: Stoppable) -> None:
+    def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._stopping = False
 

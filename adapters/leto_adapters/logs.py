@@ -45,6 +45,11 @@ def write(order: Log) -> None:
         LOGGER.log(level, "%s", in_words(order.event, order.fields), extra=said)
 
 
+def log(level: LogLevel, event: str, /, **fields: str | int) -> None:
+    """Write an event of the adapters themselves."""
+    write(Log(level, event, tuple(fields.items())))
+
+
 def in_words(event: str, fields: Sequence[tuple[str, str | int]]) -> str:
     """Put the event before its fields; a value is quoted unless it is one plain word."""
     return " ".join([event, *(f"{name}={_value(value)}" for name, value in fields)])

@@ -212,8 +212,7 @@ def parse_flags(arguments: Sequence[str]) -> Mapping[str, str]:
     Raises:
         WrongOption: a flag that does not exist, one without its value, or something else.
     """
-    given = _parse(arguments)
-    return {flag.name: flag.default for flag in FLAGS} | given
+    return {flag.name: flag.default for flag in FLAGS} | _parse(arguments)
 
 
 def _parse(arguments: Sequence[str]) -> dict[str, str]:

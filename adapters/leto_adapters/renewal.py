@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from leto.server.world import FilesRead, Log, LogLevel
+from leto.server.world import FilesRead, LogLevel
 from leto_adapters import logs
 from leto_adapters.certificates import Tls
 from leto_adapters.option_values import WrongOption
@@ -52,19 +52,19 @@ class Renewal:
         if self._tls is not None:
             self._tls.renew()
         if not self._renew_secrets():
-            logs.write(Log(LogLevel.INFO, "settings stay as they are until a restart"))
+            logs.log(LogLevel.INFO, "settings stay as they are until a restart")
         self._tell_all()
 
     def _renew_secrets(self) -> bool:
         try:
             secrets = self._read_secrets()
         except WrongOption as error:
-            logs.write(Log(LogLevel.ERROR, "secret kept as it was", (("reason", str(error)),)))
+            logs.log(LogLevel.ERROR, "secret kept as it was", reason=str(error))
             return False
         if secrets == self._secrets:
             return False
         self._secrets = secrets
-        logs.write(Log(LogLevel.INFO, "secrets read again", (("count", len(secrets)),)))
+        logs.log(LogLevel.INFO, "secrets read again", count=len(secrets))
         return True
 
     def _tell_all(self) -> None:

@@ -124,8 +124,7 @@ class Turns:
                 else:
                     self._perform(order)
             if (taken_us := clock.monotonic_us() - began) > LONG_TURN_US:
-                fields = (("ms", taken_us // 1000),)
-                logs.write(Log(LogLevel.WARNING, "event loop blocked", fields))
+                logs.log(LogLevel.WARNING, "event loop blocked", ms=taken_us // 1000)
             self._heed_deadline()
         except Exception as error:  # noqa: BLE001 - not swallowed: it ends the process
             self._fail(error)

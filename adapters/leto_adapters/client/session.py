@@ -52,9 +52,7 @@ class Session:
         self._nodes = itertools.cycle(nodes)
         self._node = next(self._nodes)
         self._patience_s = patience_s
-        self._sessions: dict[
-            int, int
-        ] = {}  # by group: each group of a cluster has sessions of its own
+        self._sessions: dict[int, int] = {}  # by group: each group has sessions of its own
         self._groups: dict[int, int] = {}  # by slot, as far as a NOSESSION has shown
         self._opening = asyncio.Lock()
         self._numbers = itertools.count(1)

@@ -26,15 +26,6 @@ SAMPLES_MAX: Final = 300
 ELECTIONS_MAX: Final = 20
 
 
-@attrs.frozen
-class Leadership:
-    """A leader that this node came to know."""
-
-    at_ms: int  # since 1970
-    term: int
-    leader: str  # its name
-
-
 class Memory:
     """The last minutes of a node, a sample a second."""
 
@@ -44,7 +35,7 @@ class Memory:
         self._commits, self._commit_us = server.commits.count, server.commits.total_us
         self.requests_per_s: deque[float] = deque(maxlen=SAMPLES_MAX)
         self.commit_ms: deque[float | None] = deque(maxlen=SAMPLES_MAX)
-        self.elections: deque[Leadership] = deque(maxlen=ELECTIONS_MAX)
+        self.elections: deque[dict[str, int | str]] = deque(maxlen=ELECTIONS_MAX)
 
     def sample(self, unix_ms: int) -> None:
         """Take the next sample."""
@@ -65,8 +56,8 @@ class Memory:
         if consensus is None or not name:
             return
         term = consensus.raft.current_term
-        if not self.elections or self.elections[-1].term != term:
-            self.elections.append(Leadership(unix_ms, term, name))
+        if not self.elections or self.elections[-1]["term"] != term:
+            self.elections.append({"at_ms": unix_ms, "term": term, "leader": name})
 
 
 def trouble(server: ServerStatus) -> str:
@@ -169,7 +160,7 @@ def document(server: ServerStatus, memory: Memory) -> dict[str, object]:
             "requests_per_s": list(memory.requests_per_s),
             "commit_ms": list(memory.commit_ms),
         },
-        "elections": [attrs.asdict(leadership) for leadership in memory.elections],
+        "elections": list(memory.elections),
     }
 
 

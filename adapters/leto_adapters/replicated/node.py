@@ -21,7 +21,7 @@ from leto.server.program import (
     Unknown,
 )
 from leto.server.server import Server
-from leto.server.world import ClockTicked, Log, LogLevel, Stop
+from leto.server.world import ClockTicked, LogLevel, Stop
 from leto_adapters import logs
 from leto_adapters.clock import monotonic_us
 from leto_adapters.runtime import Runtime
@@ -173,8 +173,8 @@ class Asked(ABC, Generic[MachineT]):
 
     def _on_end(self, run: asyncio.Task[Stop]) -> None:
         if not run.cancelled() and (run.exception() is not None or run.result().exit_code):
-            reason = str(stopped(run))  # the program may call nothing for a while
-            logs.write(Log(LogLevel.ERROR, "this node has ended", (("reason", reason),)))
+            # The program may call nothing for a while.
+            logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped(run)))
         for future in list(self._asked):
             if not future.done():
                 future.set_exception(stopped(run))
