@@ -29,10 +29,10 @@ from leto.wire.values import (
     put_entries,
     put_hard_state,
     put_mark,
-    put_text,
     read_entries,
     read_hard_state,
     read_mark,
+    text_parts,
 )
 
 FORMAT: Final = 3
@@ -181,7 +181,7 @@ def _put_head(head: SegmentHead) -> Parts:
         head.previous.offset,
     )
     parts: Parts = [U8.pack(_HEAD), U16.pack(head.format), numbers]
-    put_text(parts, head.identity.name)
+    parts += text_parts(head.identity.name)
     put_hard_state(parts, head.hard_state)
     parts.append(U8.pack(head.snapshot is not None))
     if head.snapshot is not None:

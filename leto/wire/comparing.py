@@ -10,7 +10,7 @@ from typing import Final
 
 import attrs
 
-from leto.wire.values import MalformedError, Parts, Reader, put_blob, read_blob
+from leto.wire.values import MalformedError, Parts, Reader, blob_parts, read_blob
 
 _HEAD: Final = Struct(">BQI")  # subject, comparison, place
 
@@ -38,9 +38,7 @@ class ComparisonWord:
 
 def put_comparison(word: ComparisonWord) -> Parts:
     """The body of a ComparisonWord."""
-    parts: Parts = [_HEAD.pack(word.subject, word.comparison, word.place)]
-    put_blob(parts, word.data)
-    return parts
+    return [_HEAD.pack(word.subject, word.comparison, word.place), *blob_parts(word.data)]
 
 
 def read_comparison(reader: Reader) -> ComparisonWord:

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from leto.raft.types import Term
-from leto.wire.values import U32, U64, Parts, Reader, bounded, put_blob, put_text, read_blob
+from leto.wire.values import U32, U64, Parts, Reader, blob_parts, bounded, read_blob, text_parts
 
 _BATCH: Final = Struct(">QQQQB")  # term, life, number, users, and these:
 BATCH_DATA_AT: Final = _BATCH.size + U32.size
@@ -82,10 +82,8 @@ def put_batch(batch: ForwardedBatch) -> Parts:
     """The body of a ForwardedBatch."""
     flags = _MAY_GROW * batch.may_grow | _HAS_SCRIPTS * batch.has_scripts
     flags |= _IS_WITHDRAWN * batch.is_withdrawn
-    parts: Parts = [_BATCH.pack(batch.term, batch.life, batch.number, batch.users, flags)]
-    put_blob(parts, batch.data, batch.checksum)
-    parts.append(U64.pack(batch.until_ms))
-    return parts
+    numbers = _BATCH.pack(batch.term, batch.life, batch.number, batch.users, flags)
+    return [numbers, *blob_parts(batch.data, batch.checksum), U64.pack(batch.until_ms)]
 
 
 def read_batch(reader: Reader) -> ForwardedBatch:
@@ -106,9 +104,7 @@ def read_batch(reader: Reader) -> ForwardedBatch:
 
 def put_refused(refused: BatchRefused) -> Parts:
     """The body of a BatchRefused."""
-    parts: Parts = [_REFUSED.pack(refused.number, refused.code)]
-    put_text(parts, refused.reason)
-    return parts
+    return [_REFUSED.pack(refused.number, refused.code), *text_parts(refused.reason)]
 
 
 def read_refused(reader: Reader) -> BatchRefused:
@@ -120,9 +116,7 @@ def read_refused(reader: Reader) -> BatchRefused:
 
 def put_order(order: ForwardedOrder) -> Parts:
     """The body of a ForwardedOrder."""
-    parts: Parts = [U64.pack(order.number)]
-    put_blob(parts, order.request)
-    return parts
+    return [U64.pack(order.number), *blob_parts(order.request)]
 
 
 def read_order(reader: Reader) -> ForwardedOrder:
@@ -132,9 +126,7 @@ def read_order(reader: Reader) -> ForwardedOrder:
 
 def put_answer(answer: OrderAnswered) -> Parts:
     """The body of an OrderAnswered."""
-    parts: Parts = [U64.pack(answer.number)]
-    put_blob(parts, answer.reply)
-    return parts
+    return [U64.pack(answer.number), *blob_parts(answer.reply)]
 
 
 def read_answer(reader: Reader) -> OrderAnswered:

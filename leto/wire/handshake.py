@@ -26,10 +26,10 @@ from leto.wire.values import (
     MalformedError,
     Parts,
     Reader,
+    blob_parts,
     bounded,
-    put_blob,
-    put_text,
     read_blob,
+    text_parts,
 )
 
 WIRE_MAJOR: Final = 1
@@ -147,21 +147,22 @@ def _objection_to_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: boo
 
 def put_hello(hello: Hello) -> Parts:
     """The body of a Hello. Its shape outlives major versions."""
-    parts: Parts = [
+    return [
         U16.pack(hello.major),
         U16.pack(hello.minor),
         U64.pack(hello.cluster_id),
         U64.pack(hello.node_id),
         U32.pack(hello.incarnation),
         U16.pack(hello.blank),
+        *text_parts(hello.name),
+        *text_parts(hello.peer_address),
+        *text_parts(hello.client_address),
+        U16.pack(hello.command_level),
+        U64.pack(hello.sought),
+        *blob_parts(hello.nonce),
+        *text_parts(hello.announced),
+        U32.pack(hello.program_version),
     ]
-    for text in (hello.name, hello.peer_address, hello.client_address):
-        put_text(parts, text)
-    parts += (U16.pack(hello.command_level), U64.pack(hello.sought))
-    put_blob(parts, hello.nonce)
-    put_text(parts, hello.announced)
-    parts.append(U32.pack(hello.program_version))
-    return parts
 
 
 def read_hello(reader: Reader) -> Hello:
@@ -209,9 +210,7 @@ def read_ping(reader: Reader) -> Ping:
 
 def put_goodbye(goodbye: Goodbye) -> Parts:
     """The body of a Goodbye."""
-    parts: Parts = [U16.pack(goodbye.code)]
-    put_text(parts, goodbye.text[:GOODBYE_LENGTH_MAX])
-    return parts
+    return [U16.pack(goodbye.code), *text_parts(goodbye.text[:GOODBYE_LENGTH_MAX])]
 
 
 def read_goodbye(reader: Reader) -> Goodbye:

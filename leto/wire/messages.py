@@ -68,10 +68,10 @@ from leto.wire.values import (
     MalformedError,
     Parts,
     Reader,
+    blob_parts,
     bounded,
-    put_blob,
+    entry_id_bytes,
     put_entries,
-    put_entry_id,
     put_mark,
     read_blob,
     read_entries,
@@ -157,8 +157,7 @@ def _put_appended(message: AppendEntriesResponse) -> Parts:
     numbers = (message.term, message.round, message.match_index, conflict is not None)
     parts: Parts = [_APPENDED.pack(*numbers)]
     if conflict is not None:
-        put_entry_id(parts, conflict.rejected)
-        put_entry_id(parts, conflict.hint)
+        parts += (entry_id_bytes(conflict.rejected), entry_id_bytes(conflict.hint))
     parts.append(b"\x01" if message.lags else b"\x00")  # older nodes pass over it
     return parts
 
@@ -180,10 +179,8 @@ def _read_conflict(reader: Reader) -> Conflict:
 
 
 def _put_pre_vote(message: PreVote) -> Parts:
-    parts: Parts = [_ROUND.pack(message.term, message.round)]
-    put_entry_id(parts, message.last)
-    parts.append(U8.pack(message.needs_room))
-    return parts
+    numbers = _ROUND.pack(message.term, message.round)
+    return [numbers, entry_id_bytes(message.last), U8.pack(message.needs_room)]
 
 
 def _read_pre_vote(reader: Reader) -> PreVote:
@@ -202,9 +199,7 @@ def _read_pre_voted(reader: Reader) -> PreVoteResponse:
 
 
 def _put_request_vote(message: RequestVote) -> Parts:
-    parts: Parts = [_TERM_FLAG.pack(message.term, message.is_transfer)]
-    put_entry_id(parts, message.last)
-    return parts
+    return [_TERM_FLAG.pack(message.term, message.is_transfer), entry_id_bytes(message.last)]
 
 
 def _read_request_vote(reader: Reader) -> RequestVote:
@@ -234,8 +229,7 @@ def _read_voted(reader: Reader) -> RequestVoteResponse:
 def _put_install(message: InstallSnapshot) -> Parts:
     parts: Parts = [_INSTALL.pack(message.term, message.transfer, message.offset)]
     put_mark(parts, message.snapshot)
-    put_blob(parts, message.data)
-    return parts
+    return parts + blob_parts(message.data)
 
 
 def _read_install(reader: Reader) -> InstallSnapshot:

@@ -15,7 +15,7 @@ from typing import Final
 import attrs
 
 from leto.checksums import join
-from leto.wire.values import Parts, Reader, put_blob, read_blob
+from leto.wire.values import Parts, Reader, blob_parts, read_blob
 
 NONCE_BYTES: Final = 16
 
@@ -29,17 +29,13 @@ class Proof:
 
 def prove(secret: str, speaker: bytes, *said: bytes) -> bytes:
     """The proof of one side."""
-    parts: Parts = []
-    for part in (speaker, *said):
-        put_blob(parts, part)
+    parts = [part for blob in (speaker, *said) for part in blob_parts(blob)]
     return digest(sha256(secret.encode()).digest(), join(parts), "sha256")
 
 
 def put_proof(proof: Proof) -> Parts:
     """The body of a Proof."""
-    parts: Parts = []
-    put_blob(parts, proof.proof)
-    return parts
+    return blob_parts(proof.proof)
 
 
 def read_proof(reader: Reader) -> Proof:

@@ -153,29 +153,29 @@ def bounded(counter: int) -> int:
     return counter
 
 
-def put_text(parts: Parts, text: str) -> None:
+def text_parts(text: str) -> Parts:
     """A text of at most 65535 bytes of UTF-8."""
     data = text.encode()
-    parts += (U16.pack(len(data)), data)
+    return [U16.pack(len(data)), data]
 
 
-def put_blob(parts: Parts, data: bytes, checksum: int | None = None) -> None:
+def blob_parts(data: bytes, checksum: int | None = None) -> Parts:
     """Bytes with their length in front."""
-    parts += (U32.pack(len(data)), data if checksum is None else Summed(data, checksum))
+    return [U32.pack(len(data)), data if checksum is None else Summed(data, checksum)]
 
 
 def read_blob(reader: Reader) -> bytes:
-    """Undoes `put_blob`."""
+    """Undoes `blob_parts`."""
     return reader.blob(reader.number(U32))
 
 
-def put_entry_id(parts: Parts, entry_id: EntryId) -> None:
+def entry_id_bytes(entry_id: EntryId) -> bytes:
     """The position of an entry."""
-    parts.append(_ENTRY_ID.pack(entry_id.term, entry_id.index))
+    return _ENTRY_ID.pack(entry_id.term, entry_id.index)
 
 
 def read_entry_id(reader: Reader) -> EntryId:
-    """Undoes `put_entry_id`."""
+    """Undoes `entry_id_bytes`."""
     term, index = reader.unpack(_ENTRY_ID)
     bounded(term | index)  # too large if one of them is
     return EntryId(term, index)
@@ -257,8 +257,7 @@ def _put_members(parts: Parts, members: tuple[Member, ...]) -> None:
     for member in members:
         role = _ROLE_NUMBERS[member.role]
         parts.append(_MEMBER.pack(member.node_id, role, member.priority))
-        put_text(parts, member.name)
-        put_text(parts, member.address)
+        parts += text_parts(member.name) + text_parts(member.address)
 
 
 def read_configuration(reader: Reader) -> Configuration:
