@@ -161,10 +161,7 @@ class WriteAheadLog:
             and newest.highest_index <= compact.before_log.index
             and self._end.offset >= _WORTH_ROLLING_BYTES
         ):
-            steps += (
-                SyncFile(segment_name(newest.number)),
-                *self.begin_segment(newest.number + 1),
-            )
+            steps += self._next_segment()
             self._synced = self._end  # by the steps so far, before any that follow
         following = segment_name(self._end.segment + 1)
         if not has_room and self._next_bytes:  # of a segment that was to be used again
@@ -197,8 +194,7 @@ class WriteAheadLog:
         if self._end.offset < _WORTH_ROLLING_BYTES:
             return ()
         self._segments[-1].full_bytes = self._end.offset
-        old = segment_name(self._end.segment)
-        return (SyncFile(old), *self.begin_segment(self._end.segment + 1))
+        return self._next_segment()
 
     def steps_ahead(self, piece_bytes: int, *, is_idle: bool) -> tuple[Step, ...]:
         """The steps that fill the next piece of the segment with zeros. Mostly there are none.
@@ -223,7 +219,7 @@ class WriteAheadLog:
         They begin a segment, whose head says how far the log went.
         """
         old = self._end
-        begin = (SyncFile(segment_name(old.segment)), *self.begin_segment(old.segment + 1))
+        begin = self._next_segment()
         return (*begin, _cut(old), _cut(self._end))
 
     def synced(self, end: Position) -> None:
@@ -235,7 +231,8 @@ class WriteAheadLog:
 
     def _append(self, record: Record) -> tuple[Step, ...]:
         if self._end.offset >= self._segment_bytes:
-            return self._roll(record)
+            self._segments[-1].full_bytes = self._file_bytes
+            return self._next_segment(record)
         file, offset = segment_name(self._end.segment), self._end.offset
         return (*self._put(file, offset, self._frame(record, NO_FRAME)), SyncFile(file))
 
@@ -248,11 +245,10 @@ class WriteAheadLog:
         self._file_bytes = max(self._file_bytes, offset)
         return writes
 
-    def _roll(self, record: Record) -> tuple[Step, ...]:
-        """Let the record open a new segment, once the old one is durable (invariant 2)."""
-        old = segment_name(self._end.segment)
-        self._segments[-1].full_bytes = self._file_bytes
-        return (SyncFile(old), *self.begin_segment(self._end.segment + 1, record))
+    def _next_segment(self, *records: Record) -> tuple[Step, ...]:
+        """Open a new segment with the records, once the old one is durable (invariant 2)."""
+        old = self._end.segment
+        return (SyncFile(segment_name(old)), *self.begin_segment(old + 1, *records))
 
     def begin_segment(self, number: int, *records: Record) -> tuple[Step, ...]:
         """The steps of a new segment: its head, then the records; the old one is durable."""

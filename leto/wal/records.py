@@ -131,14 +131,12 @@ def decode_record(body: bytes) -> Record:
     reader = Reader(body)
     kind = reader.number(U8)
     if kind == _WRITE:
-        record: Record = _read_write(Reader(body))
-    elif kind == _HEAD:
-        record = _read_head(reader)
-    elif kind == _CLUSTER:
-        record = ClusterJoined(ClusterId(reader.number(U64)))
-    else:
-        raise MalformedError(f"records of kind {kind} are unknown here")
-    return record
+        return _read_write(Reader(body))
+    if kind == _HEAD:
+        return _read_head(reader)
+    if kind == _CLUSTER:
+        return ClusterJoined(ClusterId(reader.number(U64)))
+    raise MalformedError(f"records of kind {kind} are unknown here")
 
 
 def _put_write(write: Write) -> Parts:

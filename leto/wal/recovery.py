@@ -206,7 +206,7 @@ class Recovery:
         next_segment = max([chain.end.segment + 1, *self._numbers])
         return self._corrupt_snapshot(mark) or Recovered(
             head=self._final_head(),
-            entries=() if chain.image is None else tuple(chain.image.entries),
+            entries=self.entries,
             end=chain.end,
             last_sequence=chain.last_sequence,
             segments=tuple(chain.segments),
