@@ -5,16 +5,12 @@ say that reading came. The bytes arrive in pieces, cut anywhere, and are forgott
 so a dump may be larger than memory.
 """
 
-import struct
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 
 from leto.kv.rdb.checksum import crc64
 from leto.kv.rdb.packed import listpack
 from leto.steps import finish
-
-_UINT32_BIG: Final = struct.Struct(">I")
-_UINT64_BIG: Final = struct.Struct(">Q")
 
 _SHORT: Final = 64  # lengths below are one byte
 _MEDIUM: Final = 128  # first bytes below say 14 bits
@@ -162,17 +158,19 @@ class Input:
             raise self.malformed("no length")
         return self._length_from(first)
 
+    def time_ms(self) -> int:
+        """Read a time in milliseconds since 1970."""
+        return int.from_bytes(self.take(8), "little", signed=True)
+
     def _length_from(self, first: int) -> int:
         if first < _SHORT:
             return first
         if first < _MEDIUM:
             return (first & _SHORT - 1) << 8 | self.byte()
         if first == _LENGTH_32:
-            (length,) = _UINT32_BIG.unpack(self.take(4))
-            return int(length)
+            return int.from_bytes(self.take(4))
         if first == _LENGTH_64:
-            (length,) = _UINT64_BIG.unpack(self.take(8))
-            return int(length)
+            return int.from_bytes(self.take(8))
         raise self.malformed(f"a length of an unknown kind, {first:#x},")
 
     def string(self) -> bytes:

@@ -50,7 +50,7 @@ def listpack(data: bytes, *, as_before_level_4: bool = False) -> Iterator[list[b
 
     `as_before_level_4` refuses what a node that speaks no later command level would refuse.
     """
-    size, count = _listpack_header(data)
+    size, count = _size_and_count(data, _LISTPACK_HEADER, "listpack")
     elements: list[bytes] = []
     before = 0  # elements that were yielded
     is_long = size > _REDIS_BYTES_MAX
@@ -102,13 +102,14 @@ def listpack(data: bytes, *, as_before_level_4: bool = False) -> Iterator[list[b
     yield elements
 
 
-def _listpack_header(data: bytes) -> tuple[int, int]:
-    if len(data) <= _LISTPACK_HEADER.size:
-        raise Damaged("a listpack without an end")
-    size, count = _LISTPACK_HEADER.unpack_from(data)
-    if size != len(data) or data[-1] != _END:
-        raise Damaged("a listpack of another length than it says")
-    return size, count
+def _size_and_count(data: bytes, header: struct.Struct, kind: str) -> tuple[int, int]:
+    """Check the two ends of a listpack or a ziplist; return its bytes and its number of elements."""
+    if len(data) <= header.size:
+        raise Damaged(f"a {kind} without an end")
+    numbers = header.unpack_from(data)
+    if numbers[0] != len(data) or data[-1] != _END:
+        raise Damaged(f"a {kind} of another length than it says")
+    return numbers[0], numbers[-1]
 
 
 def _backward_bytes(size: int) -> int:
@@ -152,11 +153,7 @@ def _headed(string: bytes) -> bytes:
 
 def ziplist(data: bytes) -> Iterator[list[bytes]]:
     """The elements of a ziplist."""
-    if len(data) <= _ZIPLIST_HEADER.size:
-        raise Damaged("a ziplist without an end")
-    size, _, count = _ZIPLIST_HEADER.unpack_from(data)
-    if size != len(data) or data[-1] != _END:
-        raise Damaged("a ziplist of another length than it says")
+    size, count = _size_and_count(data, _ZIPLIST_HEADER, "ziplist")
     elements: list[bytes] = []
     before = 0  # elements that were yielded
     at, end = _ZIPLIST_HEADER.size, size - 1

@@ -8,6 +8,7 @@ Nothing of a dump is certain before its end has been read: there stands the chec
 
 import enum
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final, TypeAlias
 
 import attrs
@@ -140,7 +141,7 @@ def read_dump(source: Input) -> Iterator[Item]:
             continue
         match code:
             case Code.DUE_MS:
-                due_ms = int.from_bytes(source.take(8), "little", signed=True)
+                due_ms = source.time_ms()
             case Code.DUE_SECONDS:
                 due_ms = 1000 * int.from_bytes(source.take(4), "little", signed=True)
             case Code.DATABASE:
@@ -189,12 +190,7 @@ def read_value(source: Input, form: int) -> bytes | Parts | None:
         raise source.malformed(f"this Leto does not know values of type {form}: one begins")
     kind, pieces = found[0], filter(None, found[1])
     first = next(pieces, [])
-    return Parts(kind, _with_first(first, pieces)) if first or kind.stays_empty else None
-
-
-def _with_first(first: Piece, pieces: Iterator[Piece]) -> Iterator[Piece]:
-    yield first
-    yield from pieces
+    return Parts(kind, chain([first], pieces)) if first or kind.stays_empty else None
 
 
 def _skip(source: Input, code: int) -> None:

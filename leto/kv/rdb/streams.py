@@ -139,18 +139,15 @@ def _read_consumers(source: Input, version: int) -> Iterator[list[bytes]]:
     deliveries: dict[StreamId, tuple[int, int]] = {}
     for count in range(1, source.length() + 1):
         stream_id = source.take(ID_BYTES)
-        (time_ms,) = _TIME.unpack(source.take(_TIME.size))
-        deliveries[stream_id] = time_ms, source.length()
+        deliveries[stream_id] = source.time_ms(), source.length()
         if count % _PIECE_RECORDS == 0:
             yield []
     pending: dict[StreamId, bytes] = {}
     for _ in range(source.length()):
         name = source.string()
-        (seen_ms,) = _TIME.unpack(source.take(_TIME.size))
+        seen_ms = source.time_ms()
         # Before it was kept, the consumer had got something whenever it asked, as far as is known.
-        active_ms = seen_ms
-        if version >= _WITH_ACTIVE_TIMES:
-            (active_ms,) = _TIME.unpack(source.take(_TIME.size))
+        active_ms = source.time_ms() if version >= _WITH_ACTIVE_TIMES else seen_ms
         yield [consumer_part(name, seen_ms, active_ms)]
         for count in range(1, source.length() + 1):
             pending[source.take(ID_BYTES)] = name

@@ -170,7 +170,7 @@ def _listpacks(source: Input) -> Iterator[Piece]:
 
 def _expiring_fields(source: Input) -> Iterator[Piece]:
     """Read fields whose times count from the first one that any of them has."""
-    first_ms = _read_time(source)
+    first_ms = source.time_ms()
 
     def due(source: Input) -> bytes:
         since_first_ms = source.length()
@@ -180,7 +180,7 @@ def _expiring_fields(source: Input) -> Iterator[Piece]:
 
 
 def _packed_expiring_fields(source: Input) -> Iterator[Piece]:
-    _read_time(source)  # the first one that any field has
+    source.time_ms()  # the first one that any field has
     for piece in _packed(listpack, 3)(source):
         piece[2::3] = [b"" if due == b"0" else due for due in piece[2::3]]
         yield piece
@@ -188,15 +188,10 @@ def _packed_expiring_fields(source: Input) -> Iterator[Piece]:
 
 def _expiring_fields_of_valkey(source: Input) -> Iterator[Piece]:
     def due(source: Input) -> bytes:
-        due_ms = _read_time(source)
+        due_ms = source.time_ms()
         return b"" if due_ms < 0 else b"%d" % due_ms
 
     return _elements(source, source.length(), 2, due)
-
-
-def _read_time(source: Input) -> int:
-    (time_ms,) = _TIME.unpack(source.take(_TIME.size))
-    return int(time_ms)
 
 
 _FORMS: Final[Mapping[int, tuple[type[Collection], _Read]]] = {
