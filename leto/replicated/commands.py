@@ -22,6 +22,8 @@ from typing import (
     overload,
 )
 
+import attrs
+
 from leto.replicated.machine import Machine, ask
 
 if TYPE_CHECKING:
@@ -87,14 +89,12 @@ class Command(Generic[S, P, R]):
         return Signature(self.function)
 
 
+@attrs.define(eq=False, repr=False)
 class BoundCommand(Generic[P, R]):
     """A command of a machine that is replicated, as its callers see it."""
 
-    __slots__ = ("_machine", "_name")
-
-    def __init__(self, machine: Machine, name: str) -> None:
-        self._machine = machine
-        self._name = name
+    _machine: Machine
+    _name: str
 
     def __call__(self, *arguments: P.args, **named: P.kwargs) -> Coroutine[Any, Any, R]:
         """Have it done, once, and be told its result."""

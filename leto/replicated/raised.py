@@ -74,14 +74,10 @@ def _text_of(error: Exception) -> str:
 
 
 def _parts(error: Exception, around: tuple[Exception, ...]) -> list[Any]:
-    made = cast(
-        "tuple[Any, ...]", _native(type(error)).__reduce__(error)
-    )  # class, arguments, state
-    arguments, attributes = made[1], dict(made[2] or {}) if len(made) > 2 else {}  # noqa: PLR2004
-    found = cast("Any", object).__getstate__(error)
-    for some in (
-        found if isinstance(found, tuple) else (found,)
-    ):  # the second has those in __slots__
+    _, arguments, *state = cast("tuple[Any, ...]", _native(type(error)).__reduce__(error))
+    found = cast("Any", object).__getstate__(error)  # a pair if the class has __slots__
+    attributes: dict[str, object] = {}
+    for some in (*state[:1], *(found if isinstance(found, tuple) else (found,))):
         attributes |= some or {}
     around = (*around, error)
     kept: dict[str, Any] = {}
