@@ -170,42 +170,20 @@ def _needed(event: Event, field: str) -> object:
 def _record(one: _Operation, *, is_keyed: bool) -> Record:
     function, value = str(_needed(one.asked, "f")), one.asked.get("value")
     name = _REGISTER.get(function) or _KEYS.get(function)
-    if name is None or _has_balances(one):
-        return _other_record(one, function)
-    key, given = _pair(value) if is_keyed else (one.asked.get("key", ""), value)
-    record: dict[str, Json] = {
-        "client": one.process,
-        "op": name,
-        "key": _plain(key),
-        "args": _arguments(name, given),
-        "invoked": one.invoked,
-    }
-    if one.answer is None:
-        return record
-    told = one.answer.get("value")
-    result: Json = {"cas": True, "write": None, "SET": "OK"}.get(name, UNKNOWN)
-    if name in {"read", "GET"}:
-        result = _plain(_pair(told)[1] if is_keyed else told)
-    return record | {"returned": one.returned, "result": result}
-
-
-def _has_balances(one: _Operation) -> bool:
-    return one.answer is not None and isinstance(one.answer.get("value"), dict)
-
-
-def _other_record(one: _Operation, function: str) -> Record:
-    """An operation on an object of another kind (`leto_sim.lincheck.objects`)."""
-    asked = one.asked.get("value")
-    record: Record = {
-        "client": one.process,
-        "op": function,
-        "key": "",
-        "args": () if asked is None else (asked,),
-        "invoked": one.invoked,
-    }
-    if one.answer is None:
-        return record
-    return record | {"returned": one.returned, "result": one.answer.get("value")}
+    told = None if one.answer is None else one.answer.get("value")
+    record: Record = {"client": one.process, "invoked": one.invoked}
+    if name is None or isinstance(
+        told, dict
+    ):  # another kind of object, such as a bank: see `objects`
+        record |= {"op": function, "key": "", "args": () if value is None else (value,)}
+    else:
+        key, given = _pair(value) if is_keyed else (one.asked.get("key", ""), value)
+        record |= {"op": name, "key": _plain(key), "args": _arguments(name, given)}
+        if name not in {"read", "GET"}:
+            told = {"cas": True, "write": None, "SET": "OK"}.get(name, UNKNOWN)
+        elif one.answer is not None:
+            told = _plain(_pair(told)[1] if is_keyed else told)
+    return record if one.answer is None else record | {"returned": one.returned, "result": told}
 
 
 def _arguments(name: str, given: object) -> Sequence[Json]:

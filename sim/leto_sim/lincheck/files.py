@@ -84,16 +84,13 @@ def read_file(data: bytes, model: str | None = None, initial: str | None = None)
     if not records:
         raise HistoryError(_EMPTY)
     name = model or str(header.get("model") or _model_for(operations))
-    if ":" in name:
-        dialect = CallDialect(name, _own_model(name))
+    if ":" in name or name in OBJECTS:
+        dialect = CallDialect(name, OBJECTS[name]() if name in OBJECTS else _own_model(name))
         return HistoryFile(dialect, dialect.model, as_operations(records, dialect))
     if name not in MODELS:
         raise HistoryError(
             f"line 1: there is no model {shown(name)}, only {', '.join(MODELS)}, or your own: module:Model"
         )
-    if name in OBJECTS:
-        dialect = CallDialect(name, OBJECTS[name]())
-        return HistoryFile(dialect, dialect.model, as_operations(records, dialect))
     begins: Json = header.get("initial") if initial is None else _value(initial)
     if name == "register":
         if isinstance(begins, bool) or not isinstance(begins, int | str | None):
