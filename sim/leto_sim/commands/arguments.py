@@ -57,10 +57,12 @@ def wanted_level(arguments: Namespace) -> Level[Any]:
     return level
 
 
-def add_count(parser: ArgumentParser, flag: str, meaning: str, default: int | None = None) -> None:
+def add_count(
+    parser: ArgumentParser, flag: str, meaning: str, default: int | None = None, metavar: str = "N"
+) -> None:
     """Add a flag that takes a positive number; the help shows the default, if there is one."""
     shown = meaning if default is None else f"{meaning} (default {default})"
-    parser.add_argument(flag, type=positive, default=default, metavar="N", help=shown)
+    parser.add_argument(flag, type=positive, default=default, metavar=metavar, help=shown)
 
 
 def add_path(parser: ArgumentParser, flag: str, meaning: str, metavar: str = "FILE") -> None:
@@ -173,8 +175,10 @@ def green_outcome(saved: SavedScenario) -> str:
     )
 
 
-def check_writable(flag: str, file: Path) -> None:
+def check_writable(flag: str, file: Path | None) -> None:
     """Says so before the work is done, if what comes of it cannot be written."""
+    if file is None:
+        return
     if file.is_dir():
         raise CommandLineError(f"{flag}: {file} is a folder")
     if not file.parent.is_dir():

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from leto_sim.commands import CommandLineError
-from leto_sim.commands.arguments import positive, why
+from leto_sim.commands.arguments import add_count, why
 from leto_sim.lincheck.append import Transaction, find_anomaly
 from leto_sim.lincheck.files import MODELS, read_file, read_transactions
 from leto_sim.lincheck.history import HistoryError, write_history
@@ -40,13 +40,7 @@ def add_flags(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--initial", metavar="VALUE", help="the first value of each key (by default no key exists)"
     )
-    parser.add_argument(
-        "--budget",
-        type=positive,
-        default=DEFAULT_STEP_BUDGET,
-        metavar="STEPS",
-        help=f"give up after this many steps (default {DEFAULT_STEP_BUDGET})",
-    )
+    add_count(parser, "--budget", "give up after this many steps", DEFAULT_STEP_BUDGET, "STEPS")
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 
 

@@ -11,9 +11,7 @@ from leto_sim.screen import render_replay
 
 def add_flags(parser: ArgumentParser) -> None:
     shared.add_scenario(parser)
-    parser.add_argument(
-        "--until", type=shared.positive, metavar="EVENT", help="stop after this event"
-    )
+    shared.add_count(parser, "--until", "stop after this event", metavar="EVENT")
     parser.add_argument(
         "--node",
         action="append",

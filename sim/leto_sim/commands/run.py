@@ -2,7 +2,6 @@
 
 import json
 from argparse import ArgumentParser, Namespace
-from pathlib import Path
 
 from leto_sim.commands import arguments as shared
 from leto_sim.screen import render
@@ -17,17 +16,14 @@ def add_flags(parser: ArgumentParser) -> None:
         help="the number that decides everything that happens",
     )
     shared.add_size(parser)
-    parser.add_argument(
-        "--history", metavar="FILE", help="write the clients' operations to this file"
-    )
+    shared.add_path(parser, "--history", "write the clients' operations to this file")
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 
 
 def run(arguments: Namespace) -> int:
     """Runs the seed; if a property is violated, once more to see the last events."""
     level = shared.wanted_level(arguments)
-    if arguments.history is not None:
-        shared.check_writable("--history", Path(arguments.history))
+    shared.check_writable("--history", arguments.history)
     scenario = level.scenario_of(
         arguments.seed, nodes=arguments.nodes, events_max=arguments.events, divides=arguments.divide
     )
@@ -35,7 +31,7 @@ def run(arguments: Namespace) -> int:
     result = shared.run_watched(course, arguments.events)
     if arguments.history is not None:
         text = "".join(f"{line}\n" for line in course.history_lines())
-        shared.write_file("--history", Path(arguments.history), text)
+        shared.write_file("--history", arguments.history, text)
     if result.violation is not None:
         result = shared.run_watched(level.begin(scenario, traced=True), arguments.events)
     if arguments.json:

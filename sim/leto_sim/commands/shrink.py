@@ -26,9 +26,8 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
-    for flag, file in (("--output", arguments.output), ("--pytest", arguments.pytest)):
-        if file is not None:
-            shared.check_writable(flag, file)
+    shared.check_writable("--output", arguments.output)
+    shared.check_writable("--pytest", arguments.pytest)
     saved, level = shared.wanted_scenario(arguments)
     result = shared.run_watched(level.begin(saved.scenario), saved.scenario.events_max)
     if result.violation is None:
