@@ -38,9 +38,7 @@ class Address:
     module: str
     file: str
     name: str
-    needs_django: bool = (
-        False  # a module that imports models cannot be loaded before Django's setup
-    )
+    needs_django: bool = False  # a module that imports models needs Django's setup first
 
     def load(self) -> Factory:
         if self.needs_django:

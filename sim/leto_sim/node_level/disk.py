@@ -33,32 +33,26 @@ class DiskSpeed:
         return attrs.evolve(self, sync_tail_us=min(self.sync_tail_us, tail_max_us))
 
 
+@attrs.define(eq=False)
 class Disk:
     """The lane of one life. `on_durable` is told of each write before it is performed."""
 
-    def __init__(
-        self,
-        platter: Platter,
-        scheduler: Scheduler,
-        draws: Draws,
-        speed: DiskSpeed,
-        *,
-        on_durable: Callable[[Write], None],
-        on_written: Callable[[Seq], None],
-        on_failed: Callable[[], None],
-    ) -> None:
-        self.speed = speed
-        self._platter, self._scheduler, self._draws = platter, scheduler, draws
-        self._on_durable, self._on_written, self._on_failed = on_durable, on_written, on_failed
-        self._outstanding: deque[Write] = deque()
-        self._latest: Seq = 0  # that was submitted
-        self._is_syncing = False  # unless each write completes on its own
-        self._syncs = 0
-        self._completed: set[Seq] = set()  # maybe behind one that is not
-        self._trap: Callable[[], None] | None = None
-        self._stalled_until: Micros = 0
-        self._is_failing = False
-        self._is_over = False
+    _platter: Platter
+    _scheduler: Scheduler
+    _draws: Draws
+    speed: DiskSpeed
+    _on_durable: Callable[[Write], None]
+    _on_written: Callable[[Seq], None]
+    _on_failed: Callable[[], None]
+    _outstanding: deque[Write] = attrs.field(factory=deque[Write])
+    _latest: Seq = 0  # that was submitted
+    _is_syncing: bool = False  # unless each write completes on its own
+    _syncs: int = 0
+    _completed: set[Seq] = attrs.field(factory=set[Seq])  # maybe behind one that is not
+    _trap: Callable[[], None] | None = None
+    _stalled_until: Micros = 0
+    _is_failing: bool = False
+    _is_over: bool = False
 
     def submit(self, write: Write) -> None:
         """Makes this durable, after every earlier write."""

@@ -10,9 +10,11 @@ import site
 import sys
 import sysconfig
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES
 from io import BytesIO
+from operator import attrgetter
 from pathlib import Path
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, TypeVar
@@ -122,10 +124,8 @@ def error_carried(error: BaseException) -> BaseException:
     """Give the error the class that `except` looks for here; its traceback stays."""
     kind = type(error)
     if is_own(kind.__module__):
-        try:
+        with suppress(AttributeError, ImportError, TypeError):
             error.__class__ = _found(kind.__module__, kind.__qualname__)
-        except (AttributeError, ImportError, TypeError):
-            return error
     return error
 
 
@@ -148,11 +148,7 @@ class _Pickler(pickle.Pickler):
                 return _itself, (_Shared(value),)
             case FunctionType() if "<" in value.__qualname__:  # within another, or a lambda
                 cells = value.__closure__ or ()
-                state = (
-                    tuple(map(_content, cells)),
-                    value.__defaults__,
-                    value.__kwdefaults__,
-                )
+                state = tuple(map(_content, cells)), value.__defaults__, value.__kwdefaults__
                 return _function, (_Shared(value), cells), state, None, None, _complete
             case FunctionType() | type():
                 if "<" in value.__qualname__:
@@ -182,10 +178,7 @@ def _itself(value: object) -> object:
 
 
 def _found(module: str, name: str) -> Any:  # noqa: ANN401 - a function or class
-    found: Any = import_module(module)
-    for part in name.split("."):
-        found = getattr(found, part)
-    return found
+    return attrgetter(name)(import_module(module))
 
 
 # --- functions within functions, and the variables that these have in common ----------------

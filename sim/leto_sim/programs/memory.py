@@ -16,8 +16,10 @@ from copy import copy
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from traceback import walk_tb
-from types import BuiltinMethodType, FunctionType, ModuleType, TracebackType
+from types import BuiltinMethodType, FunctionType, ModuleType
 from typing import Any, Final, Self
+
+import attrs
 
 from leto_sim.programs.copies import (
     Packed,
@@ -54,12 +56,7 @@ class Memory:
             self._settings.restore(self._tests_settings)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         added = [(one, change) for one in self._variables if (change := one.change()) is not None]
         self._settings = Settings()
         self._tests_settings.restore(self._settings)
@@ -158,10 +155,10 @@ class _Finder(MetaPathFinder):
         return spec
 
 
+@attrs.define(eq=False)
 class _Loader(Loader):
-    def __init__(self, loader: Any, memory: Memory) -> None:  # noqa: ANN401 - importlib's or pytest's
-        self._loader = loader
-        self._memory = memory
+    _loader: Any  # importlib's or pytest's
+    _memory: Memory
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
         module: ModuleType | None = self._loader.create_module(spec)
