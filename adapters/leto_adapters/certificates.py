@@ -10,7 +10,6 @@ So the CA must be one whose certificates only this cluster's nodes and clients h
 
 import ssl
 import time
-from collections.abc import Mapping
 from enum import Enum
 from pathlib import Path
 from typing import Final, NoReturn
@@ -54,13 +53,6 @@ class TlsFiles:
             return []
 
 
-@attrs.frozen
-class _Contexts:
-    dialling: ssl.SSLContext
-    accepting: Mapping[Port, ssl.SSLContext]
-    expires_at: float  # Unix time
-
-
 class Tls:
     """What new connections are encrypted with.
 
@@ -73,7 +65,7 @@ class Tls:
         self.is_optional = files.is_optional  # connections without TLS are taken and made, too
         self._files = files
         self._changed_at = files.changed_at()
-        self._contexts = _load(files)
+        self.reload()
 
     def reload(self) -> None:
         """Read the files again, for the connections to come.
@@ -81,7 +73,17 @@ class Tls:
         Raises:
             TlsUnusable: they cannot be used; those that were read before stay in use.
         """
-        self._contexts = _load(self._files)
+        files = self._files
+        _look_at("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")
+        _look_at("-tls-key", files.key, b"PRIVATE KEY-----", "private key")
+        _look_at("-tls-ca", files.authority, b"CERTIFICATE-----", "certificate")
+        dialling = _context(files, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
+        peers = _context(files, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
+        clients = _context(files, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients])
+        # The last step that can fail: until it is done, the old contexts stay in use.
+        self._expires_at = _rehearse(files, dialling, peers)  # Unix time
+        self.dialling = dialling  # for connections to other nodes
+        self._accepting = {Port.PEER: peers, Port.CLIENT: clients}
 
     @property
     def has_changed(self) -> bool:
@@ -99,24 +101,19 @@ class Tls:
         logs.log(LogLevel.INFO, "certificates read again", days_left=self.days_left)
         return True
 
-    @property
-    def dialling(self) -> ssl.SSLContext:
-        """For connections to other nodes."""
-        return self._contexts.dialling
-
     def accepting(self, port: Port) -> ssl.SSLContext:
         """For connections from nodes and clients."""
-        return self._contexts.accepting[port]
+        return self._accepting[port]
 
     @property
     def ends_ms(self) -> int:
         """The Unix time from which on other nodes refuse the certificate."""
-        return int(self._contexts.expires_at * 1000)
+        return int(self._expires_at * 1000)
 
     @property
     def days_left(self) -> int:
         """For how long other nodes will accept the certificate."""
-        return int((self._contexts.expires_at - time.time()) // _DAY_S)
+        return int((self._expires_at - time.time()) // _DAY_S)
 
 
 # --- reading -------------------------------------------------------------------------------
@@ -126,17 +123,6 @@ _CERT_MODES: Final = {
     AuthClients.OPTIONAL: ssl.CERT_OPTIONAL,
     AuthClients.YES: ssl.CERT_REQUIRED,
 }
-
-
-def _load(files: TlsFiles) -> _Contexts:
-    _look_at("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")
-    _look_at("-tls-key", files.key, b"PRIVATE KEY-----", "private key")
-    _look_at("-tls-ca", files.authority, b"CERTIFICATE-----", "certificate")
-    dialling = _context(files, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
-    peers = _context(files, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
-    clients = _context(files, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients])
-    expires_at = _rehearse(files, dialling, peers)
-    return _Contexts(dialling, {Port.PEER: peers, Port.CLIENT: clients}, expires_at)
 
 
 def _look_at(flag: str, path: Path, mark: bytes, content: str) -> None:
