@@ -26,7 +26,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack, closing
 from importlib import import_module
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import attrs
 
@@ -88,13 +88,6 @@ class CannotStart(Exception):
         self.exit_code = exit_code
 
 
-def _ports(settings: Settings) -> Sequence[tuple[Port, str, Address]]:
-    return (
-        (Port.CLIENT, "-listen", settings.listen_address),
-        (Port.PEER, "-raftbind", settings.peer_bind_address),
-    )
-
-
 # --- the node ----------------------------------------------------------------------------
 
 
@@ -118,10 +111,10 @@ def run_node(
     """
     with ExitStack() as held:
         listeners = {
-            port: [held.enter_context(opened) for opened in _listen(flag, address)]
-            for port, flag, address in _ports(settings)
+            Port.CLIENT: _listen("-listen", settings.listen_address, held),
+            Port.PEER: _listen("-raftbind", settings.peer_bind_address, held),
         }
-        pages = [held.enter_context(opened) for opened in _listen("-http", http)] if http else []
+        pages = _listen("-http", http, held) if http else []
         directory = held.enter_context(closing(_open_directory(raftdir)))
         if log[0] == "text":
             print(_banner(settings, directory, tls), flush=True)
@@ -168,14 +161,6 @@ async def _serve(
         return await runtime.run()
 
 
-class SubcommandModule(Protocol):
-    """The module of a command beside the server."""
-
-    def main(self, arguments: Sequence[str], /) -> int:
-        """Do it; the result is the exit code."""
-        ...
-
-
 class Stopper:
     """Stops the node at the first signal; exits at once when SIGINT follows."""
 
@@ -192,14 +177,14 @@ class Stopper:
             self._runtime.request_stop(number.name)
 
 
-def _listen(flag: str, address: Address) -> Sequence[socket.socket]:
-    """Bind one of the node's ports.
+def _listen(flag: str, address: Address, held: ExitStack) -> Sequence[socket.socket]:
+    """Bind one of the node's ports, until `held` is closed.
 
     Raises:
         CannotStart: it cannot be had.
     """
     try:
-        return listen(address)
+        return [held.enter_context(opened) for opened in listen(address)]
     except CannotListen as error:
         code = EXIT_NOT_NOW if error.may_pass else EXIT_WRONG_FLAGS
         code = EXIT_PORT_USED if error.in_use else code
@@ -353,8 +338,8 @@ def _run_command(name: str, *arguments: str) -> int:
         remedy = f"every flag is written -flag value; there are {', '.join(COMMANDS)}"
         print(f"leto: unexpected argument {name!r}: {remedy}", file=sys.stderr)
         return EXIT_WRONG_FLAGS
-    command: SubcommandModule = import_module(f"leto_adapters.commands.{name}")
-    return command.main(arguments)
+    exit_code: int = import_module(f"leto_adapters.commands.{name}").main(arguments)
+    return exit_code
 
 
 if __name__ == "__main__":

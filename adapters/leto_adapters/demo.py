@@ -15,7 +15,6 @@ import time
 from collections.abc import Iterator, Sequence
 from itertools import count
 from pathlib import Path
-from types import FrameType
 from typing import Final
 
 import attrs
@@ -83,16 +82,13 @@ class Demo:
                     f"port {wanted} is in use by another process: using {port} instead", flush=True
                 )
         for number in SIGNALS:
-            signal.signal(number, self._on_signal)
+            signal.signal(number, lambda *_: self._stop.set())
         self._directory.mkdir(parents=True, exist_ok=True)
         print(f"starting {len(self._nodes)} nodes, data in {self._directory}", flush=True)
         try:
             return self._serve()
         finally:
             self._stop_nodes()
-
-    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        self._stop.set()
 
     def _serve(self) -> int:
         # Nodes with data need a quorum of them before they serve. Nodes without data can only

@@ -41,12 +41,6 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
         WrongOption: a value makes no sense.
     """
     reads, writes = _choice(flags, "reads", ReadMode), _choice(flags, "writes", WriteMode)
-    reserve_bytes = _size(flags, "diskreserve", "512mb or 2gb")
-    leader_wait_us = microseconds_in(flags["leader-wait"])
-    if leader_wait_us is None or leader_wait_us > Limits().reply_within_us:
-        raise WrongOption(
-            f"-leader-wait {flags['leader-wait']!r} is not a time up to 4s: write it as 500ms or 3s"
-        )
     secrets = secrets_in(flags)
     try:
         settings = Settings(
@@ -66,12 +60,7 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             requirepass=secret_in(flags, "requirepass"),
             version=running_version(),
             pass_over=indexes_in(flags["pass-over"]),
-            limits=Limits(
-                disk_reserve_bytes=reserve_bytes,
-                leader_wait_us=leader_wait_us,
-                derives_memory_max=_derives_memory_max(flags),
-                **client_limits_from(flags),
-            ),
+            limits=_limits_from(flags),
         )
     except InvalidSettings as error:
         raise WrongOption(str(error)) from error
@@ -154,12 +143,17 @@ def _lines_in(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def client_limits_from(flags: Mapping[str, str]) -> dict[str, int]:
-    """Those fields of `Limits` that are about clients.
+def _limits_from(flags: Mapping[str, str]) -> Limits:
+    """The limits for clients, memory and disk.
 
     Raises:
         WrongOption: a value makes no sense.
     """
+    leader_wait_us = microseconds_in(flags["leader-wait"])
+    if leader_wait_us is None or leader_wait_us > Limits().reply_within_us:
+        raise WrongOption(
+            f"-leader-wait {flags['leader-wait']!r} is not a time up to 4s: write it as 500ms or 3s"
+        )
     clients_max = flags["maxclients"].strip()
     if not clients_max.isdecimal() or not int(clients_max):
         raise WrongOption(f"-maxclients {clients_max!r} is not a number of clients")
@@ -167,24 +161,22 @@ def client_limits_from(flags: Mapping[str, str]) -> dict[str, int]:
     idle_us = microseconds_in(f"{timeout}s" if timeout.isdecimal() else timeout)
     if idle_us is None:
         raise WrongOption(f"-timeout {timeout!r} is not a time: write it as 300s or 5min, or 0")
-    memory_max_bytes = 0
-    if not _derives_memory_max(flags):
-        memory_max_bytes = _size(flags, "maxmemory", "512mb or 2gb, or auto")
+    is_auto = flags["maxmemory"].strip().lower() == "auto"
+    memory_max_bytes = 0 if is_auto else _size(flags, "maxmemory", "512mb or 2gb, or auto")
     percent, sign, rest = flags["maxmemory-clients"].strip().partition("%")
     if sign and percent.isdecimal() and not rest:
         client_memory_max_bytes = memory_bytes() * int(percent) // 100
     else:
         client_memory_max_bytes = _size(flags, "maxmemory-clients", "512mb or 25%")
-    return {
-        "client_memory_max_bytes": client_memory_max_bytes,
-        "clients_max": int(clients_max),
-        "idle_client_s": -(-idle_us // 1_000_000),
-        "memory_max_bytes": memory_max_bytes,
-    }
-
-
-def _derives_memory_max(flags: Mapping[str, str]) -> bool:
-    return flags["maxmemory"].strip().lower() == "auto"
+    return Limits(
+        client_memory_max_bytes=client_memory_max_bytes,
+        clients_max=int(clients_max),
+        derives_memory_max=is_auto,
+        disk_reserve_bytes=_size(flags, "diskreserve", "512mb or 2gb"),
+        idle_client_s=-(-idle_us // 1_000_000),
+        leader_wait_us=leader_wait_us,
+        memory_max_bytes=memory_max_bytes,
+    )
 
 
 def log_style(flags: Mapping[str, str]) -> tuple[str, str]:
@@ -193,12 +185,10 @@ def log_style(flags: Mapping[str, str]) -> tuple[str, str]:
     Raises:
         WrongOption: there is none of that name.
     """
-    chosen = []
     for name, known in (("log-format", FORMATS), ("log-level", LEVELS)):
         if flags[name].lower() not in known:
             raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(known)}")
-        chosen.append(flags[name].lower())
-    return chosen[0], chosen[1]
+    return flags["log-format"].lower(), flags["log-level"].lower()
 
 
 def watchdog_s(flags: Mapping[str, str]) -> float:

@@ -10,7 +10,6 @@ import inspect
 import threading
 from collections.abc import Awaitable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from types import TracebackType
 from typing import Any, Generic, TypeVar
 
 ResultT = TypeVar("ResultT")
@@ -115,12 +114,7 @@ class Block(AbstractContextManager[ResultT], Generic[ResultT]):
             self._work.result()  # raises: it has ended before the block began
         return self._entered.result()
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if error is None:
             self._left.set_result(None)
         else:
