@@ -82,7 +82,7 @@ def main(arguments: Sequence[str]) -> int:
         origin: Origin | Path = options.origin
         report = Report()
         if isinstance(origin, Path):
-            with DataFiles(origin) as files:
+            with closing(DataFiles(origin)) as files:
                 has_writes = check_files(files, report, skips_unknown=options.skip_unknown)
                 with closing(_target_of(options, access, report)) as target:
                     write_files(files, target, report, has_writes=has_writes)

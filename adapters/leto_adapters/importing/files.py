@@ -14,7 +14,7 @@ import shlex
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import BinaryIO, Final, Self, TypeAlias
+from typing import BinaryIO, Final, TypeAlias
 
 import attrs
 
@@ -70,10 +70,8 @@ class DataFiles:
             self._opened = opened.pop_all()
         self.size_bytes = sum([file.size_bytes for file in self._files])
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
+        """Close all files."""
         self._opened.close()
 
     def read(self, *, was_checked: bool = False) -> Iterator[Found]:

@@ -244,9 +244,8 @@ class Following:
         if broken_count > self._broken_count:
             self._report.say("the link broke, and goes on where it stood")
         self._broken_count = broken_count
-        behind_s = max(
-            time.time() - min([followed.spool.came_at for followed in self._followed]), 0
-        )
+        came_at = min([followed.spool.came_at for followed in self._followed])
+        behind_s = max(time.time() - came_at, 0)
         waiting_bytes = sum([followed.spool.waiting_bytes for followed in self._followed])
         lag = f"{behind_s:.1f} s behind ({waiting_bytes} bytes)"
         self._report.show(lag)

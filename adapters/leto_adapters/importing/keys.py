@@ -163,13 +163,13 @@ class _Source:
             case "string":
                 return self._string(key, as_bytes(first))
             case "hash":
-                return self._elements("HSCAN", key, first, ("HSET", 2))
+                return self._elements(key, first, "HSCAN", "HSET")
             case "list":
                 return self._list(key, as_strings(first))
             case "set":
-                return self._elements("SSCAN", key, first, ("SADD", 1))
+                return self._elements(key, first, "SSCAN", "SADD")
             case "zset":
-                return self._elements("ZSCAN", key, first, ("ZADD", 2))
+                return self._elements(key, first, "ZSCAN", "ZADD")
             case _:
                 return self._stream(key, fields_of(first))
 
@@ -191,15 +191,12 @@ class _Source:
             yield from _packed(("RPUSH", key), elements, 1)
             count += len(elements)
 
-    def _elements(
-        self, scan: str, key: bytes, reply: Reply, made_by: tuple[str, int]
-    ) -> Iterator[Request]:
-        command, strings_per_element = made_by
+    def _elements(self, key: bytes, reply: Reply, scan: str, command: str) -> Iterator[Request]:
         while True:
             cursor, strings = _scanned(reply)
             if command == "ZADD":  # which wants the score first
                 strings = [strings[at ^ 1] for at in range(len(strings))]
-            yield from _packed((command, key), strings, strings_per_element)
+            yield from _packed((command, key), strings, 1 if command == "SADD" else 2)
             if cursor == b"0":
                 return
             reply = self._client.must(scan, key, cursor, "COUNT", ELEMENTS)
@@ -230,9 +227,8 @@ class _Source:
         last_id = as_bytes(about[b"last-delivered-id"])
         yield words_of("XGROUP", "CREATE", key, name, last_id, *counts)
         for consumer in as_tuple(self._client.must("XINFO", "CONSUMERS", key, name)):
-            yield words_of(
-                "XGROUP", "CREATECONSUMER", key, name, as_bytes(fields_of(consumer)[b"name"])
-            )
+            consumer_name = as_bytes(fields_of(consumer)[b"name"])
+            yield words_of("XGROUP", "CREATECONSUMER", key, name, consumer_name)
         now_ms = time.time_ns() // 1_000_000
         start: bytes | None = b"-"
         while start is not None:
