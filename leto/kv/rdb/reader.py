@@ -46,6 +46,9 @@ class Code(enum.IntEnum):
     END = 255
 
 
+_NUMBERS_BEHIND: Final[dict[int, int]] = {Code.IDLE_TIME: 1, Code.SIZES: 2, Code.SLOT: 3}
+
+
 class _ArrayPart(enum.IntEnum):
     """How an element of an array is written."""
 
@@ -199,15 +202,9 @@ def _skip(source: Input, code: int) -> None:
         case Code.ABOUT:
             name = source.string()
             source.about[name] = source.string()
-        case Code.SIZES:
-            source.length()
-            source.length()
-        case Code.SLOT:
-            source.length()
-            source.length()
-            source.length()
-        case Code.IDLE_TIME:
-            source.length()
+        case Code.IDLE_TIME | Code.SIZES | Code.SLOT:
+            for _ in range(_NUMBERS_BEHIND[code]):
+                source.length()
         case Code.FREQUENCY:
             source.byte()
         case _:

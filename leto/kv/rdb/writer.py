@@ -43,11 +43,8 @@ def _gather(parts: Iterator[bytes], piece_bytes: int) -> Iterator[bytes]:
 
 def _write_parts(databases: FrozenDatabases) -> Iterator[bytes]:
     yield _HEADER
-    yield b"%c%b%b" % (
-        Code.ABOUT,
-        encode_string(b"ctime"),
-        encode_string(b"%d" % (databases[0].stamp_ms // 1000)),
-    )
+    created = b"%d" % (databases[0].stamp_ms // 1000)
+    yield b"%c%b%b" % (Code.ABOUT, encode_string(b"ctime"), encode_string(created))
     if LIBRARIES in databases:
         for _, source, _ in databases[LIBRARIES].entries():
             assert isinstance(source, bytes), "a library is its source"
