@@ -58,30 +58,21 @@ def encode_frame(frame_type: int, parts: list[Part]) -> Body:
     return _HEADER.pack(_MAGIC, frame_type, size_bytes, crc32(body, covered)) + body
 
 
+@attrs.define(kw_only=True, eq=False)
 class _LongFrame:
     """A frame that has not all come: the long string in it is copied and summed up as it comes.
 
     Its body is a head, the string and a tail. `checksum` covers the header, and `wanted_checksum` all.
     """
 
-    def __init__(
-        self,
-        frame_type: int,
-        head: bytes,
-        long_bytes: int,
-        tail_bytes: int,
-        *,
-        checksum: int,
-        wanted_checksum: int,
-    ) -> None:
-        self.type = frame_type
-        self._head = head
-        self._long = Growing(long_bytes)
-        self._tail = b""
-        self._tail_bytes = tail_bytes
-        self._long_checksum = 0  # of what has come of it
-        self._checksum = checksum
-        self._wanted_checksum = wanted_checksum
+    type: int
+    _head: bytes
+    _long: Growing
+    _tail_bytes: int
+    _checksum: int
+    _wanted_checksum: int
+    _tail: bytes = b""
+    _long_checksum: int = 0  # of the part that has come
 
     @property
     def is_whole(self) -> bool:
@@ -201,10 +192,10 @@ class FrameReader:
         if long_bytes <= LONG_BYTES or tail_bytes < 0:
             return False
         self._coming = _LongFrame(
-            frame_type,
-            head,
-            long_bytes,
-            tail_bytes,
+            type=frame_type,
+            head=head,
+            long=Growing(long_bytes),
+            tail_bytes=tail_bytes,
             checksum=crc32(data[offset : offset + _COVERED_BYTES]),
             wanted_checksum=checksum,
         )
