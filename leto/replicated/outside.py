@@ -171,7 +171,7 @@ class _Search:
     def _found(self, place: Any, name: str, *, is_stored: bool) -> Iterator[Variable]:  # noqa: ANN401 - a module or class
         if name in vars(place) and not name.startswith("__"):
             where, put = f"{place.__name__}.{name}", partial(setattr, place, name)
-            variable = Variable(where, name, partial(_in, place, name), put)
+            variable = Variable(where, name, partial(vars(place).get, name), put)
             yield from self._one(variable, is_stored=is_stored)
 
     def _one(self, variable: Variable, *, is_stored: bool) -> Iterator[Variable]:
@@ -179,10 +179,6 @@ class _Search:
         if is_reached and variable.place not in self._seen:
             self._seen.add(variable.place)
             yield variable
-
-
-def _in(place: Any, name: str) -> object:  # noqa: ANN401 - a module or class
-    return vars(place).get(name)
 
 
 def _codes(code: CodeType) -> Iterator[CodeType]:

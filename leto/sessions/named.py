@@ -23,7 +23,7 @@ class NamedAnswers:
         # A plain dict would take long to find its first element behind many that are gone.
         self._answers: OrderedDict[str, tuple[int, bytes | None]] = OrderedDict()  # None: given up
 
-    def perform(self, name: str, stamp_ms: int, do: Callable[[], bytes]) -> bytes | None:
+    def perform(self, name: str, stamp_ms: int, do: Callable[[], bytes | None]) -> bytes | None:
         """The first answer to the call of that name; None if it was given up."""
         if name not in self._answers:
             self._remember(name, stamp_ms, do())
@@ -31,9 +31,7 @@ class NamedAnswers:
 
     def settle(self, name: str, stamp_ms: int) -> bytes | None:
         """Return the answer to the call of this name; without an answer yet, give the call up."""
-        if name not in self._answers:
-            self._remember(name, stamp_ms, None)
-        return self._answers[name][1]
+        return self.perform(name, stamp_ms, lambda: None)
 
     def answer_to(self, name: str) -> bytes | None:
         """What `perform` or `settle` returned for that name before.
