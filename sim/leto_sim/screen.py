@@ -159,10 +159,8 @@ def describe_standstill(machines: Iterable["MachineNow"], name_of: NameOf) -> st
 
 
 def _waits_for(status: Status, name_of: NameOf) -> str:
-    last, mute = (
-        status.last_log.index,
-        [m.name for m in status.configuration.members if not m.is_voter],
-    )
+    last = status.last_log.index
+    mute = [member.name for member in status.configuration.members if not member.is_voter]
     told = f"leads term {status.current_term}, and has applied all {last} entries"
     if status.commit_index < last:
         others = [f"{name_of(one.node_id)} has {one.match_index}" for one in status.followers]

@@ -141,8 +141,7 @@ class Cluster:
         self.traps[host.node_id] = (message, spring)
 
     def wipe(self, host: Host) -> None:
-        self.crash(host)
-        host.is_gone = True
+        self.retire(host)
         self.panel.disk_lost(host.node_id)
         self.remark(f"{host.name} loses its disk")
 

@@ -314,16 +314,13 @@ class MachineWork:
         self._check_idle("a snapshot")
         content = self._snapshot()
         self._checkers.safety.has_content(self._process, order.last_included.index, content)
-        keep = partial(self._keep_snapshot, order.last_included, content)
-        self._scheduler.after(self._delay_us(self._snapshot_us), self._unless_over, keep)
+        self._later(partial(self._keep_snapshot, order.last_included, content), self._snapshot_us)
 
     def read_chunk(self, order: act.ReadSnapshotChunk) -> None:
-        read = partial(self._read_chunk, order)
-        self._scheduler.after(self._delay_us(), self._unless_over, read)
+        self._later(partial(self._read_chunk, order))
 
     def read_entries(self, order: act.ReadEntries) -> None:
-        read = partial(self._read_entries, order)
-        self._scheduler.after(self._delay_us(), self._unless_over, read)
+        self._later(partial(self._read_entries, order))
 
     def begin(self, what: str) -> None:
         """Something is ordered that takes its time: until it is done the content is in between."""
@@ -395,6 +392,9 @@ class MachineWork:
             return
         self._free_at = max(self._free_at, self._scheduler.now) + self._delay_us()
         self._scheduler.at(self._free_at, self._unless_over, perform)
+
+    def _later(self, perform: Callable[[], None], longer_us: Micros = 0) -> None:
+        self._scheduler.after(self._delay_us(longer_us), self._unless_over, perform)
 
     def _go_on(self) -> None:
         if self._scheduler.now >= self._stalled_until:

@@ -31,8 +31,8 @@ _LIBRARIES: Final = tuple(  # an environment's folder may itself lie in the user
 )
 _INSTALLED: Final = {"dist-packages", "site-packages"}
 _SHARED: Final = ("leto_sim.", "unittest.mock")  # by the module of their class
-_PLAIN: Final = (bool, int, float, str, bytes, type(None))
-_IN_C: Final = tuple(EXTENSION_SUFFIXES)
+PLAIN: Final = (bool, int, float, str, bytes, type(None))
+IN_C: Final = tuple(EXTENSION_SUFFIXES)
 _is_own: Final[dict[str, bool]] = {}
 _adopted: Final[set[str]] = set()
 
@@ -52,7 +52,7 @@ def is_own(name: str) -> bool:
             and name != "__main__"
             and bool(places)
             and (package in _adopted or not any(map(_is_installed, places)))
-            and not places[0].endswith(_IN_C)  # it may refuse to be imported again
+            and not places[0].endswith(IN_C)  # it may refuse to be imported again
         )
     return known
 
@@ -111,7 +111,7 @@ def unpacked_each(values: Packed) -> Sequence[Any]:
 
 def carried(value: ValueT) -> ValueT:
     """A copy that refers to the modules that are loaded now, or the value if it has no copy."""
-    if type(value) in _PLAIN:
+    if type(value) in PLAIN:
         return value
     try:
         copy: ValueT = unpacked(packed(value))
@@ -219,7 +219,7 @@ def _content(cell: CellType) -> tuple[object, ...]:
         content = cell.cell_contents
     except ValueError:
         return ()
-    if type(content) in _PLAIN or id(cell) in _tried:
+    if type(content) in PLAIN or id(cell) in _tried:
         return (content,)
     _tried.add(id(cell))
     try:

@@ -22,6 +22,7 @@ from typing import Any, Final, Self
 import attrs
 
 from leto_sim.programs.copies import (
+    PLAIN,
     Packed,
     adopt,
     carried,
@@ -30,7 +31,7 @@ from leto_sim.programs.copies import (
     unpacked_each,
 )
 from leto_sim.programs.settings import Settings
-from leto_sim.programs.variables import KINDS, PLAIN, Owner, Variable
+from leto_sim.programs.variables import KINDS, Owner, Variable
 
 _MOCKS: Final = "unittest.mock"
 _CODE: Final = (FunctionType, BuiltinMethodType, type)

@@ -16,22 +16,12 @@ from leto.raft.types import Micros
 from leto.server import world
 from leto_sim.programs.loop import Loop
 from leto_sim.programs.memory import Memory
+from leto_sim.programs.servers import Servers
 from leto_sim.programs.stand_ins import Handler, OutsideTheWorld, run_as
-from leto_sim.server_level.network import Sockets, StreamNetwork
+from leto_sim.server_level.network import Sockets
 from leto_sim.server_level.process import FIRST_UNIX_MS
-from leto_sim.world.time import Scheduler
 
 TURN_US: Final = 10
-
-
-class Surroundings(Protocol):
-    """What a program's host is connected to."""
-
-    scheduler: Scheduler
-    network: StreamNetwork
-
-    def addresses_of(self, name: str, port: int) -> Sequence[str]:
-        """Where a client finds servers under that name; nothing if it is unknown."""
 
 
 class Ears(Protocol):
@@ -46,9 +36,7 @@ class Ears(Protocol):
 
 
 class Process:
-    def __init__(
-        self, name: str, host: str, around: Surroundings, ears: Ears, dice: Random
-    ) -> None:
+    def __init__(self, name: str, host: str, servers: Servers, ears: Ears, dice: Random) -> None:
         self.name = name
         self.dice = dice
         self.memory: Memory | nullcontext[None] = nullcontext()  # the test has pytest's
@@ -57,16 +45,16 @@ class Process:
         self.has_ended = False
         self._is_killed = False
         self.refused: list[str] = []  # what it wanted that is not simulated
-        self.network = around.network
+        self.network = servers.network
         self.sockets = Sockets(host, self.tell)
         self.loop = Loop(self)
         self._main: Task[object] | None = None
         self._exit: SystemExit | None = None
         self._signals: dict[int, Handler] = {}
         self._on_end: Callable[[object, BaseException | None], None] = lambda _result, _error: None
-        self._around = around
+        self._servers = servers
         self._ears = ears
-        self._scheduler = around.scheduler
+        self._scheduler = servers.scheduler
         self._facts: list[world.Fact] = []  # since its last turn
         self._next_turn: Micros | None = None
         self._free_at: Micros = 0  # it may have its next turn then
@@ -232,7 +220,7 @@ class Process:
         raise OutsideTheWorld(f"{self.name} wants {what}: that is outside the simulated world")
 
     def addresses_of(self, name: str, port: int) -> Sequence[str]:
-        addresses = self._around.addresses_of(name, port)
+        addresses = self._servers.addresses_of(name, port)
         if not addresses:
             self.refuse(f"a connection to {name}:{port}")
         return addresses

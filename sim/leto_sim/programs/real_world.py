@@ -72,7 +72,10 @@ class RealWorld:
         try:
             return test(self)
         finally:
-            self._end()
+            self._stop()
+            self._thread.join()
+            self._client.flushdb()
+            self._client.close()
 
     async def _serve(self, listens: Event) -> None:
         loop, over = asyncio.get_running_loop(), asyncio.Event()
@@ -81,9 +84,3 @@ class RealWorld:
         listens.set()
         await over.wait()
         self._proxy.stop()
-
-    def _end(self) -> None:
-        self._stop()
-        self._thread.join()
-        self._client.flushdb()
-        self._client.close()

@@ -18,13 +18,12 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import copy_context
 from functools import partial, update_wrapper
-from importlib.machinery import EXTENSION_SUFFIXES
 from random import Random
 from types import BuiltinMethodType, ModuleType
 from typing import Any, Final, NoReturn, Protocol, TypeAlias
 
 from leto.raft.types import Micros
-from leto_sim.programs.copies import is_standard
+from leto_sim.programs.copies import IN_C, is_standard
 from leto_sim.programs.places import bound_methods, everywhere, method_replaced
 
 _REFUSED: Final = {  # by the interpreter's audit events
@@ -43,7 +42,6 @@ _REFUSED: Final = {  # by the interpreter's audit events
     "subprocess.Popen": "another process",
 }
 _CLOCKS: Final = {"now", "today", "utcnow", "uuid1", "uuid4", "uuid6", "uuid7"}  # and dice
-_IN_C: Final = tuple(EXTENSION_SUFFIXES)
 _NODE: Final = 0x02_00_00_00_00_01  # the network card, for `uuid.uuid1`; a local address
 
 
@@ -228,7 +226,7 @@ def _all_stand_ins() -> Sequence[StandIn]:
             ask = partial(getattr, kind, now.__name__)
             found.append(StandIn(now, lambda _program, *tz, ask=ask: ask()(*tz)))
     for module in list(sys.modules.values()):
-        if not str(getattr(module, "__file__", "")).endswith(_IN_C) or is_standard(module):
+        if not str(getattr(module, "__file__", "")).endswith(IN_C) or is_standard(module):
             continue
         found += [
             StandIn(value, refusing(f"{module.__name__}.{name}, which is written in C"))

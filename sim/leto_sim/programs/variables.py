@@ -4,11 +4,10 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from copy import copy
 from typing import Any, Final, TypeAlias
 
-from leto_sim.programs.copies import Packed, packed, unpacked
+from leto_sim.programs.copies import PLAIN, Packed, packed, unpacked
 
 Owner: TypeAlias = object  # a module, class, object or cell, whose attributes are variables
 
-PLAIN: Final = (bool, int, float, str, bytes, type(None))
 _SEQUENCES: Final = (list, deque)
 _MAPPINGS: Final = (dict, defaultdict, OrderedDict, Counter)
 KINDS: Final = frozenset({*_SEQUENCES, *_MAPPINGS, set, *PLAIN})
