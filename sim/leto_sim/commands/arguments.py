@@ -69,10 +69,9 @@ def add_path(parser: ArgumentParser, flag: str, meaning: str, metavar: str = "FI
     parser.add_argument(flag, type=Path, metavar=metavar, help=meaning)
 
 
-def add_time(parser: ArgumentParser, *, default: float | None) -> None:
-    usual = "" if default is None else f" (default {default:g}s)"
-    told = f"stop after this time, such as 90s or 10m{usual}"
-    parser.add_argument("--time", type=duration, default=default, metavar="T", help=told)
+def add_time(parser: ArgumentParser) -> None:
+    meaning = "stop after this time, such as 90s or 10m"
+    parser.add_argument("--time", type=duration, metavar="T", help=meaning)
 
 
 def add_executor(parser: ArgumentParser) -> None:

@@ -41,7 +41,7 @@ def add_flags(parser: ArgumentParser) -> None:
         help="the first and the last seed",
     )
     shared.add_size(parser)
-    shared.add_time(parser, default=None)
+    shared.add_time(parser)
     shared.add_count(parser, "--jobs", "how many seeds to run at once", 2)
     shared.add_executor(parser)
     shared.add_count(parser, "--maxfail", "stop after this many failed seeds")

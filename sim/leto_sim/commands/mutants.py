@@ -36,7 +36,7 @@ def add_flags(parser: ArgumentParser) -> None:
     add("--only", nargs="+", metavar="ID", help="only these bugs, by id or name")
     add("--level", metavar="LEVEL", help="only the bugs of this level")
     shared.add_path(parser, "--directory", "the folder with the bugs", "FOLDER")
-    shared.add_time(parser, default=None)
+    shared.add_time(parser)
     add(
         "--time-each",
         type=shared.duration,

@@ -19,7 +19,7 @@ from leto_sim.shrinking import shrink
 
 def add_flags(parser: ArgumentParser) -> None:
     shared.add_scenario(parser)
-    shared.add_time(parser, default=None)
+    shared.add_time(parser)
     shared.add_count(parser, "--attempts", "stop after this many runs", 2_000)
     shared.add_path(parser, "--output", "write the scenario to this file")
     shared.add_path(parser, "--pytest", "write a failing test to this file")
