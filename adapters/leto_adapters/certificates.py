@@ -45,7 +45,7 @@ class TlsFiles:
     is_optional: bool = False  # connections without TLS are taken and made, too
 
     def changed_at(self) -> list[int]:
-        """When each of them was last written; nothing while one is missing."""
+        """When each file was last written; an empty list while a file is missing."""
         try:
             files = (self.certificate, self.key, self.authority)
             return [file.stat().st_mtime_ns for file in files]
@@ -71,7 +71,7 @@ class Tls:
         """Read the files again, for the connections to come.
 
         Raises:
-            TlsUnusable: they cannot be used; those that were read before stay in use.
+            TlsUnusable: the files cannot be used; the earlier certificates stay in use.
         """
         files = self._files
         _look_at("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")

@@ -52,19 +52,19 @@ class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
 
     @abstractmethod
     async def _take(self) -> ResultT | None:
-        """Have it; None if others do."""
+        """Take the lease; None if another block holds it."""
 
     @abstractmethod
     async def _keep(self, held: ResultT) -> bool:
-        """Have it for longer; False if others may have had it since."""
+        """Renew the lease; False if another block may have held it meanwhile."""
 
     @abstractmethod
     async def _wait(self) -> None:
-        """Wait until it may be free."""
+        """Wait until the lease may be free."""
 
     @abstractmethod
     async def _give_back(self, *, has_failed: bool) -> None:
-        """Let others have it."""
+        """Release the lease."""
 
     async def __aenter__(self) -> ResultT:
         loop = asyncio.get_running_loop()
@@ -107,7 +107,7 @@ class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
                     self._turn.release()
 
     async def _end(self, *, has_failed: bool) -> None:
-        """Others have it at once; if that cannot be said, they have it when its time is up."""
+        """Release the lease; if that fails, the lease ends when its time is up."""
         with contextlib.suppress(Exception):  # whatever keeps it from being said
             async with asyncio.timeout(self._ttl_s):
                 await self._give_back(has_failed=has_failed)

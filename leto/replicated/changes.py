@@ -38,12 +38,12 @@ class Changes:
         self.is_open = True
 
     def keep(self) -> None:
-        """It has come to its end."""
+        """The command has returned: its changes stay."""
         self.is_open = False
         self._undo.clear()
 
     def take_back(self) -> None:
-        """It has raised: everything is as it was before."""
+        """The command has raised: undo all its changes."""
         while self._undo:
             undo, arguments = self._undo.pop()
             undo(*arguments)

@@ -27,7 +27,7 @@ class Codec:
 
     kind: Type
     encode: Convert  # to plain data; raises NotPlain
-    write: Convert  # the same for what `fit` has returned
+    write: Convert  # like `encode`, for a value that `fit` has returned
     decode: Convert  # and back; raises NotPlain
     fit: Convert  # what a field holds afterwards: as if it had been written and read again
 

@@ -101,7 +101,7 @@ class BoundCommand(Generic[P, R]):
         return cast("Coroutine[Any, Any, R]", ask(self._machine, self._name, arguments, named))
 
     def once(self, call: str, /, *arguments: P.args, **named: P.kwargs) -> Coroutine[Any, Any, R]:
-        """The same under a name of the caller's: another call by that name gets the first result.
+        """Call the command under a name: another call with that name gets the first result.
 
         So a program that has died before it was told the result may call again.
         """

@@ -30,7 +30,7 @@ from leto.replicated.codec import SCALARS, Convert, Structure, Type, origin_of
 EARLIER: Final = 3
 NEWEST: Final = 4
 
-# They are written as their text, and made of it.
+# Values of these types are written as text, and constructed from that text.
 _TEXTS: Final = (
     Decimal,
     Fraction,

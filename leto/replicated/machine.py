@@ -136,7 +136,7 @@ def fields_in(machine: Machine) -> Iterator[tuple[str, Machine, Field]]:
 
 
 def machines_in(machine: Machine) -> Iterator[tuple[str, Machine]]:
-    """It, and all machines in it, with what stands before the names of their commands."""
+    """The machine and all machines in it, each with the prefix of the names of its commands."""
     yield machine.__dict__["_path"], machine
     for name, field in machine.__dict__["_fields"].items():
         if isinstance(field, Part):

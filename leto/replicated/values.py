@@ -101,7 +101,7 @@ def _codec_of(kind: Type, level: int) -> Codec:
         try:
             plain = write(value)
             again = decode(from_bytes(to_bytes(plain)))
-        except Exception as error:  # the same
+        except Exception as error:  # a class may refuse its values in any way
             raise NotPlain(f"{shown(value)} is not of type {named(kind)}: {error}") from error
         if not is_same(value, again):
             part, changed = _first_difference(value, again)

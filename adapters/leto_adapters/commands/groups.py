@@ -167,7 +167,7 @@ class Leader:
 
     @property
     def first_slot(self) -> int:
-        """The first of these."""
+        """The first slot of its group."""
         return slots_in(self.slots).start
 
     def order(self, *words: str | int) -> Reply:

@@ -191,7 +191,7 @@ class Client:
 
     Raises:
         Unreachable: no node answers there, or the node is still starting.
-        Failed: it does not let us in.
+        Failed: the node does not let this client in.
     """
 
     def __init__(self, address: Address, access: Access, within_s: float = ANSWER_WITHIN_S) -> None:
@@ -281,7 +281,7 @@ class Client:
         self._parser.feed(data)
 
     def must(self, *words: str | bytes | int) -> Reply:
-        """The same as `ask`.
+        """Send one command and return its reply, which must not be an error.
 
         Raises:
             Failed: the reply is an error.
@@ -310,7 +310,7 @@ def connect(found: Iterable[Address], access: Access) -> Client:
 
     Raises:
         Unreachable: none does.
-        Failed: it does not let us in.
+        Failed: the node does not let this client in.
     """
     objections: dict[str, list[str]] = {}  # the addresses by the reason
     for address in found:

@@ -1,4 +1,4 @@
-"""The same for programs without asyncio: Flask, Django, threads, trio.
+"""`replicate` for programs without asyncio: Flask, Django, threads, trio.
 
 Responsible for the node's beginning and end. That its commands return when they are done, and locks and jobs are
 ordinary blocks, is known to `leto_adapters.threads`.

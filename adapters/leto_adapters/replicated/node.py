@@ -67,7 +67,7 @@ class Asked(ABC, Generic[MachineT]):
 
     @abstractmethod
     def next_turn(self) -> None:
-        """Have it look at what it was asked."""
+        """Let the node look at the new requests."""
 
     @abstractmethod
     async def _query_once(self, read: Callable[[MachineT], ResultT], policy: ReadPolicy) -> ResultT:
@@ -75,12 +75,12 @@ class Asked(ABC, Generic[MachineT]):
 
     @property
     def is_running(self) -> bool:
-        """Whether it has not ended: then it answers, or waits for a majority."""
+        """Whether the node has not ended: a running node answers, or waits for a majority."""
         return not self._run.done()
 
     @property
     def is_here(self) -> bool:
-        """Whether this is the thread in which it runs."""
+        """Whether the node runs in this thread."""
         return asyncio._get_running_loop() is self._loop  # noqa: SLF001 - None outside of one
 
     def check_process(self) -> None:
@@ -163,7 +163,7 @@ class Asked(ABC, Generic[MachineT]):
         """Wait for something that will not come once the node has ended.
 
         Raises:
-            NodeStopped: it has ended.
+            NodeStopped: the node has ended.
         """
         self._asked.add(future)
         try:

@@ -123,7 +123,7 @@ class Host:
         self._tell(frame(b"A", _NUMBER.pack(stamp_ms), encode_requests([request])))
 
     def restored(self) -> None:
-        """It is another one now: the other process begins anew."""
+        """The machine was restored from a snapshot: the other process begins anew."""
         self._writer.close()
 
     def _do(self, kind: bytes, number: bytes, content: bytes) -> None:
@@ -186,7 +186,7 @@ class Host:
 
 
 class Guest(Asked[Any]):
-    """The node of another process, as this one knows it. It is a `LogAccess` of its calls."""
+    """The node of another process, as this process knows it; also the `LogAccess` of its calls."""
 
     def __init__(
         self, name: str, machine: SharedMachine, run: asyncio.Task[Stop], timeout_s: float | None

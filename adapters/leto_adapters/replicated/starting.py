@@ -108,7 +108,7 @@ def replicate(
         join: the address of any member of a cluster to be admitted to. Or, the same
             for every node, the addresses of all, in a list or with commas between them.
         config: the core's settings: timeouts, when snapshots are taken. While a command works the
-            node hears nobody: what takes longer than an election timeout costs it leadership.
+            node reads no messages: a command that outlasts an election timeout costs its leadership.
         patience_s: how long the cluster that is to be joined may say nothing; None: for ever.
         tls: what the nodes encrypt their connections with; its `reload` reads new certificates.
         advertise: where the others dial it, if that is another address, as behind a map of ports.

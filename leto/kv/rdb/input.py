@@ -240,7 +240,7 @@ def decompress(data: bytes, size: int) -> bytes | None:
 
 
 def decompressing(data: bytes, size: int) -> Generator[list[bytes], None, bytes | None]:
-    """Do the same, with a pause after each `_STEP_BYTES`."""
+    """Decompress as `decompress` does, with a pause after each `_STEP_BYTES`."""
     if size > len(data) * _EXPANSION_MAX:
         return None
     made = bytearray()

@@ -181,7 +181,7 @@ class Cluster:
         if self.network.mail is not None and not host.process.is_over:
             is_taken_in = not host.process.processor.holds_back
             self.network.mail.reached(source, target, message, is_taken_in=is_taken_in)
-        host.process.receive(source, message)  # who has ended hears nothing
+        host.process.receive(source, message)  # a process that has ended ignores the message
 
     def _tell_death(self, dead: Host) -> None:
         """A process that dies takes its links with it, which the other ends notice."""

@@ -111,7 +111,7 @@ class Calls:
         return None if call is None else self._strike_at(call, Moment.BEFORE)
 
     def hears(self, line: Line, data: bytes) -> Iterator[Strike]:
-        """A server sends this. Whoever is struck when a call is committed may end it there."""
+        """A server sends this data; yields the strikes. A strike at a commit may end the call there."""
         line.replies.feed(data)
         for reply in line.replies.take():
             if reply.startswith(_PUSH) or not line.owed:

@@ -254,7 +254,7 @@ class Loop(BaseEventLoop):
         """There are none: `take` is called for each fact."""
 
     def _write_to_self(self) -> None:
-        """`call_soon_threadsafe` comes from this very thread, and wakes nobody."""
+        """`call_soon_threadsafe` comes from this very thread, so no thread has to be woken."""
 
     def _new_task(
         self,
@@ -352,7 +352,7 @@ class Transport(transports.Transport):
         self.protocol.connection_lost(ConnectionResetError(reason) if "reset" in reason else None)
 
     def ended_with_process(self) -> None:
-        """Nobody is told."""
+        """The process has ended: its protocol is not told."""
         self._is_closing = True
 
     def _close(self, *, is_aborted: bool) -> None:

@@ -25,7 +25,7 @@ TURN_US: Final = 10
 
 
 class Ears(Protocol):
-    """It is told what a program says to its servers, and hears, and may step in."""
+    """A listener to all data between a program and its servers, which may step in."""
 
     def sends(self, process: "Process", connection: world.ConnectionId, data: bytes) -> None: ...
 
@@ -149,7 +149,7 @@ class Process:
             self.loop.abandon()
 
     def exit(self) -> None:
-        """It has come to its end; the operating system closes what it left open."""
+        """End the process; the operating system closes the connections that are still open."""
         self.has_ended = True
         for transport in self.loop.connections.values():
             transport.ended_with_process()

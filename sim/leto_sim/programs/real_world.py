@@ -19,7 +19,7 @@ _PATIENCE_S: Final = 60.0
 
 
 class NotEmpty(Exception):
-    """The database holds somebody's keys, which a test would delete."""
+    """The database holds keys already, which a test would delete."""
 
 
 class RealWorld:

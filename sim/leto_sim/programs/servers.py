@@ -118,7 +118,7 @@ class Servers(ClusterView):
         return host if machine is None else machine.name
 
     def kill(self, name: str) -> None:
-        """It dies at once, and is started again after a second."""
+        """The server dies at once, and is started again after a second."""
         machine = self._level.machine(name)
         if machine.process is None:
             return

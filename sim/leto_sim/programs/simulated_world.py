@@ -76,7 +76,7 @@ class Program:
         )
 
     def kill(self) -> None:
-        """It dies at once, with all that it held; it is started again after a second."""
+        """The program dies at once and loses its memory; it is started again after a second."""
         if self.process is not None:
             self.process.kill()
             self.process = None
@@ -84,19 +84,19 @@ class Program:
             self._restart()
 
     def stop(self) -> None:
-        """It is asked to end, as by a deployment: SIGTERM, which kills it if it has no handler."""
+        """Send SIGTERM, as a deployment does; a program without a handler is killed."""
         self.restarts = False
         if self.process is not None and not self.process.signalled(signal.SIGTERM):
             self.kill()
 
     def pause(self) -> None:
-        """It gets no processor; what happens meanwhile waits for it."""
+        """The program gets no processor; its events wait until it is resumed."""
         if self.process is not None:
             self.process.pause()
             self._world.calls.happened(self.name, "stands still")
 
     def resume(self) -> None:
-        """It goes on, late."""
+        """A paused program continues, and handles its events late."""
         if self.process is not None:
             self._world.calls.happened(self.name, "goes on")
             self.process.resume()
@@ -188,7 +188,7 @@ class _Ears:
             self._perform(strike, node)
 
     def _perform(self, strike: Strike, node: str) -> str:
-        """Returns who was killed, if anybody was."""
+        """Returns the name of the killed server or program; empty after a pause."""
         if strike.victim == "pause":
             program = self._world.program(strike.program)
             program.pause()
@@ -320,7 +320,7 @@ class World:
             left_us = max(left_us, _GLANCE_US)
             await sleep(min(left_us, SECOND) / SECOND)
 
-    # --- for whoever runs a test ------------------------------------------------------------
+    # --- for the runner of a test -----------------------------------------------------------
 
     def run(self, test: Main) -> object:
         """Runs `test(world)` on a host of its own, and ends the world. Returns what it returns."""
