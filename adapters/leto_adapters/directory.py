@@ -48,7 +48,8 @@ class DataDirectory:
         try:
             _make(path.resolve())
             self.descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-            self._lock = self._open_lock()
+            flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
+            self._lock = os.open(LOCK_FILE, flags, 0o600, dir_fd=self.descriptor)
         except OSError as error:
             is_file = isinstance(error, FileExistsError)
             reason = "it is a file" if is_file else error.strerror
@@ -71,10 +72,6 @@ class DataDirectory:
         """Leave the directory to others."""
         os.close(self._lock)
         os.close(self.descriptor)
-
-    def _open_lock(self) -> int:
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
-        return os.open(LOCK_FILE, flags, 0o600, dir_fd=self.descriptor)
 
     def _take_lock(self) -> None:
         """The kernel drops the lock with the process, however that ends; the file stays."""

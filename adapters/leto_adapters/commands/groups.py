@@ -112,7 +112,8 @@ class Leaders:
             return max(found, key=lambda leader: leader.first_slot)
         if not leaders or len(leaders) < int(leaders[0].told.get("groups", 1)):
             raise NotYet(f"waiting for a leader in the group of {name}")
-        raise NoSuchMember(name, leaders)
+        names = ", ".join(sorted([member for leader in leaders for member in leader.members]))
+        raise NoSuchMember(f"no node is named '{name}': the members are {names}")
 
     def _ask(self, addresses: Sequence[Address]) -> Information:
         """The INFO of the first of these nodes that knows a leader, or else answers."""
@@ -141,10 +142,6 @@ class Leaders:
 
 class NoSuchMember(Failed):
     """No group has a member of that name."""
-
-    def __init__(self, name: str, leaders: Sequence["Leader"]) -> None:
-        names = ", ".join(sorted([member for leader in leaders for member in leader.members]))
-        super().__init__(f"no node is named '{name}': the members are {names}")
 
 
 @attrs.frozen

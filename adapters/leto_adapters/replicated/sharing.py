@@ -30,6 +30,8 @@ from pathlib import Path
 from struct import Struct
 from typing import Any, Final, TypeVar
 
+import attrs
+
 from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
 from leto.replicated.machine import common_of, twin_of
@@ -89,19 +91,17 @@ def request_in(data: bytes) -> Request:
     return request
 
 
+@attrs.define(eq=False, repr=False)
 class Host:
     """Tells one other process what the machine does, and asks the node on its behalf."""
 
-    def __init__(
-        self, machine: SharedMachine, node: ReplicatedNode[Any], writer: asyncio.StreamWriter
-    ) -> None:
-        self._machine = machine
-        self._node = node
-        self._writer = writer
-        # While the snapshot is on its way: what has to come behind it.
-        self._since: list[bytes] | None = []
-        self._programs: Mapping[str, int | None] | None = None
-        self._telling: asyncio.Task[None] | None = None  # what the node knows
+    _machine: SharedMachine
+    _node: ReplicatedNode[Any]
+    _writer: asyncio.StreamWriter
+    # While the snapshot is on its way: what has to come behind it.
+    _since: list[bytes] | None = attrs.field(factory=list[bytes])
+    _programs: Mapping[str, int | None] | None = None
+    _telling: asyncio.Task[None] | None = None  # what the node knows
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
         """Until one side ends."""
@@ -129,9 +129,6 @@ class Host:
     def _do(self, kind: bytes, number: bytes, content: bytes) -> None:
         program: Program = self._node.program
 
-        def put() -> None:
-            program.put(request_in(content), answered)
-
         def answered(reply: Reply) -> None:
             told = reply.message.encode() if isinstance(reply, ErrorReply) else reply
             mark = b"!" if isinstance(reply, ErrorReply) else b"-" if reply is None else b"="
@@ -144,7 +141,7 @@ class Host:
 
         if kind == b"R":
             self._tell_programs()
-            program.do(put)
+            program.do(lambda: program.put(request_in(content), answered))
         elif number == _FIRST:
             self._telling = asyncio.create_task(self._tell_of_node())
         else:
