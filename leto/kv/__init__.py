@@ -28,7 +28,7 @@ from leto.kv.keys import across, objects, scan, sorting
 from leto.kv.lua import commands as scripting
 from leto.kv.machine import KeyValueMachine, lean
 from leto.kv.requests.blocking import Blocking, has_to_wait, undo_with_expiry
-from leto.kv.requests.effects import dump_in, level_of, may_grow, performed_by, runs_script
+from leto.kv.requests.effects import dump_in, level_of, may_grow, runs_script
 from leto.kv.requests.envelope import (
     AS_USER,
     CHANGE_SETTINGS,
@@ -73,7 +73,6 @@ __all__ = [
     "lean",
     "level_of",
     "may_grow",
-    "performed_by",
     "requests_in",
     "runs_script",
     "subcommand_for",

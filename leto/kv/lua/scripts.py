@@ -207,27 +207,21 @@ class AsUser:
         return self.execute(number, request) if denied is None else denied.error_in_script
 
 
+@attrs.define(eq=False)
 class Running:
     """What a script or function that runs may call."""
 
-    def __init__(
-        self,
-        databases: Databases,
-        number: int,
-        stamp_ms: int,
-        execute: Execute,
-        *,
-        may_write: bool,
-        is_logged: bool,
-    ) -> None:
-        self._databases = databases
-        self._number = number
-        self._stamp_ms = stamp_ms
-        self._may_write = may_write
-        self._execute = execute
-        self.is_logged = is_logged
-        self.call_steps = 0  # of the last command
-        record = databases.script_record
+    _databases: Databases
+    _number: int
+    _stamp_ms: int
+    _execute: Execute
+    _may_write: bool
+    is_logged: bool
+    call_steps: int = 0  # of the last command
+    may_pause: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        record = self._databases.script_record
         self.may_pause = record is not None and record.may_pause
 
     def run(self, run: Callable[..., Ran | Long[Ran]]) -> Reply | Long[Reply]:

@@ -66,42 +66,33 @@ class _Taking:
     is_exhausted: bool = False
 
 
+@attrs.define(eq=False)
 class Storage:
     """The node's log and snapshots on the disk."""
 
-    def __init__(
-        self,
-        lane: DiskLane,
-        log: WriteAheadLog,
-        machine: LoggedMachine,
-        *,
-        turn: Turn,
-        timers: Timers,
-        room: DiskRoom,
-        limits: Limits,
-        tell: Callable[[Event], None],
-        corrupt: Callable[[str], None],
-        restored: Callable[[EntryId], None],
-    ) -> None:
-        self.log = log
-        self.writes_in_flight = 0
-        self.is_restoring = False
-        self.saved_at_ms = turn.unix_ms  # the time of the last snapshot, or of the node's start
-        self.begun_at: Micros | None = None  # the start of the snapshot that is being taken
-        self.took_us: Micros = 0  # the duration of the last snapshot
-        self.sent_count = 0  # snapshots for followers that had missed too much of the log
-        self._lane = lane
-        self._machine = machine
-        self._turn = turn
-        self._room = room
-        self._limits = limits
-        self._tell = tell
-        self._corrupt = corrupt
-        self._restored = restored
-        self._taking: _Taking | None = None
-        self._read_back = ReadBack()
-        self._timers = timers
-        self._next_chunk = Alarm(timers, self._take_some)
+    _lane: DiskLane
+    log: WriteAheadLog
+    _machine: LoggedMachine
+    _turn: Turn
+    _timers: Timers
+    _room: DiskRoom
+    _limits: Limits
+    _tell: Callable[[Event], None]
+    _corrupt: Callable[[str], None]
+    _restored: Callable[[EntryId], None]
+    writes_in_flight: int = 0
+    is_restoring: bool = False
+    saved_at_ms: int = 0  # the time of the last snapshot, or of the node's start
+    begun_at: Micros | None = None  # the start of the snapshot that is being taken
+    took_us: Micros = 0  # the duration of the last snapshot
+    sent_count: int = 0  # snapshots for followers that had missed too much of the log
+    _taking: _Taking | None = None
+    _read_back: ReadBack = attrs.field(factory=ReadBack)
+    _next_chunk: Alarm = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.saved_at_ms = self._turn.unix_ms
+        self._next_chunk = Alarm(self._timers, self._take_some)
 
     # --- the log -----------------------------------------------------------------
 

@@ -89,7 +89,6 @@ class ListRequests:
         self._lists = lists
         self._rng = rng
         self._is_waiting = False  # for an answer
-        self._is_watching = False
 
     def connected(self, _address: str) -> None:
         self._is_waiting = False
