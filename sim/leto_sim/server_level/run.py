@@ -291,10 +291,15 @@ class ServerLevelRun(Run):
 
     def _return_to_silence(self, name: str) -> None:
         """A node comes back by a snapshot, or restarts alone, and no later entry helps it."""
-        shift, nemesis = self._applications.begin_shift(self, [name]), self.nemesis
+        shifts, nemesis = (
+            [self._applications.begin_shift(self, [name]) for _ in range(2)],
+            self.nemesis,
+        )
         self.pause()
         if self._cut_off(name):
-            shift.supply()
+            for shift in shifts:
+                shift.supply()
+            self._run_for(self._scenario.limits.reply_within_us + SECOND)  # no write waits there
             for number in range(min(self._scenario.config.trailing_entries, _TRAILING_MAX) + 1):
                 self._answer_at(nemesis.pick(LEADER) or name, (*_RULE, b"~%d" % number))
             self._answer_at(nemesis.pick(LEADER) or name, (b"SAVE",))

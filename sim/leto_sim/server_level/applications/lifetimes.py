@@ -35,6 +35,10 @@ class _Key:
     asked_us: Micros
     told_us: Micros
 
+    @property
+    def end_us(self) -> Micros:
+        return self.told_us + self.life_us
+
 
 class Lifetimes:
     """The latest keys of all clients."""
@@ -60,6 +64,9 @@ class LifetimeRequests:
         asked_us = self._all.now()
         if self._all.keys and self._rng.random() < self._reads:
             key = self._rng.choice(self._all.keys)
+            ended = [one for one in self._all.keys if one.end_us + _SLACK_US < asked_us]
+            last = max(ended, key=lambda one: one.end_us, default=key)  # the likeliest to be late
+            key = self._rng.choice((key, last))
             look = (*self._rng.choice(_LOOKS), key.name)
             return [Question(look, partial(self._read, key, look, asked_us))]
         return [self._write(asked_us) for _ in range(_AT_ONCE)]
@@ -80,7 +87,7 @@ class LifetimeRequests:
             return
         slack_us = key.life_us // _SLEWED + _SLACK_US
         early_us = key.asked_us + key.life_us - self._all.now()
-        late_us = asked_us - key.told_us - key.life_us
+        late_us = asked_us - key.end_us
         if (late_us if reply else early_us) > slack_us:
             when = (
                 f"there {duration(late_us)} late" if reply else f"gone {duration(early_us)} early"

@@ -163,15 +163,17 @@ class Applications:
         world.wait(
             lambda: all(shift.has_ended for shift in self._shifts), "a listener is not answered"
         )
+        for shift in self._shifts:  # before a write can wake their workers
+            shift.judge(self._answered.__contains__)
         while self._shifts:
-            self._shifts.pop().judge(self._answered.__contains__)
+            self._shifts.pop().judge(self._answered.__contains__, deletes=True)
 
     def judge(self, world: World) -> None:
         """To be called when all clients have left; where a quorum was given up, much may be lost."""
         cluster, workload = self._cluster, self._workload
         if cluster.promises.has_forced:
             return
-        if workload.expiries and cluster.scenario.keeps_time:
+        if workload.anything and cluster.scenario.keeps_time:
             self._watch_expiry(world)
         for name in world.names if workload.anything else ():
             rng = stream(cluster.scenario.seed, "errands", f"any-{name}")

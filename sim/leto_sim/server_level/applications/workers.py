@@ -248,10 +248,13 @@ class Shift:
     def has_ended(self) -> bool:
         return self._listener.has_heard_all
 
-    def judge(self, was_sent: Callable[[bytes], bool]) -> None:
-        """`was_sent`: a node has told somebody of that job, who may have left by then."""
+    def judge(self, was_sent: Callable[[bytes], bool], *, deletes: bool = False) -> None:
+        """`was_sent`: a node has told somebody of that job, who may have left by then.
+
+        `deletes`: judge the reader of the stream, by deleting the stream.
+        """
         looks = 1
-        while (fault := self._look(was_sent)) is not None:
+        while (fault := (self._look_at_reader() if deletes else self._look(was_sent))) is not None:
             if looks == _LOOKS:
                 raise fault
             looks += 1
@@ -290,7 +293,10 @@ class Shift:
         if wrong:
             what = f"jobs were told to workers or are there {wrong} times, beside {held}"
             return PropertyViolated(POPPED_ONCE, what)
-        if self._reader is not None and self._reader.waits:  # last: a write may wake workers
+        return None
+
+    def _look_at_reader(self) -> PropertyViolated | None:
+        if self._reader is not None and self._reader.waits:
             self._world.answer_to((b"DEL", self._stream))
             return PropertyViolated(
                 WOKEN, f"{self._stream!r} is deleted, and XREADGROUP still waits"
