@@ -35,8 +35,9 @@ def slot_of(key: bytes) -> int:
 
 def _tag_of(key: bytes) -> bytes:
     """The text between the first `{` and the next `}`; empty if there is none."""
-    tag, closing, _ = key.partition(b"{")[2].partition(b"}")
-    return tag if closing else b""
+    start = key.find(b"{") + 1
+    end = key.find(b"}", start)
+    return key[start:end] if 0 < start < end else b""
 
 
 def first_session_id(first_slot: int) -> int:

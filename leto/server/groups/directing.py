@@ -63,8 +63,9 @@ class Directing:
         if table is None:
             self._count(name, requests[0])
             return True
-        for request in requests:  # noqa: SIM110 - a generator takes longer than the check
-            if not table.serves(slot_in(request)):
+        has_one = name not in self._with_several_keys
+        for request in requests:
+            if not table.serves(slot_of(request[1]) if has_one else slot_in(request)):
                 return False
         return True
 
