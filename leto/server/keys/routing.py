@@ -138,7 +138,7 @@ class Router(Commands):
         self._directing = groups.directing
         self._passing = groups.passing
         self._long_writes = LongWrites(host, log)
-        self.through_leader = ThroughLeader(host, log)
+        self.through_leader = ThroughLeader(host, log, groups.passing)
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Serve requests that have come together, in order."""

@@ -15,8 +15,9 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from leto.kv.outcomes import has_script
-from leto.resp import Reply, Request, encode_requests
+from leto.resp import ErrorReply, Reply, Request, encode_requests
 from leto.server.clients.connections import ClientConnection
+from leto.server.groups.passing import Passing
 from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import Log
@@ -31,12 +32,14 @@ Answer: TypeAlias = Callable[[Reply], None]
 _READ: Final = b"READ"
 _WRITE: Final = b"WRITE"
 _WHOLE: Final = 1 << 62
+_GROUP_UNKNOWN: Final = ErrorReply("CLUSTERDOWN the key has moved to a new group, not applied")
 
 
 class ThroughLeader:
     """Passes clients' requests on to the leader, one at a time for each connection."""
 
-    def __init__(self, host: Host, log: Log) -> None:
+    def __init__(self, host: Host, log: Log, passing: Passing) -> None:
+        self._passing = passing
         self._turn = host.turn
         self._batches = log.batches
         self._reads = log.reads
@@ -79,7 +82,8 @@ class ThroughLeader:
         request, slot = waiting[0]
 
         def answered(reply: Reply) -> None:
-            slot.answer(reply)
+            # This node has not heard of the division, so it cannot pass the request on.
+            slot.answer(_GROUP_UNKNOWN if self._passing.takes(connection, reply) else reply)
             waiting.popleft()
             while waiting and waiting[0][1].encoded is not None:
                 waiting.popleft()  # the deadline has answered it

@@ -6,7 +6,7 @@ from leto.kv.groups.table import CROSS_SLOT
 from leto.resp import OK, Double, ErrorReply, Simple
 from leto.server import WriteMode
 from leto.server.log import errors
-from leto.server.world import Port
+from leto.server.world import DiskRoomMeasured, Port
 
 QUEUED = Simple("QUEUED")
 
@@ -235,3 +235,20 @@ def test_a_client_does_not_wait_for_ever_on_a_connection_that_is_lost_in_silence
     world.run(within_ms)
 
     assert [errors.UNKNOWN] == client.received()
+
+
+def test_a_node_with_a_full_disk_does_not_return_the_moved_of_its_leader(undivided, world):
+    leader = undivided.leader
+    full = next(machine for machine in undivided.old if machine is not leader)
+    full.tell(DiskRoomMeasured(0))
+    world.run(100)
+    undivided.order()
+    world.step_until(lambda: leader.node.status.machine.groups is not None)
+    for machine in undivided.new:
+        machine.server = None
+    for machine in undivided.new:
+        machine.kill()
+    world.run(2_000)
+
+    assert b"stays" == undivided.ask(full, "GET b")
+    assert undivided.ask(full, "GET a").message.startswith("CLUSTERDOWN")
