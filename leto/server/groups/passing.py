@@ -361,7 +361,7 @@ class Passing:
 
     def take_refused(self, client: ClientConnection, slot: Slot, replies: Sequence[Reply]) -> bool:
         """Pass on the requests of a slot that were under way when the group divided; False if there are none."""
-        table = self._machine.groups
+        table = self.neighbours.table or self._machine.groups  # news may come before the entry
         if slot in self._refused:
             return True  # a read was done again with a later write
         if table is None or slot.then not in {None, unchanged}:

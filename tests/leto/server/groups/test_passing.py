@@ -3,8 +3,9 @@
 import pytest
 
 from leto.kv.groups.table import CROSS_SLOT
-from leto.resp import OK, Double, ErrorReply, Simple
+from leto.resp import OK, Double, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
+from leto.server.groups.neighbours import tell_request
 from leto.server.log import errors
 from leto.server.world import DiskRoomMeasured, Port
 
@@ -252,3 +253,21 @@ def test_a_node_with_a_full_disk_does_not_return_the_moved_of_its_leader(undivid
 
     assert b"stays" == undivided.ask(full, "GET b")
     assert undivided.ask(full, "GET a").message.startswith("CLUSTERDOWN")
+
+
+def test_a_waiting_client_is_passed_on_if_the_news_comes_before_the_entry(with_learners, world):
+    cluster = with_learners(WriteMode.FORWARD)
+    leader = cluster.leader
+    slow = next(machine for machine in cluster.old if machine is not leader)
+    waiting = world.client(slow)
+    waiting.send("BLPOP d 0")
+    slow.holds_disk = True
+    assert OK == cluster.ask(leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    world.run(100)
+    table = leader.node.status.machine.groups
+
+    world.client(slow).send_raw(encode_request(tell_request(table.us, table.rows)))
+    assert 1 == cluster.ask(cluster.new_leader, "RPUSH d job")
+    world.run(200)
+
+    assert [(b"d", b"job")] == waiting.received()
