@@ -7,7 +7,7 @@ from leto.raft.types import EntryId
 from leto.server import WriteMode
 from leto_sim.checkers import Checkers
 from leto_sim.command_line import main
-from leto_sim.faults import CutPower, PlannedServerFault
+from leto_sim.faults import Crash, CutPower, PlannedServerFault, TypeCommand
 from leto_sim.levels import level_named
 from leto_sim.result import PropertyViolated
 from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
@@ -45,6 +45,15 @@ def test_a_node_moves_twice_when_its_new_group_divides():
     result = run_with(Division(nodes=(0, 1)), Division(first_slot=12_000, nodes=(1,)))
 
     assert 3 == result.sometimes["node moved"]
+
+
+def test_a_node_that_is_given_up_comes_back_empty_and_joins_the_new_group():
+    sleeps = Cue(moment=Moment.WRITTEN, faults=(PlannedServerFault(0, Crash(3, 500_000)),))
+    leave = PlannedServerFault(0, TypeCommand(("LEAVE", "id4")))
+
+    result = run_with(Division(cues=(sleeps, Cue(moment=Moment.SWEEPING, faults=(leave,)))))
+
+    assert (2, 1) == (result.sometimes["node moved"], result.sometimes["joined new group"])
 
 
 @pytest.mark.parametrize("index, is_common", [(10, True), (11, False)])
