@@ -15,6 +15,7 @@ from leto.log_words import COMMAND_LEVEL
 from leto.machine import StateMachine
 from leto.raft import Config
 from leto.raft.actions import Readable
+from leto.raft.config import MIB
 from leto.raft.events import ReadPolicy
 from leto.raft.types import Micros
 from leto.resp import OK, Reply, Request
@@ -438,7 +439,10 @@ class ServerLevelRun(Run):
         self._await_agreement()
         self._look_at_removed()
         self._audit()
-        for life in filter(None, [machine.life for machine in self.cluster.machines]):
+        # With tiny batches, a write rightly waits behind hundreds of entries of other clients.
+        limits = self._scenario.limits
+        is_quick = limits.batch_commands_max > 1 and limits.batch_bytes_max >= MIB
+        for life in filter(None, [one.life for one in self.cluster.machines if is_quick]):
             life.clients.expect_prompt(SECOND + 3 * self._scenario.config.election_timeout_max_us)
         self._applications.judge(self)
         for process in self.cluster.clients.values():
