@@ -38,6 +38,19 @@ async function push() {
   await sendUntilStopped((number, id) => cluster.rpush(`list:${number % LISTS}`, id), () => cluster.refreshSlotsCache());
 }
 
+// After a broken connection, a worker reports a finished job again. Without this repeat, BullMQ would run the job again.
+// If the first report was done, the second one finds no lock. Only that error is dropped: at a first try, it still counts.
+function excuseRepeats(worker) {
+  const retry = worker.retryIfFailed.bind(worker);
+  worker.retryIfFailed = (send, options) => {
+    let tries = 0;
+    const once = () => send().catch((error) => {
+      if (tries++ === 0 || !error.message.startsWith("Missing lock")) throw error;
+    });
+    return retry(once, options);
+  };
+}
+
 // One queue stays in the old group, and one moves. A line ["done", id] follows each job that the worker has done.
 async function work() {
   const { Queue, Worker } = load("bullmq");
@@ -47,6 +60,7 @@ async function work() {
   for (const name of names) {
     const options = { connection, lockDuration: 5000, stalledInterval: 2000, runRetryDelay: 100 };
     const worker = new Worker(name, async (job) => tell("done", job.name), options);
+    excuseRepeats(worker);
     worker.on("error", (error) => tell("worker", error.message, 0));
   }
   await Promise.all(queues.map((queue) => queue.on("error", () => {}).waitUntilReady()));

@@ -2,7 +2,7 @@
 
 Six nodes hold 200,000 keys of every type. In each round, `leto divide` makes two groups of them, while four clients write:
 redis-py's RedisCluster, ioredis's Cluster, BullMQ, and a plain redis-py client at one node. The clients follow MOVED, and repeat
-nothing else. In every second round, the leader is killed during the division. Afterwards each acknowledged write must be there
+nothing else, except that BullMQ's worker repeats its commands after a broken connection. In every second round, the leader is killed during the division. Afterwards each acknowledged write must be there
 once, and each of the 200,000 keys must be unchanged. Needs `npm ci --prefix tests/applications`.
 
 With `--writes`, the command measures the processor time of a SET instead, with one group and with two. It calculates how many
