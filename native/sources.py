@@ -78,6 +78,7 @@ _AS_WRITTEN: Final = (
     "groups/weighing.py",
     "keys/*_command*.py",
     "keys/backups.py",
+    "keys/declarations.py",
     "keys/subscriptions.py",
     "keys/tracking.py",
     "keys/transactions.py",

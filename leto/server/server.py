@@ -11,6 +11,7 @@ from leto.raft.types import Dice, Micros
 from leto.server.admin.door import AdminDoor
 from leto.server.host.host import Host
 from leto.server.inner_server import InnerServer
+from leto.server.keys import declarations  # noqa: F401 - completes the table of commands
 from leto.server.log.applier import ShowAnswer
 from leto.server.log.log import Log
 from leto.server.log.machine import LoggedMachine

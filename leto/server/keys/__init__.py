@@ -2,7 +2,7 @@
 
 Reading order:
 
-- `door` (connects all of these), `key_clients` (the connections), `routing` (sends each request to the log or the state
+- `declarations` (the commands), `door` (connects all of these), `key_clients` (the connections), `routing` (sends each request to the log or the state
   machine), `transactions`, `waiting` (BLPOP and similar commands), `tracking` (client-side caches), `long_writes`,
   `through_leader` (serves clients while the disk of this node is full)
 - `gate` (CLIENT PAUSE and MONITOR), `client_command` (the subcommands of CLIENT for these), `slow_commands` and

@@ -7,7 +7,7 @@ hashes. So no password gets into the log, not even one that was typed in the pla
 from collections.abc import Iterable
 from typing import Final
 
-from leto.kv import CHANGE_USERS, CommandGroup, Kind, errors, help_or_error
+from leto.kv import CHANGE_USERS, errors, help_or_error
 from leto.kv.commands.categories import CATEGORIES, commands_in
 from leto.kv.commands.table import find_command
 from leto.kv.errors import PATTERN_TOO_LONG
@@ -29,26 +29,6 @@ from leto.server.clients.connections import ClientConnection, Serve
 from leto.server.host.randomness import Secrets
 from leto.server.host.timers import Timers
 from leto.server.keys.routing import Router
-
-command = CommandGroup("server", kind=Kind.SERVER)
-command(
-    "ACL",
-    "noscript loading stale no_multi; 6.0.0",
-    "Manage users and their permissions",
-    differs="Leto replicates users like keys, so LOAD and SAVE have no file. LOG shows what this node has refused.",
-)
-command("ACL CAT [category]", "6.0.0", "List the categories, or the commands of one")
-command("ACL DELUSER username ...", "admin; 6.0.0", "Delete users")
-command("ACL DRYRUN username command [arg ...]", "admin; 7.0.0", "Tell if a user may run a command")
-command("ACL GENPASS [bits]", "6.0.0", "Generate a random password")
-command("ACL GETUSER username", "admin; 6.0.0", "Return the rules of a user")
-command("ACL LIST", "admin; 6.0.0", "List all users with their rules")
-command("ACL LOAD", "admin; 6.0.0", "Load users from a file")
-command("ACL LOG [count | RESET]", "admin; 6.0.0", "List what this node has refused")
-command("ACL SAVE", "admin; 6.0.0", "Save users to a file")
-command("ACL SETUSER username [rule ...]", "admin; 6.0.0", "Create a user or change its rules")
-command("ACL USERS", "admin; 6.0.0", "List the names of all users")
-command("ACL WHOAMI", "6.0.0", "Return the name of the connection's user")
 
 _PASSWORD_BITS: Final = 256
 _PASSWORD_BITS_MAX: Final = 4096

@@ -7,35 +7,10 @@ CONFIG SET has turned them on.
 from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 
-from leto.kv import Command, CommandGroup, Kind, subcommand_for
+from leto.kv import Command, subcommand_for
 from leto.kv.errors import wrong_arity
 from leto.resp import OK, ErrorReply, Reply, Request, Verbatim, parse_integer
 from leto.server.keys.slow_commands import SlowCommands
-
-command = CommandGroup("server", kind=Kind.SERVER)
-command(
-    "SLOWLOG",
-    "admin loading stale; 2.2.12",
-    "Manage the log of slow commands",
-    differs="Off by default: turn it on with `CONFIG SET slowlog-log-slower-than`. The times include the time that the client waited for other nodes.",
-)
-command("SLOWLOG GET [count]", "2.2.12", "Return slow commands")
-command("SLOWLOG LEN", "2.2.12", "Count slow commands")
-command("SLOWLOG RESET", "2.2.12", "Forget slow commands")
-command(
-    "LATENCY",
-    "admin noscript loading stale; 2.8.13",
-    "Report latencies",
-    differs="Off by default: turn it on with `CONFIG SET latency-monitor-threshold`. The only event is `command`.",
-)
-command("LATENCY DOCTOR", "2.8.13", "Describe latencies in words")
-command("LATENCY GRAPH event", "2.8.13", "Draw the latencies of an event")
-command("LATENCY HISTOGRAM [command ...]", "7.0.0", "Return the latency distribution of commands")
-command("LATENCY HISTORY event", "2.8.13", "Return the latencies of an event")
-command("LATENCY LATEST", "2.8.13", "Return the latest latency of each event")
-command("LATENCY RESET [event ...]", "2.8.13", "Forget the latencies of events")
-command("MODULE", "admin noscript; 4.0.0", "Manage modules", differs="Leto has no modules.")
-command("MODULE LIST", "4.0.0", "List modules")
 
 Answer: TypeAlias = Callable[[SlowCommands, Request], Reply]
 

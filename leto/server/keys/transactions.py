@@ -16,7 +16,6 @@ from leto.kv import (
     DATABASE_COUNT,
     TRANSACTION,
     WATCH,
-    CommandGroup,
     Kind,
     in_database,
     lean,
@@ -36,18 +35,6 @@ from leto.server.log import errors
 from leto.server.log.objections import Objections
 from leto.server.log.slots import unchanged
 from leto.steps import ELEMENTS_AT_ONCE, Steps
-
-command = CommandGroup("transactions", kind=Kind.CONNECTION)
-command("MULTI", "noscript loading stale fast allow_busy; 1.2.0", "Begin a transaction")
-command("EXEC", "noscript loading stale; 1.2.0", "Perform a transaction")
-command("DISCARD", "noscript loading stale fast allow_busy; 2.0.0", "Cancel a transaction")
-command(
-    "WATCH key ...",
-    "noscript loading stale fast allow_busy; RO; 2.2.0",
-    "Make the next transaction depend on keys",
-    differs="A key that has its old value and expiry time again counts as unchanged.",
-)
-command("UNWATCH", "noscript loading stale fast allow_busy; 2.2.0", "Forget all watched keys")
 
 _NESTED: Final = ErrorReply("ERR MULTI calls can not be nested")
 _EXEC_ALONE: Final = ErrorReply("ERR EXEC without MULTI")

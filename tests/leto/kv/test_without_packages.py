@@ -50,3 +50,14 @@ assert not any(isinstance(one, KeyValueMachine) for one in gc.get_objects())
 assert "lupa" not in sys.modules
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_the_table_of_commands_is_complete_without_the_door_for_keys():
+    program = """
+import leto.server
+from leto.kv import COMMANDS
+names = [command.name for command in COMMANDS]
+import leto.server.keys.door
+assert "multi" in names and names == [command.name for command in COMMANDS]
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
-import leto.server.keys.door  # noqa: F401 - declares the commands of connections, users and nodes
 from leto.kv import COMMANDS, Command, Kind
 from leto.resp import ErrorReply, Reply, Request
 from leto_sim.server_level.applications.grammar import Form, Words, forms
