@@ -8,6 +8,7 @@ the functions here compute with.
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from operator import itemgetter
 from typing import Final, TypeAlias
 
@@ -147,6 +148,7 @@ class _Options:
 
 
 _CHOICES: Final = {b"BYSCORE": 0, b"BYLEX": 0, b"REV": 0, b"LIMIT": 2}
+_OLD_OPTIONS: Final = {b"LIMIT": 2, b"WITHSCORES": 0}
 
 
 @command(
@@ -160,53 +162,33 @@ def zrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Lo
 
 @command(
     "ZREVRANGE key start stop [WITHSCORES]", "readonly; 1.2.0", "Return members, highest first"
-)
-def zrevrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _range(keyspace, arguments, _Options(is_reverse=True))
-
-
+).given(partial(_Options, is_reverse=True))
 @command(
     "ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]",
     "readonly; 1.0.5",
     "Return a range by scores",
-)
-def zrangebyscore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _range(keyspace, arguments, _Options(_BY_SCORE))
-
-
+).given(partial(_Options, _BY_SCORE))
 @command(
     "ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]",
     "readonly; 2.2.0",
     "Return a range by scores, highest first",
-)
-def zrevrangebyscore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _range(keyspace, arguments, _Options(_BY_SCORE, is_reverse=True))
-
-
+).given(partial(_Options, _BY_SCORE, is_reverse=True))
 @command(
     "ZRANGEBYLEX key min max [LIMIT offset count]", "readonly; 2.8.9", "Return a range by names"
-)
-def zrangebylex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _range(keyspace, arguments, _Options(_BY_NAME))
-
-
+).given(partial(_Options, _BY_NAME))
 @command(
     "ZREVRANGEBYLEX key max min [LIMIT offset count]",
     "readonly; 2.8.9",
     "Return a range by names, last first",
-)
-def zrevrangebylex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    return _range(keyspace, arguments, _Options(_BY_NAME, is_reverse=True))
-
-
-_OLD_OPTIONS: Final = {b"LIMIT": 2, b"WITHSCORES": 0}
+).given(partial(_Options, _BY_NAME, is_reverse=True))
+def older_range(
+    new_options: Callable[[], _Options], keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Long[Reply]:
+    return _range(keyspace, arguments, new_options(), _OLD_OPTIONS)
 
 
 def _range(
-    keyspace: Keyspace,
-    arguments: Request,
-    options: _Options,
-    known: Mapping[bytes, int] = _OLD_OPTIONS,
+    keyspace: Keyspace, arguments: Request, options: _Options, known: Mapping[bytes, int]
 ) -> Reply | Long[Reply]:
     found = _entries(keyspace, options, arguments[1:], known)
     return list_members(keyspace, *found, with_scores=options.with_scores)
