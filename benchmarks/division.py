@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import count
@@ -350,33 +350,30 @@ def measure_writes(parent: Path | None, *, rounds: int, leto: Path | None) -> Wr
     with (
         scratch_directory(parent) as first,
         scratch_directory(parent) as second,
-        three_nodes(first, leto=leto) as whole,
+        three_nodes(first, *FORWARD, leto=leto) as whole,
         six_nodes(second, leto) as (old, new),
     ):
         divide(old, new, "--slot", "8192")
-        asks: list[Callable[[], float]] = [
-            lambda: _bearable_per_s({"b": whole}),
-            lambda: _bearable_per_s({"b": old, "a": new}),
-        ]
-        in_turns = [[ask() for ask in asks] for _ in range(rounds)]
-    one_group, two_groups = map(middle, zip(*in_turns, strict=True))
-    return Writes(one_group=one_group, two_groups=two_groups)
+        asked = ((whole, "b"), (old, "b"), (new, "a"))
+        in_turns = [[_bearable_per_s(*one) for one in asked] for _ in range(rounds)]
+    one_group, *of_two = map(middle, zip(*in_turns, strict=True))
+    return Writes(one_group=one_group, two_groups=2 * min(of_two))  # the slower group is the limit
 
 
-def _bearable_per_s(groups: dict[str, Cluster], requests: int = 40_000) -> float:
-    """Let 50 clients write at the leader of each group, to keys with a hash tag that the group owns.
+def _bearable_per_s(group: Cluster, tag: str, requests: int = 40_000) -> float:
+    """Let 50 clients write at the leader of a group, to keys with a hash tag that the group owns.
 
     The groups are asked one after the other: on machines of their own they would not take processors from each other.
     """
-    nodes = [node for group in groups.values() for node in group.nodes]
-    before = [node.program.processor_s() for node in nodes]
-    for tag, group in groups.items():
-        command = [installed("redis-benchmark"), "-h", HOST, "-p", str(group.leader.port), "-q"]
-        command += ["-c", "50", "-n", str(requests), "-r", "100000"]
-        command += ["SET", f"{{{tag}}}:__rand_int__", "x" * 64]
-        subprocess.run(command, check=True, capture_output=True)
-    used = [node.program.processor_s() - then for node, then in zip(nodes, before, strict=True)]
-    return requests * len(groups) / max(used)
+    command = [installed("redis-benchmark"), "-h", HOST, "-p", str(group.leader.port), "-q"]
+    command += ["-c", "50", "-n", str(requests), "-r", "100000"]
+    command += ["SET", f"{{{tag}}}:__rand_int__", "x" * 64]
+    before = [node.program.processor_s() for node in group.nodes]
+    subprocess.run(command, check=True, capture_output=True)
+    used = [
+        node.program.processor_s() - then for node, then in zip(group.nodes, before, strict=True)
+    ]
+    return requests / max(used)
 
 
 def main() -> int:
