@@ -125,7 +125,7 @@ class Description:
         listed = " and ".join(names)
         waits = f"the division waits for {listed}, and the log grows until then: start {listed}."
         if self._machine.stored_groups.awaited_slot is None:
-            return f"{waits} If {names[0]} is lost for good, send LEAVE {names[0]} to both groups"
+            return f"{waits} If {names[0]} is lost for good, send LEAVE {names[0]} to the new group"
         return (
             f"{waits} The slots of the new group are not served until a majority of its nodes runs. Only if"
             " all of them are lost for good: RAFT DIVIDE CANCEL"
