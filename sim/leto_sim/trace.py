@@ -272,6 +272,9 @@ _EVENTS: Final[dict[type[Event], Callable[..., str]]] = {
         f"forced #{e.request_id} on {', '.join(map(name_of, e.survivors))}"
     ),
     events.PeerGone: lambda e, name_of: f"{name_of(e.node_id)} is gone",
+    events.Divided: lambda e, _: (
+        f"applied {e.index}, which makes this node a voter of a new cluster"
+    ),
     events.DiskRoomChanged: lambda e, _: "disk has room" if e.has_room else "disk is full",
     events.SnapshotRequested: lambda e, _: f"snapshot requested #{e.request_id}",
     events.SnapshotTaken: lambda e, _: f"snapshot taken {e.last_included}",
