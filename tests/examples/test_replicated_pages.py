@@ -56,12 +56,24 @@ def test_three_hosts_count_together(how_to, tmp_path):
         )
         for name, address in zip("abc", addresses, strict=True)
     ]
-    said = [host.stdout.readline() for host in hosts]
-    for host in hosts:
-        host.kill()
-        host.communicate()
+    try:
+        # A host sells once a second, so a fast host may sell twice before a slow host begins.
+        sold = [[next_sale(host)] for host in hosts]
+        highest = max(sales[0] for sales in sold)
+        for host, sales in zip(hosts, sold, strict=True):
+            while sales[-1] < highest:
+                sales.append(next_sale(host))
+    finally:
+        for host in hosts:
+            host.kill()
+            host.communicate()
 
-    assert ["sold 1\n", "sold 2\n", "sold 3\n"] == sorted(said)
+    counted = sorted(sale for sales in sold for sale in sales if sale <= highest)
+    assert list(range(1, highest + 1)) == counted
+
+
+def next_sale(host):
+    return int(host.stdout.readline().removeprefix("sold "))
 
 
 def test_what_is_ready_to_use_works(how_to, tmp_path, address):
