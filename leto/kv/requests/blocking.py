@@ -61,11 +61,6 @@ class Blocking:
     group: bytes | None = None  # of a stream, if its entries are shared out
 
     @property
-    def gives_back(self) -> bool:
-        """Whether nothing is lost with a client that has left: see `undo`."""
-        return self.takes_nothing or self.name.endswith(b"MPOP")
-
-    @property
     def only_reads(self) -> bool:
         """Whether an attempt changes nothing, so that it can be repeated."""
         return self.takes_nothing and self.group is None

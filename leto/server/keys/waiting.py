@@ -10,7 +10,7 @@ them, by waiting for a moment before its own attempt.
 
 Invariants:
     1. Every waiting client gets one answer: an element; null when its time is up; or an error when this node stops, does not
-       take writes any more, or has given the key to another group.
+       take writes any more, or has given the key to another group. If an attempt stays undecided, the answer is UNKNOWN.
     2. If a client has disconnected when its attempt takes an element, the element is put back at its end of the list, and
        the next client gets it. The key keeps its expiry. (BLMOVE has moved the element: it stays there.)
 """
@@ -107,8 +107,9 @@ class Waiter(BlockedSlot):
         elif self.verdict is None:
             self.verdict = verdict
             self.alarm.set_in(self.waiting.patience_us)
-        else:  # an element that the attempt still takes is put back, except after BLMOVE
-            self.waiting.answer(self, self.verdict if self.blocking.gives_back else self.late)
+        else:
+            # Null would promise that nothing was taken, but this node may die before it has put the element back.
+            self.waiting.answer(self, self.verdict if self.blocking.only_reads else self.late)
 
 
 class Attempt(WriteSlot):

@@ -1,14 +1,13 @@
 """Clients of a cluster that divides. The keys of each transaction and script have one hash tag."""
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from random import Random
 from typing import Final
 
 import attrs
 
-from leto.raft.types import Micros
 from leto.resp import Reply
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.lists import Lists, Steps
@@ -86,8 +85,6 @@ class Worker:
 
     _jobs: Jobs
     _rng: Random
-    _now: Callable[[], Micros]
-    _patience_us: Micros  # of a node, for a pop that is in the log when the client's time is up
     is_over: bool = False
     _is_waiting: bool = False
 
@@ -97,8 +94,7 @@ class Worker:
         self._is_waiting, key = True, self._rng.choice(QUEUES)
         if self._rng.random() < _HALF:
             wait_us = self._rng.choice(_WAITS_US)
-            popped = partial(self._popped, self._now() + wait_us + self._patience_us)
-            return [Question((b"BLPOP", key, b"%.3f" % (wait_us / SECOND)), popped)]
+            return [Question((b"BLPOP", key, b"%.3f" % (wait_us / SECOND)), self._popped)]
         self._jobs.count += 1
         job = b"job%d" % self._jobs.count
         return [Question((b"RPUSH", key, job), partial(self._pushed, job))]
@@ -108,13 +104,10 @@ class Worker:
         if fate is not Fate.UNKNOWN:
             (self._jobs.refused if fate is Fate.REFUSED else self._jobs.pushed).append(job)
 
-    def _popped(self, given_up_at: Micros, reply: Reply) -> None:
-        """A node that has given up its pop answers null, and puts the job back unless it dies."""
+    def _popped(self, reply: Reply) -> None:
         self._is_waiting = False
         self._jobs.popped += jobs_in(reply)
-        self._jobs.unknown_pops += fate_of(reply) is Fate.UNKNOWN or (
-            not jobs_in(reply) and self._now() >= given_up_at
-        )
+        self._jobs.unknown_pops += fate_of(reply) is Fate.UNKNOWN
 
 
 class Plain:

@@ -82,10 +82,7 @@ class DividedRun(undivided.ServerLevelRun):
                     case "l":
                         asking = ListRequests(name, self._lists, rng)
                     case _:
-                        patience_us = scenario.limits.reply_within_us
-                        asking = clients.Worker(
-                            self._jobs, rng, lambda: self.scheduler.now, patience_us
-                        )
+                        asking = clients.Worker(self._jobs, rng)
                 questions = clients.Plain(asking) if is_plain else asking
                 addresses, manners = self.cluster.addresses, scenario.manners
                 client = self.cluster.run_client(name, addresses, questions, manners)

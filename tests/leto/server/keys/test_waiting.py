@@ -134,11 +134,41 @@ def test_a_client_whose_time_is_up_is_answered_though_nothing_is_heard_of_its_at
     second.send("BLMOVE k l LEFT LEFT 1")
     world.run(6_000)
 
-    assert [None] == first.received()
+    assert [errors.UNKNOWN] == first.received()
     assert [errors.UNKNOWN] == second.received()
     other.start()
     world.run(3_000)
     assert (b"k", b"1") == later.ask("BLPOP k l 1")
+
+
+@pytest.mark.parametrize(
+    "fill, take, count",
+    [
+        ("RPUSH k 1", "BLPOP k 1", "LLEN k"),
+        ("ZADD k 1 a", "BZPOPMIN k 1", "ZCARD k"),
+    ],
+)
+def test_a_client_does_not_get_null_if_its_attempt_may_have_taken_the_element(
+    world, fill, take, count
+):
+    """The node would put the element back, but the node can die first."""
+    machines = world.cluster(writes=WriteMode.FORWARD)
+    leader = world.leader(machines)
+    here, other = [machine for machine in machines if machine is not leader]
+    client = world.client(here)
+    assert 1 == client.ask(fill)
+    leader.holds_disk = other.holds_disk = here.holds_disk = True
+    client.send(take)
+    world.run(6_000)
+    answers = client.received()
+
+    here.kill()
+    leader.release_disk()
+    other.release_disk()
+    world.run(3_000)
+
+    assert 0 == world.client(other).ask(count)
+    assert [errors.UNKNOWN] == answers
 
 
 @pytest.mark.parametrize("command", ["BLPOP k 0", "BRPOP k 0", "BLMPOP 0 1 k LEFT COUNT 5"])
