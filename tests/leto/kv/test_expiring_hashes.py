@@ -67,7 +67,7 @@ def test_a_snapshot_has_the_times_of_fields(machine):
 
     for one in (machine, copy):
         one.advance_time(NOW_MS + 150)
-        assert (200 - 150, -1) == one.read(b"HPTTL h FIELDS 2 b stays".split(), NOW_MS + 150)
+        assert (200 - 150, -1) == one.read(tuple(b"HPTTL h FIELDS 2 b stays".split()), NOW_MS + 150)
         do(one, "HSET h new 1", NOW_MS + 150)
 
     assert machine.digest() == copy.digest()
@@ -95,7 +95,9 @@ def test_a_dump_has_the_times_of_fields_and_is_restored_without_those_that_have_
     assert OK == machine.apply((b"RESTORE", b"restored", b"0", dump), NOW_MS + 150)
 
     assert {b"stays": b"0", b"b": b"2"} == fields_of(machine, b"restored")
-    assert (NOW_MS + 200,) == machine.read(b"HPEXPIRETIME restored FIELDS 1 b".split(), NOW_MS)
+    assert (NOW_MS + 200,) == machine.read(
+        tuple(b"HPEXPIRETIME restored FIELDS 1 b".split()), NOW_MS
+    )
 
 
 def test_what_is_counted_is_given_back(machine):
