@@ -201,6 +201,31 @@ def another_node(
         node.program.stop()
 
 
+@contextlib.contextmanager
+def with_learners(
+    cluster: Cluster, scratch: Path, *flags: str, count: int, leto: Path | None
+) -> Generator[list[Node]]:
+    """Further nodes that hold all data and serve clients, but have no vote."""
+    with contextlib.ExitStack() as running:
+        nodes: list[Node] = []
+        for place in range(NODES + 1, NODES + 1 + count):
+            # Started at once: until then its ports are free, and another node might draw them, too.
+            node = running.enter_context(
+                another_node(cluster, scratch, *flags, leto=leto, number=place)
+            )
+            nodes.append(node)
+            node.program.start()
+            wait_until(
+                f"{node.name} serves", lambda node=node: node.serves, within_s=READY_WITHIN_S
+            )
+            wait_until(
+                f"{node.name} is a learner",
+                lambda node=node: cluster.leader.ask("RAFT", "ROLE", node.name, "LEARNER") == "OK",
+                within_s=READY_WITHIN_S,
+            )
+        yield nodes
+
+
 def _command(leto: Path | None) -> Sequence[str]:
     """What starts a node: this Leto, or another program of that name."""
     if leto is None:

@@ -19,7 +19,7 @@ import time
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
@@ -34,10 +34,10 @@ from benchmarks.cluster import (
     READY_WITHIN_S,
     Cluster,
     Node,
-    another_node,
     installed,
     scratch_directory,
     three_nodes,
+    with_learners,
 )
 from benchmarks.processes import Failure, Program, wait_until
 from benchmarks.queues import HERE, NODE_MODULES
@@ -105,22 +105,10 @@ class Divisions:
 @contextmanager
 def six_nodes(scratch: Path, leto: Path | None) -> Generator[tuple[Cluster, Cluster]]:
     """Three voters, and three learners."""
-    with three_nodes(scratch, *FORWARD, leto=leto) as old, ExitStack() as running:
-        new = []
-        for number in (4, 5, 6):
-            node = running.enter_context(
-                another_node(old, scratch, *FORWARD, leto=leto, number=number)
-            )
-            new.append(node)
-            node.program.start()
-            wait_until(
-                f"{node.name} serves", lambda node=node: node.serves, within_s=READY_WITHIN_S
-            )
-            wait_until(
-                f"{node.name} is a learner",
-                lambda node=node: old.leader.ask("RAFT", "ROLE", node.name, "LEARNER") == "OK",
-                within_s=READY_WITHIN_S,
-            )
+    with (
+        three_nodes(scratch, *FORWARD, leto=leto) as old,
+        with_learners(old, scratch, *FORWARD, count=3, leto=leto) as new,
+    ):
         yield old, Cluster(new)
 
 

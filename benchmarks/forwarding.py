@@ -8,22 +8,19 @@ eight nodes, of which five have no vote: what eight cores would bear.
 """
 
 import sys
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import attrs
 
-from benchmarks.cluster import NODES, Cluster, Node, another_node, scratch_directory, three_nodes
-from benchmarks.processes import wait_until
+from benchmarks.cluster import Node, scratch_directory, three_nodes, with_learners
 from benchmarks.report import middle, parser, run, table
 from benchmarks.throughput import COMMANDS, Load, redis_benchmark
 
 WITHIN_S = 900
 REQUESTS = 60_000
 FORWARD = ("-writes", "forward")
-JOINS_WITHIN_S = 60
 AT_LEADER, AT_ALL, AT_FOLLOWERS = "the leader", "all nodes", "the followers"
 
 
@@ -76,7 +73,7 @@ def measure(
     with (
         scratch_directory(parent) as scratch,
         three_nodes(scratch, *FORWARD, leto=leto) as cluster,
-        _learners(cluster, scratch, learners, leto) as further,
+        with_learners(cluster, scratch, *FORWARD, count=learners, leto=leto) as further,
     ):
         leader = cluster.leader
         followers = [*(node for node in cluster.nodes if node is not leader), *further]
@@ -98,31 +95,6 @@ def measure(
                 for place in places
             }
     return Forwarding(costs=costs, rounds=rounds, clients=clients)
-
-
-@contextmanager
-def _learners(
-    cluster: Cluster, scratch: Path, count: int, leto: Path | None
-) -> Generator[Sequence[Node]]:
-    """Further nodes that hold all data and serve clients, but have no vote."""
-    with ExitStack() as running:
-        nodes: list[Node] = []
-        for number in range(NODES + 1, NODES + 1 + count):
-            # Started at once: until then its ports are free, and another node might draw them, too.
-            node = running.enter_context(
-                another_node(cluster, scratch, *FORWARD, leto=leto, number=number)
-            )
-            nodes.append(node)
-            node.program.start()
-            wait_until(
-                f"{node.name} serves", lambda node=node: node.serves, within_s=JOINS_WITHIN_S
-            )
-            wait_until(
-                f"{node.name} is a learner",
-                lambda node=node: node.ask("RAFT", "ROLE", node.name, "LEARNER") == "OK",
-                within_s=JOINS_WITHIN_S,
-            )
-        yield nodes
 
 
 def _ask(
