@@ -65,11 +65,11 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
     disk_has_hung = state.disk_has_hung
     if disk_has_hung or not _may_campaign(state):
         if isinstance(role, Follower) and role.leader is not None and not disk_has_hung:
-            # The leader is lost: clients must not be sent there for ever.
+            # The leader is lost: this node must stop sending clients to that address.
             role = become_follower(state, state.current_term, None)
         role.deadline = state.now + state.election_timeout()
         if isinstance(role, Follower) and disk_has_hung:
-            role.put_off_since = None  # it hears no other node, so it knows nothing
+            role.put_off_since = None  # a node with a hung disk ignores all messages
         elif isinstance(role, Follower) and role.leaderless_since is None:
             role.put_off_since = state.now
         state.trace(CampaignPutOff, Reason.DISK_HANGS if disk_has_hung else Reason.NO_VOTER)

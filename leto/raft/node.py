@@ -76,10 +76,10 @@ _OWN_WORK: Final = frozenset({Applied, ReadRequested, Written})
 
 
 def _may_wait(role: Role, kind: type[Event]) -> bool:
-    """Whether such an event and the next one may have their consequences together.
+    """Whether the consequences of this event may wait for the next event.
 
-    While a node leads, its log only grows. But of a round for reads the first answers count: see
-    `Leader.confirmers`.
+    That is safe on a leader, whose log only grows. But during a round for reads, the leader must
+    note which followers answer first: see `Leader.confirmers`.
     """
     return type(role) is Leader and kind in _GATHERED and role.confirmation is None
 
@@ -105,7 +105,7 @@ class Node:
         self._traced_commit = self._state.commit_index
         self._has_started = False
         self._restored_index = self._state.last_applied
-        self._remind_at: Micros | None = None  # of `Applied`, if no driver's ever comes
+        self._remind_at: Micros | None = None  # when to warn that `Applied` is missing
         self._handler_of = self._handlers()
         self._has_news = True  # which followers may have to hear
         self._is_behind = False  # the last events have yet to have their consequences
