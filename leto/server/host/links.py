@@ -162,6 +162,8 @@ class Links(LinkOwner):
                 # The member has moved, and did not know its new address yet when it said hello.
                 link.hello = attrs.evolve(link.hello, peer_address=now.address)
         self._configuration = configuration
+        refusals = self.refused_for.items()
+        self.refused_for = {one: why for one, why in refusals if configuration.member(one)}
         if not configuration.dividing:
             self._moved_at.clear()
         self._once_members.update(member.node_id for member in configuration.members)

@@ -467,12 +467,14 @@ class Router(Commands):
         elif kind is Kind.READ:
             self._read(connection, run)
 
-    def _raise_level(self, command: str, needed: int = SERVER_WORDS_LEVEL) -> ErrorReply | None:
+    def _raise_level(
+        self, command: str, needed: int = SERVER_WORDS_LEVEL, *, is_passed_on: bool = False
+    ) -> ErrorReply | None:
         """Raise the log's command level if every member knows the new one; otherwise name those that do not."""
         consensus, machine = self._objections.consensus, self._machine
         if consensus is None or machine.command_level >= needed:
             return None
-        if self._objections.to_writes() is not None:
+        if self._objections.to_writes(is_passed_on=is_passed_on) is not None:
             return None  # the write is refused for another reason
         level = consensus.level_to_reach(machine, needed)
         lagging = consensus.members_below(needed) if level == needed else []
@@ -553,7 +555,11 @@ class Router(Commands):
         if connection.persona is not Persona.SENTINEL or command is None:
             return False
         if command.name in _MESSAGES and self._objections.to_writes(is_passed_on=True) is None:
-            self._write_run(connection, [request], may_grow=False)
+            objection = self._raise_level(command.name, level_of(inner), is_passed_on=True)
+            if objection is None:
+                self._write_run(connection, [request], may_grow=False)
+            else:
+                connection.refuse(request, objection)
             return True
         if command.name not in _SCRIPTS:
             return False

@@ -75,6 +75,39 @@ def test_a_newer_command_is_taken_once_every_member_knows_it(world, old):
 
 
 @pytest.mark.plain
+def test_a_read_only_follower_passes_a_message_on_once_every_member_knows_publish(world, old):
+    first, second, third = world.cluster(writes=WriteMode.READONLY)
+    assert OK == world.client(first).ask("SET a 1")
+    client = world.client(third)
+    assert needs("publish") == client.ask("PUBLISH news hello")
+
+    old.clear()
+    second.kill()
+    second.start()
+    world.run(1_000)
+
+    assert 0 == client.ask("PUBLISH news hello")
+    assert 2 == first.node.status.machine.command_level
+
+
+@pytest.mark.plain
+def test_a_node_forgets_why_it_has_refused_a_member_that_has_left(world, old):
+    old.clear()
+    first, second, _ = world.cluster()
+    assert 1 == world.client(first).ask("HSET h f 1")
+    old.add("id2")
+    second.kill()
+    second.start()
+    world.run(2_000)
+    links = first.node.status.consensus.links
+    assert 1 == len(links.refused_for)
+
+    assert OK == world.client(first).ask("LEAVE id2")
+
+    assert {} == links.refused_for
+
+
+@pytest.mark.plain
 def test_an_old_node_is_not_admitted_where_the_log_has_newer_commands(world, old):
     client = world.client(world.founded())
     assert 1 == client.ask("HSET h f 1")
