@@ -278,6 +278,13 @@ class ServerCluster:
         if machine.room is not Room.ENOUGH:
             self.set_room(machine, machine.room)
 
+    def upgrade(self) -> None:
+        """Restart the node of an earlier release, if there is one, with this release."""
+        for machine in self.machines:
+            if machine.level < COMMAND_LEVEL:
+                self.kill(machine)
+                self.start(machine)
+
     def kill(self, machine: ServerMachine) -> None:
         process = self._end_life(machine)
         if process is not None:

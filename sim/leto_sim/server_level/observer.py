@@ -135,6 +135,8 @@ class ServerLife:
                         self._write_issued(record)
             case world.Close(connection=connection) if not self._is_stopping:
                 self.clients.closed(connection)
+            case world.Log(event="peer refused", fields=fields) if "upgrade it" in str(fields):
+                self._cluster.scheduler.after(0, self._cluster.upgrade)  # as an operator would
             case world.Stop(message=message):
                 self._is_stopping = True
                 if "the data directory is damaged" in message:

@@ -11,7 +11,6 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.log_words import COMMAND_LEVEL
 from leto.machine import StateMachine
 from leto.raft import Config
 from leto.raft.actions import Readable
@@ -218,10 +217,7 @@ class ServerLevelRun(Run):
     # --- the calm -------------------------------------------------------------------------
 
     def _calm(self) -> None:
-        for machine in self.cluster.machines:
-            if machine.level < COMMAND_LEVEL:  # it is upgraded at last
-                self.cluster.kill(machine)
-                self.cluster.start(machine)
+        self.cluster.upgrade()
         for asking in self._asking:
             asking.is_over |= isinstance(asking, ReplicaReader)  # they take most of the time
             asking.is_over |= _gives_orders(asking)

@@ -2,9 +2,13 @@
 
 import pytest
 
+from leto.log_words import COMMAND_LEVEL
+from leto.server.world import Log, LogLevel
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.world.time import SECOND
+
+TOO_OLD = (("reason", "its Leto is too old for this log; upgrade it"),)
 
 
 def formed(**scenario):
@@ -24,6 +28,19 @@ def test_the_first_server_founds_and_the_others_join(names_hosts):
 
     assert [None, "10.0.0.1:5379", "10.0.0.1:5379"] == [m.join for m in cluster.machines]
     assert {f"10.0.0.{n}:15379" for n in (1, 2, 3)} == {member.address for member in members}
+
+
+def test_a_node_that_is_refused_as_too_old_is_upgraded():
+    cluster = formed()
+    old, leader = cluster.machines[1], cluster.machine_of(cluster.leader)
+    old.level = 1
+
+    leader.life.ordered(leader.process, Log(LogLevel.WARNING, "peer refused", TOO_OLD))
+    while old.lives == 1:
+        assert cluster.scheduler.now < 30 * SECOND
+        cluster.scheduler.step()
+
+    assert COMMAND_LEVEL == old.level
 
 
 def test_lanes_show_how_the_servers_stand():
