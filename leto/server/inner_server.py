@@ -215,11 +215,13 @@ class InnerServer(Listener):
 
     def applied(self, entries: tuple[Entry, ...]) -> None:
         self._door.applied()
+        self._program.watchers.wake_all()
         if self._observer is not None:
             self._observer(entries)
 
     def restored(self) -> None:
         self._door.restored()
+        self._program.watchers.wake_all()
 
     def role_changed(self) -> None:
         self._door.role_changed()

@@ -315,6 +315,8 @@ async def test_a_program_that_only_reads_hears_that_its_node_has_ended(alone):
 
     with pytest.raises(NodeStopped, match="no such device"):
         await waiting
+    with pytest.raises(NodeStopped, match="no such device"):
+        await asyncio.wait_for(wait(shop), 30)  # it begins to wait after the end
     assert (False, False, None) == (
         shop.node.is_running,
         shop.node.is_leader,

@@ -8,11 +8,19 @@ on their way), `sharing` (one node for several processes), `blocking` (the same 
 
 from leto.raft.events import ReadPolicy
 from leto.replicated import NotPlain, ReadOnly, command
-from leto.server.program import CommandFailed, GivenUp, NotDone, NotLeader, Refused, Unknown
+from leto.server.program import (
+    CommandFailed,
+    GivenUp,
+    NodeStopped,
+    NotDone,
+    NotLeader,
+    Refused,
+    Unknown,
+)
 from leto_adapters.leases import LeaseLost
 from leto_adapters.replicated.blocking import Blocking, replicate_blocking
 from leto_adapters.replicated.machine import Machine
-from leto_adapters.replicated.node import NodeStopped, ReplicatedNode
+from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.replicated.ready_made import Counter, Queue, ReplicatedDict
 from leto_adapters.replicated.starting import replicate
 

@@ -12,9 +12,9 @@ from typing import Self, TypeVar
 
 from leto.raft import Config
 from leto.raft.events import ReadPolicy
+from leto.server.program import NodeStopped
 from leto_adapters.certificates import Tls
 from leto_adapters.replicated.machine import Machine
-from leto_adapters.replicated.node import NodeStopped
 from leto_adapters.replicated.starting import JOIN_PATIENCE_S, replicate
 from leto_adapters.threads import Block, Loop, Seen, result_of
 

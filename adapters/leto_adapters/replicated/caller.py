@@ -33,7 +33,6 @@ class Caller:
         self._commands = machine.commands
         self._changes = common_of(machine.machine).changes
         self._calls = Calls(way, machine)
-        self._waiting: set[asyncio.Future[None]] = set()  # for any change
 
     def ask(
         self,
@@ -100,15 +99,4 @@ class Caller:
             await self.node.there(self.until(is_so))
             return
         while not is_so():
-            change = asyncio.get_running_loop().create_future()
-            self._waiting.add(change)
-            try:
-                await self.node.while_it_runs(change)
-            finally:
-                self._waiting.discard(change)
-
-    def has_changed(self) -> None:
-        """Entries have been applied."""
-        for change in self._waiting:
-            if not change.done():
-                change.set_result(None)
+            await self.node.next_change()

@@ -16,10 +16,12 @@ from leto.raft.events import ReadPolicy
 from leto.raft.status import Status
 from leto.server.program import (
     Answered,
+    NodeStopped,
     NotDone,
     Refused,
     Unknown,
 )
+from leto.server.program.watchers import Watchers
 from leto.server.server import Server
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto_adapters import logs
@@ -43,10 +45,6 @@ QUERY_PATIENCE_S = 4.0
 RETRY_S = 0.05
 
 
-class NodeStopped(NotDone):
-    """The node has ended: whether the request was carried out is not known."""
-
-
 class Asked(ABC, Generic[MachineT]):
     """What answers a program's questions, from any event loop, until it ends.
 
@@ -54,10 +52,14 @@ class Asked(ABC, Generic[MachineT]):
         name: of the node.
         run: done when it has ended.
         timeout_s: how long a program waits for an answer; None: without a limit.
+        watchers: are woken when the machine has changed.
     """
 
-    def __init__(self, name: str, run: asyncio.Task[Stop], timeout_s: float | None) -> None:
+    def __init__(
+        self, name: str, run: asyncio.Task[Stop], timeout_s: float | None, watchers: Watchers
+    ) -> None:
         self.name = name
+        self._watchers = watchers
         self._timeout_s = timeout_s
         self._run = run
         self._loop = asyncio.get_running_loop()
@@ -171,10 +173,24 @@ class Asked(ABC, Generic[MachineT]):
         finally:
             self._asked.discard(future)
 
+    async def next_change(self) -> None:
+        """Wait until the machine may have changed, or the node ends.
+
+        Raises:
+            NodeStopped: the node has ended before.
+        """
+        woken = asyncio.Event()
+        self._watchers.add(woken.set)
+        try:
+            await woken.wait()
+        finally:
+            self._watchers.remove(woken.set)
+
     def _on_end(self, run: asyncio.Task[Stop]) -> None:
         if not run.cancelled() and (run.exception() is not None or run.result().exit_code):
             # The program may call nothing for a while.
             logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped(run)))
+        self._watchers.end(str(stopped(run)))
         for future in list(self._asked):
             if not future.done():
                 future.set_exception(stopped(run))
@@ -191,7 +207,7 @@ class ReplicatedNode(Asked[MachineT]):
         run: asyncio.Task[Stop],
         timeout_s: float | None = None,
     ) -> None:
-        super().__init__(server.settings.name, run, timeout_s)
+        super().__init__(server.settings.name, run, timeout_s, server.program.watchers)
         self.program = server.program
         self._machine = machine
         self._server = server

@@ -39,6 +39,7 @@ from leto.resp import ErrorReply, Reply, Request, RequestParser, encode_requests
 from leto.server.log import errors
 from leto.server.program import NotDone, Program, Refused
 from leto.server.program.shared_machine import SharedMachine
+from leto.server.program.watchers import Watchers
 from leto.server.world import Stop
 from leto_adapters.directory import DirectoryInUse
 from leto_adapters.replicated.caller import Caller
@@ -188,7 +189,7 @@ class Guest(Asked[Any]):
     def __init__(
         self, name: str, machine: SharedMachine, run: asyncio.Task[Stop], timeout_s: float | None
     ) -> None:
-        super().__init__(name, run, timeout_s)
+        super().__init__(name, run, timeout_s, Watchers())
         self.is_leader = False
         self.leader_address: str | None = None
         self.members: dict[str, str] = {}
@@ -199,7 +200,6 @@ class Guest(Asked[Any]):
         self._last = 0
         self._puts: dict[int, tuple[Request, Callable[[Reply], None]]] = {}
         self._reads: dict[int, Callable[[str], None]] = {}
-        self.changed: Callable[[], None] = lambda: None
         self._judge_at = 0.0
         machine.outcomes.tell_difference = self._differ
 
@@ -255,7 +255,7 @@ class Guest(Asked[Any]):
                     self._ask_again()
                 else:
                     await self._take(kind, content)
-                self.changed()
+                self._watchers.wake_all()
         finally:
             self._writer = None
             self.is_leader, self.leader_address = False, None
@@ -323,8 +323,7 @@ async def shared_node(
     beginning = twin_of(machine)
     keeping = asyncio.create_task(_keep(beginning, directory, start, lambda: guest))
     guest = Guest(name, shared, keeping, timeout_s)
-    caller = common_of(machine).caller = Caller(shared, guest, guest)
-    guest.changed = caller.has_changed
+    common_of(machine).caller = Caller(shared, guest, guest)
     ready = asyncio.create_task(guest.is_ready.wait())
     try:
         await asyncio.wait((keeping, ready), return_when=asyncio.FIRST_COMPLETED)

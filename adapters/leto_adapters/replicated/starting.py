@@ -164,11 +164,6 @@ async def _run(
     tls: Tls | None,
 ) -> AsyncGenerator[Any, None]:
     caller: Caller | None = None
-
-    def applied(_entries: object) -> None:
-        if caller is not None:
-            caller.has_changed()
-
     try:
         opened = DataDirectory(directory)
     except DirectoryUnusable as error:
@@ -180,7 +175,7 @@ async def _run(
     with closing(opened) as data:
         sockets = listen(settings.peer_bind_address)
         replicated = ObjectMachine(machine) if shared is None else shared
-        server = Server(settings, random.Random(os.urandom(32)), applied, replicated)
+        server = Server(settings, random.Random(os.urandom(32)), machine=replicated)
         runtime = Runtime(server, data, {Port.PEER: sockets}, tls)
         run = await _started(runtime)
         node = ReplicatedNode(machine, server, runtime, run, timeout_s)

@@ -1,7 +1,7 @@
 """The door for a program that has a node in its own process.
 
-Reading order: `failures` (why a request has no result), `program` (the requests of the program), `comparison` (compares the
-results of commands on all nodes), `program_machine` (the base of both kinds of machines).
+Reading order: `failures` (why a request has no result), `program` (the requests of the program), `watchers` (parts of the program
+that wait for a change), `comparison` (compares the results of commands on all nodes), `program_machine` (the base of both kinds of machines).
 A machine that works with bytes: `machine`, and `undoing` (for commands that raise).
 A `leto.replicated.Machine`: `shared_machine`, and `calls` (each call is done once). A server of keys and values does not
 import these two, because they need cattrs, which takes long to import.
@@ -10,6 +10,7 @@ import these two, because they need cattrs, which takes long to import.
 from leto.server.program.failures import (
     CommandFailed,
     GivenUp,
+    NodeStopped,
     NotDone,
     NotLeader,
     Refused,
@@ -22,6 +23,7 @@ __all__ = [
     "Answered",
     "CommandFailed",
     "GivenUp",
+    "NodeStopped",
     "NotDone",
     "NotLeader",
     "ObjectMachine",

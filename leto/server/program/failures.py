@@ -45,6 +45,10 @@ class Unknown(NotDone):
     """The request may have been done, or may still be. A repeated request may be done twice."""
 
 
+class NodeStopped(NotDone):
+    """The node has ended: whether the request was carried out is not known."""
+
+
 def failure_of(outcome: Outcome, leader: str | None) -> NotDone:
     """Translate an answer of the core that is not a success."""
     match outcome:

@@ -27,6 +27,7 @@ from leto.server.log.member import Member
 from leto.server.log.slots import NoClient, WriteSlot
 from leto.server.program.comparison import Comparing, Outcomes, are_compared
 from leto.server.program.failures import NotDone, Refused, failure_in, failure_of
+from leto.server.program.watchers import Watchers
 
 Answered: TypeAlias = Callable[[bytes | NotDone], None]
 
@@ -47,6 +48,7 @@ class Program:
         self._orders = door.orders
         self._outcomes = outcomes  # None if the node replicates keys and values
         self.asked = deque[Callable[[Member], None]]()  # since the last turn
+        self.watchers = Watchers()
         self._comparing: Comparing | None = None
         if outcomes is not None:
             self._comparing = Comparing(outcomes, host.timers, log, door.status)

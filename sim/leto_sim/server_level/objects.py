@@ -1,7 +1,7 @@
 """Programs that call the commands of a replicated object, each at the node in its own process.
 
 Some commands are faulty, as those of users are. The object must hold each call that was
-acknowledged, once, and no call that failed.
+acknowledged, once, and no call that failed. Each program also waits for changes, as `until()` does.
 """
 
 from collections import Counter
@@ -12,13 +12,14 @@ from typing import ClassVar, Final, cast
 from leto.machine import StateMachine
 from leto.replicated import Machine, ReadOnly, answer_of, command
 from leto.replicated.converters import NEWEST
-from leto.server.program import NotDone
+from leto.server.program import NodeStopped, NotDone
 from leto.server.program.calls import Calls
 from leto.server.program.shared_machine import SharedMachine
-from leto.server.world import ClockTicked
+from leto.server.world import ClockTicked, Stop
 from leto.steps import whole
+from leto_sim.checkers.observed import violated
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.cluster import ServerCluster
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.program_clients import fate_of_answer
 from leto_sim.server_level.promises import Fate
@@ -26,6 +27,7 @@ from leto_sim.server_level.server_log import requests_in, stamp_of
 from leto_sim.world.time import MS
 
 CALLED_ONCE: Final = "an object holds each acknowledged call once, and no call that failed"
+WATCHED: Final = "a program that waits learns of each change, and of its node's end"
 
 _COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
 _NAMED: Final = 0.3  # the share of calls that have a name
@@ -86,6 +88,8 @@ class Callers:
         self._calls: dict[ServerLife, Calls] = {}
         self._fates: dict[str, tuple[Fate, str]] = {}  # by token, with what the caller was told
         self._open: dict[str, ServerLife] = {}  # by token
+        self._watching: dict[str, tuple[ServerLife, int]] = {}  # by node: and the calls seen there
+        self._restart, cluster.on_stop = cluster.on_stop, self._stopped
         self._call()
 
     @property
@@ -100,6 +104,8 @@ class Callers:
         if host is None or host.process is None or (life := host.life) is None:
             return
         shared = cast("SharedMachine", life.server.status.machine)
+        if life not in self._calls:
+            self._watch(life)
         calls = self._calls.setdefault(life, Calls(life.server.program, shared))
         name = rng.choice(_COMMANDS) if shared.command_level >= NEWEST else "add"
         token = f"{name} {len(self._fates)} at {life.name}"
@@ -121,10 +127,34 @@ class Callers:
             except (ValueError, ReadOnly):
                 self._fates[token] = Fate.REFUSED, repr(answer)
 
+    def _watch(self, life: ServerLife) -> None:
+        self._watching[life.name] = life, len(_tokens_at(life))
+        try:
+            life.server.program.watchers.add(partial(self._watch, life))
+        except NodeStopped:
+            del self._watching[life.name]
+
+    def _stopped(self, machine: ServerMachine, stop: Stop) -> None:
+        if watching := self._watching.get(machine.name):
+            watching[0].server.program.watchers.end(stop.message)
+        if machine.name in self._watching:
+            what = f"{machine.name} has stopped, and its program still waits for a change"
+            raise PropertyViolated(WATCHED, what, node=machine.name)
+        self._restart(machine, stop)
+
     def judge(self, life: ServerLife) -> None:
-        ledger = cast("SharedMachine", life.server.status.machine).machine
-        held = Counter([*vars(ledger)["tokens"], *vars(type(ledger))["outside"]])
+        held = Counter(_tokens_at(life))
         for token, (fate, told) in self._fates.items():
             if not (fate is Fate.ACKNOWLEDGED) <= held[token] <= (fate is not Fate.REFUSED):
                 what = f"{life.name} holds the call {token!r} {held[token]} times"
                 raise PropertyViolated(CALLED_ONCE, f"{what}; its caller was told {told}")
+        watched, seen = self._watching.get(life.name, (None, 0))
+        if watched is life and seen != held.total():
+            raise violated(
+                WATCHED, life, f"holds {held.total()} calls; its program has seen {seen}"
+            )
+
+
+def _tokens_at(life: ServerLife) -> list[str]:
+    ledger = cast("SharedMachine", life.server.status.machine).machine
+    return [*vars(ledger)["tokens"], *vars(type(ledger))["outside"]]

@@ -6,11 +6,12 @@ import attrs
 import pytest
 
 from leto.replicated import Machine, command
+from leto.resp import OK
 from leto.server.log import errors
 from leto.server.program import GivenUp, Refused, Unknown
 from leto.server.program.calls import Calls
 from leto.server.program.shared_machine import VERSION, SharedMachine
-from leto.server.world import ClockTicked, DiskRoomMeasured
+from leto.server.world import ClockTicked, DiskRoomMeasured, Port
 from leto.sessions.table import SESSION_TTL_MS
 
 from ..conftest import QUICK  # noqa: TID252 - the world of these tests
@@ -95,6 +96,27 @@ def test_a_follower_that_a_snapshot_has_carried_past_its_call_learns_the_result(
 
     assert 22 == leader.tally.total
     assert 2 == len(follower.numbers())
+
+
+def test_a_program_that_waits_for_a_change_is_woken_by_a_snapshot(world, offices):
+    leader, _, follower = offices
+    follower.machine.cut_off()
+    for _ in range(20):
+        leader.add()
+        world.run(20)
+    world.run(3_000)
+    assert OK == world.client(leader.machine, Port.PEER).ask("SNAPSHOT")
+    totals = []
+
+    def look():
+        totals.append(follower.tally.total)
+        follower.machine.node.program.watchers.add(look)
+
+    look()
+    follower.machine.unreachable = False
+    world.run(3_000)
+
+    assert [0, 20] == totals
 
 
 @pytest.mark.parametrize("is_named", [False, True])
