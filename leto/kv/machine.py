@@ -493,6 +493,8 @@ class KeyValueMachine(Holdings):
             return whole(reply_of(self._read, number, inner, unix_ms))
 
         execute: Execute = read if self.groups is None else partial(_execute_own, self.groups, read)
+        if request[0] == LEAN:  # in a transaction, while there is no room; a read needs none
+            request = request[2:]
         if request[0] == AS_USER:
             execute, request = self._as_user(request[1], execute), request[2:]
         command = command_for(request)

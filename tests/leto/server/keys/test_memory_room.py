@@ -50,6 +50,17 @@ def test_the_limit_follows_from_the_memory_that_is_left(world):
     assert machine.messages("memory has room again: writes are taken")
 
 
+def test_a_transaction_with_a_script_that_only_reads_needs_no_room(world):
+    client = world.client(world.founded())
+    assert OK == client.ask("SET a b") == client.ask("CONFIG SET maxmemory 1")
+    assert client.ask("SET a c").message.startswith("OOM")
+
+    client.send("MULTI", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 a", "EXEC")
+    world.run(100)
+
+    assert (b"b",) == client.received()[-1]
+
+
 def test_what_an_operator_has_set_counts(world):
     machine = world.founded(limits=Limits(derives_memory_max=True))
     client = world.client(machine)
