@@ -78,7 +78,8 @@ class ReplyDeadlines:
         if oldest is not None:
             self._alarm.set(oldest.since + self._reply_within_us)
         elif self._batches.waiting.commands:
-            self._alarm.set_in(_LOOK_US)
+            # Not later than the deadline of the next slot: `owe` does not set an alarm anew.
+            self._alarm.set_in(min(_LOOK_US, self._reply_within_us))
 
     def _forget_answered(self) -> Slot | None:
         """Remove the answered slots before the oldest open one; return that one."""

@@ -2,7 +2,7 @@
 
 from leto.raft.config import Config
 from leto.resp import OK
-from leto.server import Limits
+from leto.server import Limits, WriteMode
 from leto.server.log import errors
 from leto.server.world import OutputBacklog
 
@@ -21,6 +21,27 @@ def test_a_slot_is_answered_when_its_time_is_up(world):
     world.run(2)
 
     assert [errors.UNKNOWN, errors.SNAPSHOT_GOES_ON] == client.received()
+
+
+def test_a_write_of_a_client_that_has_left_does_not_delay_the_next_deadline(world):
+    limits = Limits(reply_within_us=100_000)
+    leader, other, follower = world.cluster(writes=WriteMode.FORWARD, limits=limits)
+    leader.kill()
+    other.kill()
+    world.run(2_000)
+    staying, leaving = world.client(follower), world.client(follower)
+    staying.send("SET a 1")
+    world.run(50)
+    leaving.send("SET b 1")
+    world.run(10)
+    leaving.hang_up()
+    world.run(50)
+    assert 1 == len(staying.received())
+
+    staying.send("SET a 2")
+    world.run(110)
+
+    assert 1 == len(staying.received())
 
 
 def test_a_slow_reader_does_not_have_the_answers_of_others_kept(world):
