@@ -651,7 +651,9 @@ def _length_objection(command: Command, request: Request) -> ErrorReply | None:
 
 
 def _as_replica_says(reply: Reply) -> Reply:
-    """Translate the reply to a script that may only read here."""
+    """Translate the reply to a script that may only read here; also errors that it has caught."""
+    if isinstance(reply, tuple):
+        return tuple([_as_replica_says(one) for one in reply])
     is_refused = isinstance(reply, ErrorReply) and any(
         reason in reply.message for reason in _SCRIPT_WRITES
     )
