@@ -27,9 +27,9 @@ _DEFAULTS: Final[Mapping[bytes, Value]] = {
 }
 _ESCAPED: Final = re.compile(rb'[\x00-\x1f"\\/\x7f]')
 _ESCAPES: Final = {
+    b"\\": b"\\\\",  # first, because the other escapes contain this character
     **{bytes([code]): b"\\u%04x" % code for code in (*range(32), 127)},
     b'"': b'\\"',
-    b"\\": b"\\\\",
     b"/": b"\\/",
     b"\b": b"\\b",
     b"\f": b"\\f",
@@ -41,14 +41,23 @@ _ESCAPES: Final = {
 
 # A string, or a number as C reads it and JSON does not have it.
 _ODD_NUMBERS: Final = re.compile(
-    r'"(?:[^"\\]|\\.)*+"'
+    r'"(?:[^"\\]++|\\.)*+"?'
     r"|([-+]?)(?:(0x[0-9a-f]+(?:\.[0-9a-f]*)?(?:p[-+]?\d+)?)|(\d+\.?\d*(?:e[-+]?\d+)?|inf(?:inity)?|nan))",
     re.IGNORECASE | re.DOTALL,
 )
 
 
-def _plain_number(found: re.Match[str]) -> str:
+def _escaped(text: bytes) -> bytes:
+    if _ESCAPED.search(text) is None:
+        return text
+    for character, escape in _ESCAPES.items():
+        text = text.replace(character, escape)
+    return text
+
+
+def _plain_number(lua: Tables, found: re.Match[str]) -> str:
     """The number as JSON, or as Python's, has it."""
+    lua.spend()
     sign, hexadecimal, decimal = found.groups()
     if sign is None:
         return found[0]
@@ -96,8 +105,8 @@ def _encode_number(settings: _Settings, value: float) -> bytes:
     return b"%.*g" % (precision if isinstance(precision, int) else 14, value)
 
 
-def _read(text: str, settings: _Settings, is_logged: bool) -> object:  # noqa: FBT001 - as the Lua says
-    if is_logged:  # a text had to write tabs and line ends as \t and \n
+def _read(lua: Tables, text: str, settings: _Settings) -> object:
+    if lua.is_logged:  # a text had to write tabs and line ends as \t and \n
         return json.loads(text)
     read = partial(json.loads, strict=False, parse_int=float)
     try:
@@ -105,7 +114,7 @@ def _read(text: str, settings: _Settings, is_logged: bool) -> object:  # noqa: F
     except json.JSONDecodeError:
         if not settings[b"decode_invalid_numbers"]:
             raise
-    return read(_ODD_NUMBERS.sub(_plain_number, text))
+    return read(_ODD_NUMBERS.sub(partial(_plain_number, lua), text))
 
 
 def cjson(lua: Tables, chosen: dict[bytes, Value] | None = None) -> Library:
@@ -120,7 +129,7 @@ def cjson(lua: Tables, chosen: dict[bytes, Value] | None = None) -> Library:
         lua.spend(len(value) if isinstance(value, bytes) else 0)
         match value:
             case bytes():
-                return b'"%b"' % _ESCAPED.sub(lambda found: _ESCAPES[found[0]], value)
+                return b'"%b"' % _escaped(value)
             case bool() | None:
                 return {True: b"true", False: b"false", None: b"null"}[value]
             case int() | float():
@@ -154,7 +163,7 @@ def cjson(lua: Tables, chosen: dict[bytes, Value] | None = None) -> Library:
             raise TypeError("bad argument #1 to 'decode' (string expected)")
         lua.spend(len(text))
         try:
-            value = _read(text.decode("utf-8", "surrogateescape"), settings, lua.is_logged)
+            value = _read(lua, text.decode("utf-8", "surrogateescape"), settings)
         except json.JSONDecodeError as error:
             raise ValueError(f"{error.msg} at character {error.pos + 1}") from None
         return to_lua(value)

@@ -11,10 +11,11 @@ from leto.resp import INTEGER_MAX, INTEGER_MIN
 
 _FIELD: Final = re.compile(rb"([bBhHlLTfdsx=<> ])|([iIc!])(\d*)")
 _INTEGER_BYTES_MAX: Final = 32
+_FREE_FORMAT_BYTES: Final = 100  # each field behind these counts as steps of the script
 _SIZES: Final = {b"b": 1, b"B": 1, b"h": 2, b"H": 2, b"l": 8, b"L": 8, b"T": 8}
 
 
-def _fields(form: Value) -> Iterator[tuple[bytes, int, Literal["little", "big"]]]:
+def _fields(lua: Tables, form: Value) -> Iterator[tuple[bytes, int, Literal["little", "big"]]]:
     """Read a format: each field's letter, its size in bytes and the order of its bytes."""
     if not isinstance(form, bytes):
         raise TypeError("bad argument #1 (string expected)")
@@ -25,6 +26,8 @@ def _fields(form: Value) -> Iterator[tuple[bytes, int, Literal["little", "big"]]
         if found is None:
             raise ValueError(f"invalid format option '{chr(form[at])}'")
         at = found.end()
+        if at > _FREE_FORMAT_BYTES and not lua.is_logged:
+            lua.spend()
         letter = found[1] or found[2]
         if letter in b"<=>":
             order = "big" if letter == b">" else "little"
@@ -44,7 +47,7 @@ def _fields(form: Value) -> Iterator[tuple[bytes, int, Literal["little", "big"]]
 
 def _struct_pack(lua: Tables, form: Value, *values: Value) -> bytes:
     waiting, parts = iter(values), []
-    for letter, size, order in _fields(form):
+    for letter, size, order in _fields(lua, form):
         if letter == b"x":
             parts.append(b"\0")
             continue
@@ -70,7 +73,7 @@ def _struct_unpack(lua: Tables, form: Value, data: Value, position: Value = 1) -
     if not isinstance(data, bytes) or not isinstance(position, int):
         raise TypeError("bad argument #2 to 'unpack' (string expected)")
     at, values = position - 1, list[Value]()
-    for letter, told_size, order in _fields(form):
+    for letter, told_size, order in _fields(lua, form):
         size = told_size
         if letter == b"s":
             size = data.find(b"\0", at) - at
@@ -96,5 +99,5 @@ def struct_(lua: Tables) -> Library:
     return {
         b"pack": partial(_struct_pack, lua),
         b"unpack": partial(_struct_unpack, lua),
-        b"size": lambda form: sum([size for _, size, _ in _fields(form)]),
+        b"size": lambda form: sum([size for _, size, _ in _fields(lua, form)]),
     }
