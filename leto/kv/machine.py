@@ -329,6 +329,8 @@ class KeyValueMachine(Holdings):
             return self._execute_session(number, request)
         if command.kind is Kind.READ and command.function is not None:
             return reply_of(command.function, self._databases[number], request, self.unix_ms)
+        if command.kind is Kind.WRITE and not record.has_room(request):
+            return errors.script_needs(record.excess)
         reply = self._execute_whole(number, request)
         if command.kind is Kind.WRITE and not isinstance(reply, ErrorReply):
             record.add(number, request)

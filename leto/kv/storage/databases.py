@@ -23,6 +23,8 @@ USERS: Final = LIBRARIES + 1  # where the users are, by name
 SETTINGS: Final = USERS + 1  # and what CONFIG SET has set for the whole cluster
 GROUPS: Final = SETTINGS + 1  # and which group owns which slots: see `leto.kv.groups.changes`
 
+NO_ROOM: Final = "more room than its entry of the log has left"  # what a script may need
+
 _DELETES: Final = frozenset({b"DEL", b"del", b"UNLINK", b"unlink"})
 _DELETED_AT_ONCE: Final = 1_000  # keys
 
@@ -62,6 +64,12 @@ class ScriptRecord:
         self.steps, self.excess, self.is_open = 0, "", True
         self._requests, self._bytes_left = [], bytes_max
 
+    def has_room(self, request: Request) -> bool:
+        """Whether a command fits in the entry. If not, the script has needed too much."""
+        if sum(map(len, request)) > self._bytes_left:
+            self.exceed(NO_ROOM)
+        return not self.excess
+
     def add(self, number: int, request: Request) -> None:
         """Remember a command that has been done in that database."""
         if request[0] in _DELETES:
@@ -75,7 +83,7 @@ class ScriptRecord:
             self._requests.append(in_database(number, request))
         self._bytes_left -= sum(map(len, request))
         if self._bytes_left < 0:
-            self.exceed("more room than its entry of the log has left")
+            self.exceed(NO_ROOM)
 
     def _add_deleted(self) -> None:
         if self._deleted:
