@@ -28,10 +28,12 @@ from leto.kv import errors
 from leto.kv.commands.table import command_for
 from leto.kv.groups.slots import slot_in, slot_of_transaction
 from leto.kv.lua import TOO_MANY_ALIKE
+from leto.kv.lua.sandbox import STEPS_AT_ONCE
 from leto.kv.requests.effects import runs_script
 from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, OUTCOME, command_in
 from leto.kv.requests.sessions import place_of
 from leto.kv.requests.transactions import TRANSACTION, requests_in
+from leto.kv.storage.databases import NO_ROOM
 from leto.log_words import DATABASE, internal
 from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
 from leto.steps import Long, Steps
@@ -40,8 +42,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from leto.kv.machine import KeyValueMachine
-
-_STEPS_AT_ONCE: Final = 1_000_000  # of scripts: some 10 ms
 
 OUTCOMES_LEVEL: Final = 3
 """The command level of the nodes that know outcomes; before, each node runs the scripts of the log."""
@@ -120,7 +120,7 @@ class Outcomes:
         outcome = _outcome(reply, record.close(), session, has_read=has_read)
         size_bytes = sum(map(len, outcome))
         if size_bytes > self._bytes_left and not record.excess:
-            record.exceed("more room than its entry of the log has left")  # for its reply, perhaps
+            record.exceed(NO_ROOM)  # for its reply, perhaps
         if record.excess:
             outcome = _outcome(errors.script_needs(record.excess), (), session)
             yield from self._fork_again()
@@ -129,7 +129,7 @@ class Outcomes:
             self._bytes_left -= size_bytes
             self._decided.append(outcome)
         self._steps += record.steps
-        if self._steps > _STEPS_AT_ONCE:
+        if self._steps > STEPS_AT_ONCE:
             self._steps = 0
             yield
         return outcome

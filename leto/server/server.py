@@ -6,6 +6,7 @@ Responsible for choosing the doors of the node, which depend on the state machin
 from collections.abc import Callable
 
 from leto.kv import KeyValueMachine
+from leto.kv.lua import Sandbox
 from leto.raft.entries import Entry
 from leto.raft.types import Dice, Micros
 from leto.server.admin.door import AdminDoor
@@ -31,7 +32,7 @@ class Server(InnerServer):
         machine: the new, empty state machine; by default, keys and values. For a program's own state machine, pass an
             `ObjectMachine`, and give the commands to `program`.
         process_use: tells INFO about the process, if the server has one.
-        clock: the world's clock, with which INFO counts the work within a turn.
+        clock: the world's clock, with which INFO counts the work within a turn, and which stops a slow script.
         show_answer: called with each request of the log and the machine's reply.
     """
 
@@ -46,7 +47,9 @@ class Server(InnerServer):
         show_answer: ShowAnswer | None = None,
     ) -> None:
         host = Host.of(settings, rng, self.end)
-        machine = KeyValueMachine() if machine is None else machine
+        if machine is None:
+            turn_us = None if clock is None else lambda: clock() - host.turn.now
+            machine = KeyValueMachine(sandbox=Sandbox(turn_us))
         door: AdminDoor
         if isinstance(machine, ProgramMachine):
             # A program has no other way to the leader than its own node.

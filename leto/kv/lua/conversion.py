@@ -148,7 +148,7 @@ def to_reply(lua: Tables, value: Value, depth: int = 0) -> Reply:
 
 
 def _table_reply(lua: Tables, table: Value, depth: int) -> Reply:
-    fields = dict(table.items())  # type: ignore[union-attr]  # a table, as was asked
+    fields = dict(lua.items(table))
     error, status, double = fields.get(b"err"), fields.get(b"ok"), fields.get(b"double")
     if isinstance(error, bytes):
         return ErrorReply(text_of(error))
@@ -159,7 +159,7 @@ def _table_reply(lua: Tables, table: Value, depth: int) -> Reply:
     if not lua.is_logged and b"big_number" in fields:
         return BigNumber(text_of(fields[b"big_number"]))
     if not lua.is_logged and lua.is_table(fields.get(b"verbatim_string")):
-        parts = dict(fields[b"verbatim_string"].items())
+        parts = dict(lua.items(fields[b"verbatim_string"]))
         text, form = parts.get(b"string"), parts.get(b"format")
         if isinstance(text, bytes) and isinstance(form, bytes):
             return Verbatim(text, form[:3].ljust(3))

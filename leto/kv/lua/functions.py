@@ -86,7 +86,7 @@ class Libraries:
             (name, stamp_ms, keys, rest, running),
             is_logged=is_logged,
         )
-        return running.run(run)
+        return running.run(self._sandbox, run)
 
     def only_reads(self, arguments: Request) -> bool:
         """Whether the function of an FCALL says that it writes nothing."""
@@ -137,7 +137,7 @@ class Libraries:
         name = _name_of(source)
         if name in sources and not options:
             return ErrorReply(f"ERR Library '{_shown(name)}' already exists")
-        _check({name: source}, sources)
+        self._check({name: source}, sources)
         self._sources.keep(name, source)
         return name
 
@@ -156,12 +156,27 @@ class Libraries:
             if name in added or (name in sources and policy == b"APPEND"):
                 return ErrorReply(f"ERR Library {_shown(name)} already exists")
             added[name] = source
-        _check(added, sources)
+        self._check(added, sources)
         if policy == b"FLUSH":
             self._sources.clear()
         for name, source in added.items():
             self._sources.keep(name, source)
         return OK
+
+    def _check(self, added: _Known, sources: _Known) -> None:
+        """Make sure that these libraries can be added to the others, in place of those with their names."""
+        others = {name: source for name, source in sources.items() if name not in added}
+        taken = {name.lower() for name, _, _ in _functions_in(others)}
+        is_leader = self._databases.script_record is not None
+        for code in map(_code_of, added.values()):
+            objection = self._sandbox.objection_to_library(code) if is_leader else None
+            functions = objection or register_functions(code)
+            if isinstance(functions, ErrorReply):
+                raise CommandError(functions)
+            for name in functions:
+                if name.lower() in taken:
+                    raise CommandError(ErrorReply(f"ERR Function {_shown(name)} already exists"))
+            taken |= {name.lower() for name in functions}
 
     def _list(self, words: Request) -> Reply:
         """LIST [LIBRARYNAME pattern] [WITHCODE]."""
@@ -197,20 +212,6 @@ def _functions_in(sources: _Known) -> Iterator[tuple[bytes, Registered, bytes]]:
         assert not isinstance(functions, ErrorReply), "a library that fails is not kept"
         for name, function in functions.items():
             yield name, function, source
-
-
-def _check(added: _Known, sources: _Known) -> None:
-    """Make sure that these libraries can be added to the others, in place of those with their names."""
-    others = {name: source for name, source in sources.items() if name not in added}
-    taken = {name.lower() for name, _, _ in _functions_in(others)}
-    for source in added.values():
-        functions = register_functions(_code_of(source))
-        if isinstance(functions, ErrorReply):
-            raise CommandError(functions)
-        for name in functions:
-            if name.lower() in taken:
-                raise CommandError(ErrorReply(f"ERR Function {_shown(name)} already exists"))
-        taken |= {name.lower() for name in functions}
 
 
 def _name_of(source: bytes) -> bytes:

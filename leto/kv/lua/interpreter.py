@@ -1,6 +1,6 @@
 """One Lua, in which scripts and functions run one after the other.
 
-Responsible for what goes into Lua and comes out, and for the bounds of a run: memory and steps. What a
+Responsible for what goes into Lua and comes out, and for the bounds of a run: memory, steps and time. What a
 command does is known to the caller.
 
 Lua reports an error by a jump to the last protected call. If lupa makes a Lua value at that moment, the
@@ -35,8 +35,10 @@ from leto.kv.lua.conversion import (
     to_reply,
     to_request,
 )
+from leto.kv.lua.guards import GUARDS
 from leto.kv.lua.jit import JIT_PRELUDE
 from leto.kv.lua.libraries import LIBRARIES, Function, Library, LibraryError, LuaTable, Value
+from leto.kv.lua.patterns import PATTERNS
 from leto.kv.lua.prelude import PRELUDE
 from leto.kv.lua.registration import Registration
 from leto.resp import RESP3, ErrorReply, Reply, Request
@@ -49,6 +51,9 @@ MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # of a script
 # For scripts in logs that are older than outcomes: nodes of that time have this limit.
 _LOGGED_BYTES_MAX: Final = 64 * 1024 * 1024
 _READ_BYTES_MAX: Final = 64 * 1024 * 1024  # of the reply to one of its commands
+# Of strings that Python copies out of Lua for one command, function or result. A table may have one string
+# many times.
+_COPIED_BYTES_MAX: Final = 256 * 1024 * 1024
 _RESERVE_BYTES: Final = 1024 * 1024
 _KEPT_BYTES_MAX: Final = 4 * 1024 * 1024  # with more of them left, a Lua is not used again
 _KEPT_SCRIPTS_MAX: Final = 500
@@ -57,6 +62,9 @@ STEPS_MAX: Final = 20_000_000  # instructions of Lua's without a pause: about 0.
 _ALL_STEPS_MAX: Final = 50 * STEPS_MAX
 _STEPS_TO_PAUSE: Final = STEPS_MAX // 20
 _TICK_STEPS: Final = 10_000
+# Of the node's turn. Only scripts whose single steps are slow get this far, such as `..` of huge strings.
+TIME_MAX_US: Final = 4_000_000
+_SLOW_STEPS_PER_US: Final = 10  # what time counts for, when the leader decides to serve others
 _VALUE_STEPS: Final = 100  # what a library counts for, for each value in a table
 _BYTES_PER_STEP: Final = 8
 # Of strings that Lua takes for alike, a script may make so many that Lua looks at this number of others:
@@ -127,6 +135,7 @@ class Exceeded:
 
 _TOO_MANY_STEPS: Final = Exceeded("too many steps")
 _TOO_MUCH_MEMORY: Final = Exceeded("too much memory")
+TOO_MUCH_TIME: Final = Exceeded("too much time")
 TOO_MANY_ALIKE: Final = Exceeded(
     "too much time for long strings that differ in only a few characters"
 )
@@ -134,6 +143,9 @@ TOO_MANY_ALIKE: Final = Exceeded(
 Result = TypeVar("Result")
 
 Ran: TypeAlias = Reply | Exceeded
+
+Clock: TypeAlias = Callable[[], int]
+"""Tells for how many microseconds the node has been in its turn, and so has served no other clients."""
 
 
 def _refuse_attribute(_owner: object, _name: object, _is_setting: bool) -> str:  # noqa: FBT001 - lupa's
@@ -165,6 +177,7 @@ class Interpreter:
     Args:
         is_logged: the log has the scripts themselves, so they find all as in earlier releases.
         is_jit: the Lua is LuaJIT, not Lua 5.1.
+        clock: without one, only steps and memory limit a script.
     """
 
     # What `close` deletes; mypyc asks for the names.
@@ -179,7 +192,13 @@ class Interpreter:
         "null",
     ]
 
-    def __init__(self, *, is_logged: bool = False, is_jit: bool = False) -> None:
+    def __init__(
+        self, *, is_logged: bool = False, is_jit: bool = False, clock: Clock | None = None
+    ) -> None:
+        assert clock is None or not is_logged, (
+            "all nodes must agree on how a script of the log ends"
+        )
+        self._clock = clock
         self.is_logged = is_logged
         self.is_jit = is_jit
         self._lupa = runtime.lupa(is_jit=is_jit)
@@ -197,6 +216,8 @@ class Interpreter:
         self._bug: BaseException | None = None  # raised by a command
         self._lua_steps = self._other_steps = 0  # since the last pause
         self._steps_before = 0
+        self._looked_us = 0  # what the clock told last
+        self._copied_bytes = 0
         self._next_pause = _STEPS_TO_PAUSE
         self._sees_resp3 = False
         self._command: Iterator[None] = iter(())  # that takes several steps
@@ -208,7 +229,9 @@ class Interpreter:
         self.null: object = self._lua.eval(b"newproxy()")
         ordered_next = self._lua.execute(JIT_PRELUDE) if is_jit else None
         begin = self._lua.eval(b"loadstring(...)", PRELUDE)
-        functions = begin(self.make(self._services()), ordered_next)
+        patterns = None if is_logged else self._lua.execute(PATTERNS, name=b"=guards")
+        add_guards = None if is_logged else self._lua.compile(GUARDS, name=b"=guards")
+        functions = begin(self.make(self._services()), ordered_next, patterns, add_guards)
         self._idle_bytes = self._used_bytes()
         (
             self._prepare,
@@ -295,12 +318,14 @@ class Interpreter:
 
     def _settle(self, perform: Callable[[], Value]) -> Ran | Long[Ran]:
         """Let Lua perform something; return what came of it."""
+        if self._clock is not None:
+            self._looked_us = self._clock()
         try:
             told = perform()
             if told == _PAUSED:
                 return Long(self._rest())
             ran = self._excess or self._read(told)
-        except self._lupa.LuaMemoryError:
+        except (self._lupa.LuaMemoryError, LibraryError):  # the second one: of `items`
             ran = _TOO_MUCH_MEMORY
         except self._lupa.LuaError as error:
             ran = ErrorReply(f"ERR {error}")
@@ -330,6 +355,7 @@ class Interpreter:
             return ()  # nothing comes behind it
         assert isinstance(told, tuple), told
         kind, *values = told
+        self._copied_bytes = 0
         if kind == _PLAIN:
             return to_array(self, values)
         if kind == _DONE:
@@ -352,6 +378,7 @@ class Interpreter:
             b"wait": self._go_on_with_command,
             b"more": self._go_on_with_reply,
             b"ticked": self._tick,
+            b"is_late": self._is_late,
             b"spread": self._spread,
             b"spoil": self._spoil,
             b"random": self._random,
@@ -363,6 +390,7 @@ class Interpreter:
             b"libraries": self.make(libraries),
             b"null": self.null,
             b"tick": _TICK_STEPS,
+            b"memory_bytes_max": self._bytes_max,
             b"many": _VALUES_AT_ONCE,
             b"depth_max": DEPTH_MAX,
             b"version": REDIS_VERSION.encode(),
@@ -478,19 +506,24 @@ class Interpreter:
         """Call one of these functions with the many values that a table has."""
         if not self._has_room(b""):
             return self._exceed(_TOO_MUCH_MEMORY)
-        members = self._unlimited(dict[Value, Value], table.items())
+        self._copied_bytes = 0
+        try:
+            members = dict(self._unlimited(self.items, table))
+        except LibraryError:
+            return self._exceed(_TOO_MUCH_MEMORY)
         return ask(*[members.get(place) for place in range(1, count + 1)])
 
     def _perform(self, function: Function, *arguments: Value) -> Value:
         """Call a function of a library; return whether it was done, and its values or the error."""
         if not self._has_room(b""):
             return self._exceed(_TOO_MUCH_MEMORY)
+        self._copied_bytes = 0
         made = self._unlimited(self._outcome, function, arguments)
         strings = _strings_in(made)
         self._look_for_alike(strings)
         if self._excess is None and not self._has_room(strings):
             self._excess = _TOO_MUCH_MEMORY
-        return made if self._excess is None else (False, None, _OVER)
+        return made if not self._is_late() else (False, None, _OVER)
 
     def _outcome(self, function: Function, arguments: tuple[Value, ...]) -> tuple[Value, ...]:
         try:
@@ -501,13 +534,23 @@ class Interpreter:
             return False, _encoded(str(error))
         return (True, *values) if isinstance(values, tuple) else (True, values)
 
-    def _tick(self) -> bool:
-        """Count steps of Lua; return whether there were too many, or too much memory is used."""
-        self._caller.count(_TICK_STEPS)
-        self._lua_steps += _TICK_STEPS
+    def _tick(self, counted: float = _TICK_STEPS) -> bool:
+        """Count steps of Lua; return whether the script has exceeded a limit."""
+        self._caller.count(int(counted))
+        self._lua_steps += int(counted)
         steps = self._steps_before + self._lua_steps + self._other_steps
         if self._lua_steps >= STEPS_MAX or steps >= _ALL_STEPS_MAX:
             self._excess = _TOO_MANY_STEPS
+        return self._is_late()
+
+    def _is_late(self) -> bool:
+        """Look at the clock; return whether the script has exceeded a limit."""
+        if self._clock is not None and self._excess is None:
+            now_us = self._clock()
+            self._caller.count((now_us - self._looked_us) * _SLOW_STEPS_PER_US)
+            self._looked_us = now_us
+            if now_us > TIME_MAX_US:
+                self._excess = TOO_MUCH_TIME
         return self._excess is not None
 
     def _spoil(self) -> None:
@@ -547,7 +590,14 @@ class Interpreter:
 
     def items(self, table: Value) -> list[tuple[Value, Value]]:
         """The keys of a table with their values, in the order that a script sees."""
-        pairs = list(table.items())  # type: ignore[union-attr]  # `is_table` was asked before
+        pairs: list[tuple[Value, Value]] = []
+        for pair in table.items():  # type: ignore[union-attr]  # `is_table` was asked before
+            pairs.append(pair)
+            if isinstance(pair[1], bytes):
+                self._copied_bytes += len(pair[1])
+                if self._copied_bytes > _COPIED_BYTES_MAX and not self.is_logged:
+                    self._excess = _TOO_MUCH_MEMORY
+                    raise LibraryError("ERR too much memory")
         return sorted(pairs, key=_rank) if self.is_jit else pairs
 
     def make(

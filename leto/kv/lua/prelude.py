@@ -11,22 +11,17 @@ Whatever can fail is raised here, in Lua, and never by Python: `leto.kv.lua.inte
 from typing import Final
 
 PRELUDE: Final = rb"""
-local python, ordered_next = ...
+local python, ordered_next, patterns, add_guards = ...
 local debug, error, getmetatable, loadstring, next = debug, error, getmetatable, loadstring, next
 local pcall, rawset, select, setfenv, setmetatable = pcall, rawset, select, setfenv, setmetatable
 local tostring, type, unpack, xpcall = tostring, type, unpack, xpcall
 local create, resume, running = coroutine.create, coroutine.resume, coroutine.running
 local yield, status = coroutine.yield, coroutine.status
-local getinfo, sethook = debug.getinfo, debug.sethook
+local gcinfo, getinfo, sethook = gcinfo, debug.getinfo, debug.sethook
 local call, ticked = python.call, python.ticked
 local tick, many = python.tick, python.many
+local is_jit = ordered_next ~= nil
 ordered_next = ordered_next or next  -- only LuaJIT needs another one
-
-for _, name in ipairs({'dofile', 'gcinfo', 'getfenv', 'io', 'loadfile', 'module',
-                       'newproxy', 'os', 'package', 'print', 'python', 'require', 'setfenv'}) do
-  _G[name] = nil
-end
-_G.debug = false  -- lupa looks for this name at each call, and would have to make a string of it
 
 -- Steps. Once there were too many, the next one fails, too, whatever the script catches.
 local is_over = false
@@ -47,6 +42,71 @@ end
 -- The coroutine in which scripts run, one after the other.
 local worker, work
 local has_coroutines = false  -- whether a script has made more of them
+
+local source = 'user_script'  -- or that of a function
+local noted_error, noted_line  -- of an error that a guard has caught and raised again
+
+-- The line of the script at which a coroutine is.
+local function line_in(thread)
+  for level = 0, 20 do
+    local place = getinfo(thread, level, 'Sl')
+    if not place then break end
+    if place.source == '@' .. source then return place.currentline end
+  end
+  return 1
+end
+
+-- One instruction can copy or compare all of a script's memory. So the more memory a script has, the more
+-- often Lua looks at the clock. Scripts in the log have no guards and no clock: every node runs them, and
+-- must count their steps as earlier releases do.
+if add_guards then
+  local TICK_STEPS, HOOK_STEPS = 100, 9  -- Lua also counts the first two lines of `count`
+  local GUARD_SHARE = 0.1  -- the instructions of a guard replace work of C, which counted no steps
+  local is_late, search, steps_at_once = python.is_late, patterns.state, tick
+  local ticks, steps = 0, 0
+  tick = TICK_STEPS + HOOK_STEPS
+
+  function count()
+    ticks = ticks + 1
+    if ticks * gcinfo() < 32768 then return end
+    steps, ticks = steps + ticks * TICK_STEPS, 0
+    if is_over or steps < steps_at_once then
+      is_over = is_over or is_late()
+    else
+      local is_guard = getinfo(is_jit and 3 or 2, 'S').source == '=guards' and not search.is_excessive
+      is_over = ticked(is_guard and steps * GUARD_SHARE or steps)
+      steps = 0
+    end
+    if is_over then give_up() end
+    if is_jit then return end
+    steps = steps + HOOK_STEPS - 1
+    sethook(count, '', tick)  -- the lines above do not count, and the script gets a longer tick
+  end
+
+  function give_up()
+    is_over, ticks = true, math.huge
+    sethook(count, '', 1)
+    error('too much', 0)
+  end
+
+  add_guards(patterns, {
+    look_at_clock = function() if is_late() then give_up() end end,
+    charge = function(counted) if ticked(counted) then give_up() end end,
+    place = function() return source .. ':' .. line_in(running()) .. ': ' end,
+    note_line = function(raised)
+      if not is_over and not rawequal(raised, noted_error) then
+        noted_error, noted_line = raised, line_in(running())
+      end
+      return raised
+    end,
+  }, python.memory_bytes_max)
+end
+
+for _, name in ipairs({'dofile', 'gcinfo', 'getfenv', 'io', 'loadfile', 'module',
+                       'newproxy', 'os', 'package', 'print', 'python', 'require', 'setfenv'}) do
+  _G[name] = nil
+end
+_G.debug = false  -- lupa looks for this name at each call, and would have to make a string of it
 
 -- Lua cannot leave a function of C, or a metamethod, and come back. A metamethod has no name here.
 local function may_pause()
@@ -236,10 +296,27 @@ local function answered(done, ...)
   error(type(raised) == 'string' and {[of_library] = raised} or raised, 0)
 end
 
+local function sent(ask, ...)
+  if select('#', ...) > many then return python.spread(ask, {...}, select('#', ...)) end
+  return ask(...)
+end
+
 local function offered(ask)
   return function(...)
     if select('#', ...) > many then return answered(python.spread(ask, {...}, select('#', ...))) end
     return answered(ask(...))
+  end
+end
+
+-- Python copies a string each time that the string occurs. `python.spread` counts the bytes meanwhile.
+if add_guards then
+  function sent(ask, ...)
+    if select('#', ...) > many or gcinfo() > 4096 then return python.spread(ask, {...}, select('#', ...)) end
+    return ask(...)
+  end
+
+  function offered(ask)
+    return function(...) return answered(sent(ask, ...)) end
   end
 end
 
@@ -248,11 +325,6 @@ local redis = {
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
   REDIS_VERSION = python.version, REDIS_VERSION_NUM = python.version_number,
 }
-
-local function sent(ask, ...)
-  if select('#', ...) > many then return python.spread(ask, {...}, select('#', ...)) end
-  return ask(...)
-end
 
 function redis.call(...)
   local reply, order = sent(call, ...)
@@ -377,19 +449,9 @@ function work(body, keys, arguments)
   end
 end
 
-local source = 'user_script'  -- or that of a function
-
 -- The error that ended the script, and the line of the script where that was.
 local function failure(raised)
-  local line = 1
-  for level = 0, 20 do
-    local place = getinfo(worker, level, 'Sl')
-    if not place then break end
-    if place.source == '@' .. source then
-      line = place.currentline
-      break
-    end
-  end
+  local line = rawequal(raised, noted_error) and noted_line or line_in(worker)
   if type(raised) ~= 'table' then return 'ERR ' .. tostring(raised), line end
   if raised[of_library] then
     return 'ERR ' .. source .. ':' .. line .. ': ' .. raised[of_library], line
@@ -399,6 +461,7 @@ end
 
 -- Whether a short array has nothing but texts and numbers, which Python can take one by one.
 local function is_plain(value)
+  if gcinfo() > 4096 and add_guards then return false end  -- see `sent`
   local size = 0
   for key, member in next, value do
     local kind = type(member)
@@ -434,7 +497,7 @@ local function settled(is_alive, mark, value)
 end
 
 local function begin(body, keys, arguments)
-  is_over = false
+  is_over, noted_error, noted_line = false, nil, nil
   if not worker then
     worker = create(work)
     sethook(worker, count, '', tick)

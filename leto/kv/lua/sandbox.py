@@ -12,10 +12,21 @@ import attrs
 
 from leto.kv.lua import runtime
 from leto.kv.lua.conversion import text_of
-from leto.kv.lua.interpreter import TOO_MANY_ALIKE, Exceeded, Interpreter, Ran, fresh_lua
+from leto.kv.lua.interpreter import (
+    TIME_MAX_US,
+    TOO_MANY_ALIKE,
+    TOO_MUCH_TIME,
+    Clock,
+    Exceeded,
+    Interpreter,
+    Ran,
+    fresh_lua,
+)
 from leto.kv.lua.registration import Registered
 from leto.resp import ErrorReply
 from leto.steps import Long, Steps, whole
+
+STEPS_AT_ONCE: Final = 1_000_000  # of scripts: some 10 ms
 
 SCRIPT: Final = b"@user_script"
 LIBRARY: Final = b"@user_function"
@@ -38,9 +49,15 @@ class Compiled:
 
 
 class Sandbox:
-    """Keeps a Lua between the scripts of one machine."""
+    """Keeps a Lua between the scripts of one machine.
 
-    def __init__(self) -> None:
+    Args:
+        clock: with a clock, the sandbox stops scripts when the node's turn has become too long.
+    """
+
+    def __init__(self, clock: Clock | None = None) -> None:
+        self._clock = clock
+        self._read_steps = 0  # of scripts that only read, since one of them ended a turn
         self._kept: Interpreter | None = None
         if runtime.HAS_LUA:
             runtime.lupa()  # now, and not while a client waits for its first script
@@ -67,21 +84,44 @@ class Sandbox:
             ran = whole(run(lua, compiled.code, *arguments))
             lua.close()
             return ran
+        if self._clock is not None and self._clock() > TIME_MAX_US:
+            return TOO_MUCH_TIME
         if is_jit:
             if not runtime.has_jit():
                 return TOO_MANY_ALIKE
             code = _code_of(compiled.source, compiled.name, is_jit=True)
             if isinstance(code, ErrorReply):  # LuaJIT refuses unknown escapes in strings
                 return TOO_MANY_ALIKE
-            lua = Interpreter(is_jit=True)
+            lua = Interpreter(is_jit=True, clock=self._clock)
         else:
-            code, lua = compiled.code, self._kept or Interpreter()
+            code, lua = compiled.code, self._kept or Interpreter(clock=self._clock)
             self._kept = None  # a script that makes a pause needs it for longer
         reply = run(lua, code, *arguments)
         if isinstance(reply, Long):
             return Long(self._rest(lua, reply.steps))
         self._keep(lua)
         return reply
+
+    def ends_turn(self, steps: int) -> bool:
+        """Count the steps of a script that only reads; return whether other clients should be served now."""
+        self._read_steps += steps
+        if self._read_steps <= STEPS_AT_ONCE:
+            return False
+        self._read_steps = 0
+        return True
+
+    def objection_to_library(self, source: bytes) -> ErrorReply | None:
+        """The error for a library that is too slow while it registers its functions.
+
+        Only the leader asks this. `register_functions` has no clock, because all nodes must agree on its result.
+        """
+        compiled = compile_script(source, LIBRARY)
+        if self._clock is None or isinstance(compiled, ErrorReply):
+            return None
+        lua = Interpreter(clock=self._clock)
+        ran = whole(lua.run_library(compiled.code))
+        lua.close()
+        return _timeout(TOO_MUCH_TIME.what) if ran is TOO_MUCH_TIME else None
 
     def _rest(self, lua: Interpreter, steps: Steps[Ran]) -> Steps[Ran]:
         ran = yield from steps
@@ -131,10 +171,14 @@ def register_functions(source: bytes) -> Mapping[bytes, Registered] | ErrorReply
     lua.close()
     match ran:
         case Exceeded(what=what):
-            return _not_registered(f"FUNCTION LOAD timeout: the library needs {what}")
+            return _timeout(what)
         case ErrorReply(message=message):
             return _not_registered(message)
     return functions or ErrorReply("ERR No functions registered")
+
+
+def _timeout(what: str) -> ErrorReply:
+    return _not_registered(f"FUNCTION LOAD timeout: the library needs {what}")
 
 
 def _not_registered(reason: str) -> ErrorReply:

@@ -112,7 +112,7 @@ class Scripts:
             (digest.decode(), stamp_ms, keys, rest, running),
             is_logged=is_logged,
         )
-        return running.run(run)
+        return running.run(self._sandbox, run)
 
     def only_reads(self, arguments: Request) -> bool:
         """Whether the script of an EVAL or EVALSHA says that it writes nothing."""
@@ -155,6 +155,11 @@ class Scripts:
 
 def _rest(record: ScriptRecord, steps: Steps[Ran]) -> Steps[Reply]:
     return _noted(record, (yield from steps))
+
+
+def _later(reply: Reply) -> Steps[Reply]:
+    yield
+    return reply
 
 
 def _noted(record: ScriptRecord, ran: Ran) -> Reply:
@@ -219,17 +224,19 @@ class Running:
     is_logged: bool
     call_steps: int = 0  # of the last command
     may_pause: bool = False
+    _steps: int = 0  # of a script that does not run on a fork
 
     def __attrs_post_init__(self) -> None:
         record = self._databases.script_record
         self.may_pause = record is not None and record.may_pause
 
-    def run(self, run: Callable[..., Ran | Long[Ran]]) -> Reply | Long[Reply]:
+    def run(self, sandbox: Sandbox, run: Callable[..., Ran | Long[Ran]]) -> Reply | Long[Reply]:
         """Run the script, and take back what it has changed if it needs too much.
 
         On a fork nothing can be taken back: `leto.kv.outcomes` makes a new fork.
 
         Args:
+            sandbox: in which the script runs.
             run: `Sandbox.run` with all arguments except `is_jit`.
         """
         record = self._databases.script_record
@@ -249,7 +256,10 @@ class Running:
             if ran is TOO_MANY_ALIKE:
                 self._number = number
                 ran = whole(run(is_jit=True))
-        return errors.script_needs(ran.what) if isinstance(ran, Exceeded) else ran
+        reply = errors.script_needs(ran.what) if isinstance(ran, Exceeded) else ran
+        if not self.is_logged and sandbox.ends_turn(self._steps):
+            return Long(_later(reply))
+        return reply
 
     def call(self, request: Request) -> Reply | Long[Reply]:
         """Execute a command of the script."""
@@ -289,9 +299,11 @@ class Running:
         return reply
 
     def count(self, steps: int) -> None:
-        """Remember how much scripts do on a fork: it is done in steps."""
+        """Remember how much the script does, so that other clients are served between scripts."""
         if self._databases.script_record is not None:
             self._databases.script_record.steps += steps
+        else:
+            self._steps += steps
 
     def allows(self, request: Request) -> bool:
         """Whether the script's user may do that.

@@ -39,6 +39,8 @@ def test_a_script_finds_the_names_of_lua_51():
         ("while true do pcall(function() while true do end end) end", "too many steps"),
         ("local function loop() while true do end end xpcall(loop, loop)", "too many steps"),
         ("coroutine.wrap(function() while true do end end)()", "too many steps"),
+        ("return ('a'):rep(60):find('(a-)' .. ('a-'):rep(12) .. '%1b')", "too many steps"),
+        ("local at = ('a'):find('[')", "user_script:1: malformed pattern"),
         ("local s = 'a' while true do s = s .. s end", "too much memory"),
         ("local function f() return f() + 1 end f()", "stack overflow"),
         (r"return cmsgpack.unpack('\129\202\127\192\0\0\1')", "table index is NaN"),
