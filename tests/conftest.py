@@ -3,6 +3,7 @@
 Hypothesis explores anew on a desk, and repeats itself exactly where CI is set.
 """
 
+import gc
 import os
 import shutil
 
@@ -25,6 +26,12 @@ hypothesis.settings.load_profile(
 def pytest_xdist_auto_num_workers():
     """One more than there are processors, since many tests wait for other processes."""
     return os.cpu_count() + 1
+
+
+def pytest_collection_finish():
+    """Python would search thousands of collected tests for garbage, which takes a tenth of the time."""
+    gc.freeze()
+    gc.set_threshold(50_000)
 
 
 def pytest_addoption(parser):

@@ -39,9 +39,9 @@ def test_invariants_and_faults_of_users_reach_keys_and_values():
     few = Invariant("few commits", lambda cluster: cluster.commits < 5)
     outage = Strike(fault=Outage(), at_us=200_000, for_us=300_000)
 
-    alone = simulate(level="server", seed=5, events=1_500)
-    troubled = simulate(level="server", seed=5, events=1_500, faults=[outage])
-    bounded = simulate(level="server", seed=5, events=1_500, invariants=[few])
+    alone = simulate(level="server", seed=2, events=1_500)
+    troubled = simulate(level="server", seed=2, events=1_500, faults=[outage])
+    bounded = simulate(level="server", seed=2, events=1_500, invariants=[few])
 
     assert None is troubled.violation
     assert ["down", "up"] == struck

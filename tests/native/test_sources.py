@@ -14,6 +14,8 @@ from leto.server import WriteMode
 from leto_sim.levels import level_named, run_seed
 from native.sources import write_sources
 
+pytestmark = pytest.mark.xdist_group("sources")  # one worker writes them, once
+
 _RUN = (
     "from leto_sim.levels import level_named, run_seed;"
     " print(run_seed(level_named('server'), 1, nodes=3, events_max=300).digest)"

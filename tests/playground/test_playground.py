@@ -113,6 +113,7 @@ def test_a_link_repeats_the_visit(visitor, address):
 
     again.type(again.leader(), "get greeting", '"<b>hello</b>"')
     assert page.locator("#notice").is_hidden()
+    page.close()  # or its servers would run beside all further tests
 
 
 def begin(visitor, lesson):
