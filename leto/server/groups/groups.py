@@ -46,6 +46,9 @@ from leto.steps import Steps
 from leto.wire import ClusterId
 
 _OTHER_GROUP: Final = ErrorReply("CLUSTERDOWN this node does not serve that group")
+_NO_ADDRESSES: Final = ErrorReply(
+    "BUSY the group at that address is still starting: try again; nothing was changed"
+)
 _MEET_WITHIN_US: Final = 2_000_000
 _PUBLISHING: Final = (b"PUBLISH", b"SPUBLISH")
 
@@ -275,7 +278,11 @@ class Groups:
         if own is None or objection is not None:
             answer(objection or refused("a restored group has replaced this one"))
             return
-        other = GroupTable(report.rows, 0).row_at(own.first_slot)
+        theirs = GroupTable(report.rows, 0)
+        if not any(group.nodes for group in theirs.groups):
+            answer(_NO_ADDRESSES)  # without an address, this group could never reach the other one
+            return
+        other = theirs.row_at(own.first_slot)
         if other is not None and other.group_id != own.group_id:
             if other.group_id in report.alive_ids:
                 answer(

@@ -7,6 +7,7 @@ from leto.kv.groups.slots import slot_of
 from leto.resp import OK, ErrorReply
 from leto.server import WriteMode
 from leto.server.groups import division
+from leto.server.groups.neighbours import Neighbours
 from leto.server.host.identity import Identity
 from leto.server.log import errors
 from leto.server.world import BytesReceived, Port
@@ -524,3 +525,22 @@ def test_the_weighed_slot_halves_the_bytes(undivided, world):
 
     assert 800 < first_slot < 1_400
     assert lower_bytes == pytest.approx(upper_bytes, rel=0.05)
+
+
+@pytest.mark.plain
+def test_a_group_does_not_meet_a_group_that_has_no_addresses_yet(divided, monkeypatch):
+    """A restored group writes its addresses some milliseconds after its first election."""
+    whole = Neighbours.report
+
+    def as_just_restored(neighbours):
+        report = whole(neighbours)
+        rows = [attrs.evolve(row, nodes=()) for row in report.rows]
+        return attrs.evolve(report, rows=tuple(rows), alive_ids=report.alive_ids[:1])
+
+    monkeypatch.setattr(Neighbours, "report", as_just_restored)
+    port = divided.new_leader.settings.listen_address.port
+
+    answer = divided.ask(divided.leader, f"RAFT MEET 127.0.0.1:{port}")
+
+    assert isinstance(answer, ErrorReply)
+    assert answer.message.startswith("BUSY the group at that address is still starting")
