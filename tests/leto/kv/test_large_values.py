@@ -67,7 +67,7 @@ def test_pythons_garbage_collector_does_not_look_into_large_values(build):
     machine = KeyValueMachine()
     requests = [(build % number).encode().split() for number in range(20_000)]
     gc.collect()
-    before = len(gc.get_objects())
+    before = {id(one): one for one in gc.get_objects()}
 
     for number, request in enumerate(requests):
         machine.apply(tuple(request), 0)
@@ -75,7 +75,9 @@ def test_pythons_garbage_collector_does_not_look_into_large_values(build):
             snapshot = machine.snapshot()
     del request
 
-    seen = chain.from_iterable(one for one in gc.get_objects()[before:] if isinstance(one, list))
+    gc.collect()
+    new = [one for one in gc.get_objects() if id(one) not in before]
+    seen = chain.from_iterable(one for one in new if isinstance(one, list))
     assert 2_000 > sum(isinstance(one, bytes | tuple) for one in seen)
     assert next(snapshot)
 
