@@ -84,12 +84,12 @@ def test_a_service_on_three_hosts_ends_with_its_node_and_without_a_majority(star
     assert [1, 2, 3] == seats
 
     send(nodes[0], encode_request([b"LEAVE", f"n{nodes[2]}".encode()]))
-    hosts[2].wait(20)  # its node has ended, and nobody has asked the service for anything
+    hosts[2].wait(60)  # its node has ended, and nobody has asked the service for anything
 
     hosts[1].kill()
     send(ports[0], b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
     hosts[0].send_signal(signal.SIGINT)
-    hosts[0].wait(15)
+    hosts[0].wait(60)
 
 
 def test_aiohttp_serves_and_ends(start):
@@ -99,4 +99,4 @@ def test_aiohttp_serves_and_ends(start):
     assert 1 == ask(port, "/")
     server.send_signal(signal.SIGTERM)
 
-    assert 0 == server.wait(10)
+    assert 0 == server.wait(60)

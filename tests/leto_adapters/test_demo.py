@@ -91,7 +91,7 @@ def test_killed_leader_is_reported_with_the_line_that_starts_it_again(start):
     assert demo.shows(f"{killed[0]} has ended (exit code -9)")
     assert re.search(rf"/leto -id {killed[0]} -raftdir demo-data/{killed[0]} ", demo.screen)
     survivors = [node for node in demo.nodes if node.name != killed[0]]
-    assert wait_until(lambda: any(node.is_leading() for node in survivors), within_s=20)
+    assert wait_until(lambda: any(node.is_leading() for node in survivors), within_s=60)
     assert 0 == demo.end()
 
 

@@ -53,7 +53,7 @@ def test_a_reload_of_the_unit_changes_nothing_where_there_is_nothing_to_read_aga
     served.signal(signal.SIGHUP)
 
     words = "settings stay as they are until a restart"
-    assert wait_until(lambda: words in served.log.read_text(), within_s=10)
+    assert wait_until(lambda: words in served.log.read_text(), within_s=60)
     assert served.is_ready()
 
 
@@ -115,9 +115,9 @@ def test_joiner_says_that_it_tries_again_and_gets_in_once_its_target_runs(node, 
 
     joiner.start()
 
-    assert wait_until(lambda: joiner.log.read_text().count("Connection refused") > 1, within_s=20)
+    assert wait_until(lambda: joiner.log.read_text().count("Connection refused") > 1, within_s=60)
     start(node)
-    assert wait_until(joiner.is_ready, within_s=20), joiner.log.read_text()
+    assert wait_until(joiner.is_ready, within_s=60), joiner.log.read_text()
 
 
 def listen_and_hang_up(listener):

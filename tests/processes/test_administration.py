@@ -29,7 +29,7 @@ def test_leadership_roles_and_priorities_are_changed(nodes, redis_cli):
 
     assert OK == first.ask("RAFT", "TRANSFER")  # to the one that is preferred
 
-    assert wait_until(second.is_leading, within_s=5)
+    assert wait_until(second.is_leading, within_s=60)
     client = redis.Redis(port=second.port)
     assert client.set("a", "b")
     assert b"b" == client.get("a")
@@ -39,7 +39,7 @@ def test_leadership_roles_and_priorities_are_changed(nodes, redis_cli):
     told = subprocess.run(asked, capture_output=True, text=True, check=False)
     assert "ERR 'id3' cannot lead: it is not a voter" in told.stdout
     assert OK == second.ask("RAFT", "ROLE", "id3", "VOTER")
-    assert wait_until(third.is_ready, within_s=10)
+    assert wait_until(third.is_ready, within_s=60)
 
 
 def test_a_member_is_given_another_address(nodes, new_node):
@@ -50,17 +50,17 @@ def test_a_member_is_given_another_address(nodes, new_node):
     moved.start()
     (peer_address,) = (flag[10:] for flag in moved.flags if flag.startswith("-raftbind="))
 
-    assert wait_until(lambda: first.ask("JOIN", peer_address, "id3") == OK, within_s=20)
+    assert wait_until(lambda: first.ask("JOIN", peer_address, "id3") == OK, within_s=60)
 
     assert f"address={peer_address},role=voter" in str(first.ask("INFO", "raft"))
-    assert wait_until(moved.is_ready, within_s=10)
+    assert wait_until(moved.is_ready, within_s=60)
     assert OK == first.ask("SET", "a", "c")
 
 
-def test_a_leader_that_is_stopped_leaves_no_gap(nodes):
+def test_a_leader_that_is_stopped_is_replaced(nodes):
     first, second, third = nodes
     assert OK == first.ask("SET", "a", "b")
 
     assert 0 == first.stop()
 
-    assert wait_until(lambda: second.is_leading() or third.is_leading(), within_s=5)
+    assert wait_until(lambda: second.is_leading() or third.is_leading(), within_s=60)

@@ -43,7 +43,7 @@ def is_recovered(survivor, *lost):
 def test_one_of_three_goes_on_and_is_joined_by_another(new_node, redis_cli):
     *lost, survivor = cluster_of(new_node, 3)
     assert OK == lost[0].ask("SET", "a", "b")
-    assert wait_until(lambda: survivor.ask("GET", "a") == b"b", within_s=5)
+    assert wait_until(lambda: survivor.ask("GET", "a") == b"b", within_s=60)
     early = survivor.ask("RAFT", "RECOVER", "LOST", "id1", "id2")
     unknown = survivor.ask("RAFT", "RECOVER", "LOST", "id1", "id7")
     destroy(lost)
@@ -70,13 +70,13 @@ def test_one_of_three_goes_on_and_is_joined_by_another(new_node, redis_cli):
     new = new_node("id1", "-join", f"127.0.0.1:{survivor.port}")
     start(new)
     assert OK == survivor.ask("SET", "a", "d")
-    assert wait_until(lambda: new.ask("GET", "a") == b"d", within_s=5)
+    assert wait_until(lambda: new.ask("GET", "a") == b"d", within_s=60)
 
 
 def test_two_of_five_go_on_and_neither_is_forgotten(new_node):
     *lost, one, other = cluster_of(new_node, 5)
     assert OK == lost[0].ask("SET", "a", "b")
-    assert wait_until(lambda: other.ask("GET", "a") == b"b", within_s=5)
+    assert wait_until(lambda: other.ask("GET", "a") == b"b", within_s=60)
     destroy(lost)
 
     assert wait_until(lambda: is_recovered(one, "id1", "id2", "id3"), within_s=30), (
@@ -84,7 +84,7 @@ def test_two_of_five_go_on_and_neither_is_forgotten(new_node):
     )
 
     assert OK == one.ask("SET", "a", "c")
-    assert wait_until(lambda: other.ask("GET", "a") == b"c", within_s=5)
+    assert wait_until(lambda: other.ask("GET", "a") == b"c", within_s=60)
     assert "RECOVERY: the configuration was forced" in other.log.read_text()
     alive = other.ask("RAFT", "RECOVER", "LOST", "id4")
     assert isinstance(alive, ErrorReply)

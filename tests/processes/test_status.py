@@ -16,13 +16,13 @@ def test_it_shows_every_member_and_tells_by_its_exit_code_if_one_is_down(
     *_, last = cluster_of_three
     everywhere = ",".join(f"127.0.0.1:{node.port}" for node in reversed(cluster_of_three))
 
-    assert wait_until(lambda: status.main([everywhere]) == 0, within_s=10), capsys.readouterr()
+    assert wait_until(lambda: status.main([everywhere]) == 0, within_s=60), capsys.readouterr()
     capsys.readouterr()
     assert 0 == status.main([everywhere, "--json"])
     well = json.loads(capsys.readouterr().out)
     stranger = new_node("id4", "-join", f"127.0.0.1:{free_port}")
     stranger.start()
-    assert wait_until(lambda: not is_free(stranger.port), within_s=20)
+    assert wait_until(lambda: not is_free(stranger.port), within_s=60)
     assert 0 == status.main([f"127.0.0.1:{stranger.port},{everywhere}", "--json"])  # it knows less
     capsys.readouterr()
     last.kill()

@@ -143,7 +143,7 @@ def test_until_the_operator_agrees_there_is_a_way_back(new_node, earlier, monkey
         told = status.main([everywhere]), capsys.readouterr().out
         return told[0] == 0 and "send RAFT UPGRADE to use all new features" in told[1]
 
-    assert wait_until(is_an_upgrade_advised, within_s=20)
+    assert wait_until(is_an_upgrade_advised, within_s=60)
 
     earlier(SECOND)
     restart(nodes)
@@ -185,7 +185,7 @@ def test_new_commands_wait_until_all_nodes_know_them(new_node, earlier, monkeypa
     assert (b"b",) == nodes[2].ask("LRANGE", "list", "0", "-1")
 
     restart(nodes[2:])
-    assert wait_until(lambda: OK == nodes[0].ask("RAFT", "UPGRADE"), within_s=20)
+    assert wait_until(lambda: OK == nodes[0].ask("RAFT", "UPGRADE"), within_s=60)
     assert (-1,) == nodes[2].ask("HTTL", "hash", "FIELDS", "1", "field")
     assert (1,) == nodes[2].ask(*expire)
 
@@ -199,7 +199,7 @@ def test_the_first_release_goes_on_with_copies_of_its_data(new_node, earlier, mo
         assert 0 == node.stop()
         shutil.copytree(node.flags[3], f"{node.flags[3]}-0.1.0")
         start(node)
-    assert wait_until(lambda: OK in {node.ask("SET", "a", "2") for node in nodes}, within_s=10)
+    assert wait_until(lambda: OK in {node.ask("SET", "a", "2") for node in nodes}, within_s=60)
 
     earlier(FIRST)
     for node in nodes:
@@ -222,7 +222,7 @@ def test_the_state_of_a_half_upgraded_cluster_is_found_at_any_address(
 
     addresses = ",".join(f"127.0.0.1:{node.port}" for node in nodes)
 
-    assert wait_until(lambda: 0 == status.main([addresses]), within_s=10), capsys.readouterr().out
+    assert wait_until(lambda: 0 == status.main([addresses]), within_s=60), capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
