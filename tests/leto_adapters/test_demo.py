@@ -95,6 +95,7 @@ def test_killed_leader_is_reported_with_the_line_that_starts_it_again(start):
     assert 0 == demo.end()
 
 
+@pytest.mark.thorough
 def test_a_used_port_is_replaced_and_the_data_is_found_there(start, ports):
     demo = start(nodes=2)
     assert demo.shows("The cluster is ready."), demo.screen

@@ -125,6 +125,7 @@ def test_a_follower_whose_disk_is_full_to_the_brim_comes_back(new_node, small_di
     assert full.exit_code is None
 
 
+@pytest.mark.thorough
 def test_a_leader_whose_disk_stays_full_hands_over(cluster_of_three):
     """Every disk is full for a node that is to keep more in reserve than there is."""
     first, full, other = cluster_of_three

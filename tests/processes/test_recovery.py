@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 
+import pytest
 import redis
 
 from leto.resp import OK, PONG, ErrorReply
@@ -73,6 +74,7 @@ def test_one_of_three_goes_on_and_is_joined_by_another(new_node, redis_cli):
     assert wait_until(lambda: new.ask("GET", "a") == b"d", within_s=60)
 
 
+@pytest.mark.thorough
 def test_two_of_five_go_on_and_neither_is_forgotten(new_node):
     *lost, one, other = cluster_of(new_node, 5)
     assert OK == lost[0].ask("SET", "a", "b")

@@ -37,6 +37,7 @@ def test_it_shows_every_member_and_tells_by_its_exit_code_if_one_is_down(
     assert f"problem: id3: 127.0.0.1:{last.port} does not answer" in table
 
 
+@pytest.mark.thorough
 def test_members_that_have_lost_their_disks_are_named_as_such(new_node, capsys):
     survivor = new_node("id1")
     start(survivor)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from leto_sim.levels import LEVELS, level_named, run_seed
+from leto_sim.levels import level_named, run_seed
 
 SEED, EVENTS = 5, 300
 PROGRAM = f"""
@@ -17,7 +17,8 @@ print(run_seed(level_named(sys.argv[1]), {SEED}, nodes=3, events_max={EVENTS}).d
 """
 
 
-@pytest.mark.parametrize("level", LEVELS)
+# For whole servers, `tests/native/test_sources.py` compares two processes, too.
+@pytest.mark.parametrize("level", ["node", pytest.param("server", marks=pytest.mark.thorough)])
 def test_a_seed_gives_one_run_whatever_strings_hash_to(level):
     here = run_seed(level_named(level), SEED, nodes=3, events_max=EVENTS).digest
 

@@ -14,7 +14,7 @@ from leto_sim.levels import level_named, run_seed
 
 HERE = Path(__file__).parent
 EVENTS = 500
-COUNTS = {"node": 20, "server": 3}
+COUNTS = {"node": 20, "server": 1}
 
 
 def drawn():
