@@ -168,7 +168,9 @@ def test_a_request_below_a_limit_works_and_one_above_it_is_refused(node, limited
     assert refused.message.startswith(error)
 
 
-def test_leaked_connections_do_not_end_a_node(node):
+def test_leaked_connections_do_not_end_a_node(new_node):
+    node = new_node("id1")  # the shared node may be taking a snapshot of the large values
+    start(node)
     first = redis.Redis(port=node.port)
     assert first.set("a", "b")
     resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (40, 40))
