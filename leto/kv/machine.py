@@ -50,6 +50,7 @@ from leto.kv.requests.envelope import (
     OUTCOME,
     RELAYED,
     WATCH,
+    command_in,
     in_database,
 )
 from leto.kv.requests.sessions import outcome_in_session, session_reply, without_key
@@ -495,7 +496,7 @@ class KeyValueMachine(Holdings):
             return whole(reply_of(self._read, number, inner, unix_ms))
 
         execute: Execute = read if self.groups is None else partial(_execute_own, self.groups, read)
-        if request[0] == LEAN:  # in a transaction, while there is no room; a read needs none
+        while request[0] in (FORWARDED, LEAN):  # a read needs neither a ticket nor room
             request = request[2:]
         if request[0] == AS_USER:
             execute, request = self._as_user(request[1], execute), request[2:]
@@ -529,8 +530,7 @@ class KeyValueMachine(Holdings):
             if request[0] == TRANSACTION:
                 requests = requests_in(request[2])
                 return any(self.read_must_wait(one, stamp_ms) for one in requests)
-        if request[0] == AS_USER:
-            request = request[2:]
+        request = command_in(request)
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return False

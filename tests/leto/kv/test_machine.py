@@ -101,6 +101,7 @@ def test_a_ttl_is_seen_from_the_later_of_both_stamps(machine):
         ((b"DBSIZE",), 1_100, True),
         ((b"KEYS", b"x"), 1_100, True),
         ((b"nosuch", b"soon"), 1_100, False),
+        ((b"LEAN", b"OOM", b"EVAL_RO", b"return 1", b"1", b"soon"), 1_100, True),
     ],
 )
 def test_a_read_waits_if_it_meets_a_key_that_is_due(machine, request_, stamp_ms, waits):
