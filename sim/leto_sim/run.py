@@ -215,7 +215,7 @@ class Run(ABC):
         self.operator.lose_quorum(())
         if self.operator.is_recovering:
             self.nemesis.heal_all()
-            self._run_until(lambda: not self.operator.is_recovering, "the survivors do not go on")
+            self.run_until(lambda: not self.operator.is_recovering, "the survivors do not go on")
         rng = stream(self.scenario.seed, "core")
         if core := self._choose_core(rng):
             self._core = core
@@ -228,11 +228,11 @@ class Run(ABC):
         self._work_on()
         if not self._can_join_under_load:
             self._stop_clients()
-            self._run_until(self._are_clients_answered, "clients are not answered")
-        self._run_until(lambda: self.operator.is_idle, "a membership change does not end")
+            self.run_until(self._are_clients_answered, "clients are not answered")
+        self.run_until(lambda: self.operator.is_idle, "a membership change does not end")
         self._prove_healthy()
         self._stop_clients()
-        self._run_until(self._are_clients_answered, "clients are not answered")
+        self.run_until(self._are_clients_answered, "clients are not answered")
 
     def _choose_core(self, rng: Random) -> Collection[str]:
         """A random quorum, and some more, that must go on without the others; or nothing.
@@ -294,7 +294,7 @@ class Run(ABC):
 
     def _await_agreement(self) -> None:
         """Every node runs, and has applied the whole log."""
-        self._run_until(
+        self.run_until(
             lambda: self.is_quiet and all(node.is_running for node in self.view.nodes),
             "the nodes do not come to agree",
         )
@@ -325,7 +325,7 @@ class Run(ABC):
         while self.scheduler.now < end:
             self.scheduler.step()
 
-    def _run_until(self, is_reached: Callable[[], bool], otherwise: str) -> None:
+    def run_until(self, is_reached: Callable[[], bool], otherwise: str) -> None:
         """Lets things happen until then, or complains; nodes that get on are given more time."""
         scheduler, patience_us = self.scheduler, self._patience_us
         achieved, give_up_at = self._achieved(), scheduler.now + patience_us
@@ -384,7 +384,7 @@ class WorkloadRun(Run):
         self._await_agreement()
         for client in self._clients[:1]:
             client.take_last_look()
-        self._run_until(self._are_clients_answered, "the last reads are not answered")
+        self.run_until(self._are_clients_answered, "the last reads are not answered")
         self._await_agreement()
         self.compare_contents()
         self._come_to_rest()

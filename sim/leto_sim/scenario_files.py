@@ -29,6 +29,8 @@ from leto_sim.workloads import CommandWorkload
 
 FORMAT: Final = 1
 _KEYS: Final = ("format", "level", "violates", "made_with", "scenario")
+# Settings without effect, which older files name.
+_RETIRED: Final = "twins loners monitors pairs crowd joins_by_hand newer strangers".split()  # noqa: SIM905
 _WORDS: Final = {
     int: "a whole number",
     float: "a number",
@@ -290,7 +292,7 @@ def _fields(value: object, kind: type, path: str, wrong: list[str]) -> object:
     if not isinstance(value, dict):
         wrong.append(f"{path}: must be a table of {names}, not {value!r}")
         return None
-    if unknown := sorted(set(value) - set(fields)):
+    if unknown := sorted(set(value) - {*fields, *_RETIRED}):
         wrong.append(f"{path}: no such key: {', '.join(unknown)}; there are {names}")
     types, given = get_type_hints(kind), dict[str, object]()
     for name, field in fields.items():

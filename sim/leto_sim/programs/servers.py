@@ -19,7 +19,7 @@ from leto_sim.programs.calls import Call
 from leto_sim.result import PropertyViolated, SimulationFailed, Violation
 from leto_sim.screen import Asked
 from leto_sim.server_level.cluster import ServerMachine
-from leto_sim.server_level.promises import UnheardPromises
+from leto_sim.server_level.promises import Promises
 from leto_sim.server_level.requests import Workload
 from leto_sim.server_level.run import ServerLevelRun
 from leto_sim.server_level.scenario import ServerScenario
@@ -148,7 +148,7 @@ class Servers(ClusterView):
         directory.perform(steps.SyncDirectory())
         # What Leto promises is not asked of a server that was told to forget.
         cluster = self._cluster
-        cluster.panel, cluster.promises = Checkers(), UnheardPromises()
+        cluster.panel, cluster.promises = Checkers(), Promises(lambda _: ())
         machine.disk = DurableLog(machine.name, directory)
 
     # --- to be looked at --------------------------------------------------------------------

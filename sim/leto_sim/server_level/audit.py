@@ -15,7 +15,7 @@ from leto_sim.server_level.history import History
 from leto_sim.server_level.key_comparison import restored
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Manners, Question, fate_of
-from leto_sim.server_level.requests import ask_key, ignore
+from leto_sim.server_level.requests import ask_key
 from leto_sim.world.time import MS
 
 SAME_CONTENT: Final = "state machines agree in the end"
@@ -92,7 +92,7 @@ class Audit:
             return [self._read(key) for key in self._unread]
         missing = [words for words in self._looks if words not in self.answers]
         looks = [Question(words, partial(self._heard, words)) for words in missing]
-        return [Question((b"READONLY",), ignore), *looks] if looks else ()
+        return [Question((b"READONLY",)), *looks] if looks else ()
 
     def _popped(self, pushed: Sequence[Reply], reply: Reply) -> None:
         if isinstance(pushed[0], int) and not reply:

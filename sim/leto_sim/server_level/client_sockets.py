@@ -17,6 +17,7 @@ from leto_sim.checkers import Checkers
 from leto_sim.checkers.observed import Observed, violated
 from leto_sim.checkers.state_machine import shown
 from leto_sim.server_level.redis_client import is_news
+from leto_sim.server_level.server_log import ALL
 from leto_sim.world.time import MS, SECOND, duration
 
 PUNCTUAL: Final = "no answer is late"
@@ -26,7 +27,6 @@ ROOM_TO_READ: Final = "a full disk or memory refuses no read"
 LEFT_FOR_GOOD: Final = "a node that is said to have left is in no committed configuration"
 JOINED_FOR_GOOD: Final = "a node that is said to have joined is in a committed configuration"
 
-_ALL: Final = 1 << 30
 _LISTENING: Final = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"})
 _LEAVING: Final = frozenset({b"QUIT", b"SYNC"})  # what comes behind SYNC is not a reply
 _ENDING: Final = frozenset({b"EXEC", b"DISCARD", b"RESET"})  # a transaction
@@ -56,7 +56,7 @@ class _Client:
         if not self.owed:
             self.silent_since = now
         self.requests.feed(data)
-        for request in self.requests.take(_ALL):
+        for request in self.requests.take(ALL):
             self.owed.append(request)
             self.last = shown(b" ".join(request))
             self.looks_for_master |= request[0] == b"SENTINEL"
@@ -89,37 +89,19 @@ def waits_us(request: Request) -> float:
     return (taken_apart[1] * MS or inf) if isinstance(taken_apart, tuple) else 0
 
 
+@attrs.define(eq=False)
 class ClientSockets:
-    """`parts_with_all`: they are Sentinel's clients, and look for the master once they are closed.
-
-    Unless `is_judged`, they may ask for anything, such as to wait for an hour.
-    """
-
-    def __init__(
-        self,
-        node: Observed,
-        limits: Limits,
-        checkers: Checkers,
-        *,
-        answered: Callable[[Reply], None] = lambda _: None,
-        parts_with_all: bool = False,
-        is_judged: bool = True,
-    ) -> None:
-        self._parts_with_all = parts_with_all
-        self._is_judged = is_judged
-        self._node = node
-        self._patience_us = limits.reply_within_us + SECOND
-        self._prompt_us = self._patience_us  # for commands on keys
-        self.checkers = checkers
-        self.may_divide = False
-        self._answered = answered
-        self._clients: dict[world.ConnectionId, _Client] = {}
-        self._look_at: Micros = 0
-        self._told_ok: list[Request] = []  # in this event
-
-    def expect_prompt(self, within_us: Micros) -> None:
-        """All nodes are healthy from now on: commands on keys take no longer than this."""
-        self._prompt_us = min(within_us, self._patience_us)
+    _node: Observed
+    _limits: Limits
+    checkers: Checkers
+    _answered: Callable[[Reply], None] = lambda _: None
+    _parts_with_all: bool = False  # Sentinel's clients look for the master once they are closed
+    _is_judged: bool = True  # or clients may ask for anything, such as to wait for an hour
+    prompt_us: float = inf  # commands on keys take no longer than this, once all nodes are healthy
+    may_divide: bool = False
+    _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
+    _look_at: Micros = 0
+    _told_ok: list[Request] = attrs.Factory(list)  # in this event
 
     def owes(self, request: Request) -> bool:
         return any(request in client.owed for client in self._clients.values())
@@ -147,7 +129,7 @@ class ClientSockets:
             return
         client.silent_since, client.is_given_time = now, False
         client.replies.feed(order.data)
-        for reply in client.replies.take(_ALL):
+        for reply in client.replies.take(ALL):
             if is_news(reply) or not client.owed:
                 continue  # the client itself complains of a reply too many
             request = client.owed.popleft()
@@ -196,8 +178,8 @@ class ClientSockets:
                 continue
             silent_us = now - client.silent_since
             waits = waits_us(client.owed[0])
-            is_on_keys = _kind_of(client.owed[0]) is not None
-            if silent_us > (self._prompt_us if is_on_keys else self._patience_us) + waits:
+            prompt_us = inf if _kind_of(client.owed[0]) is None else self.prompt_us
+            if silent_us > min(prompt_us, self._limits.reply_within_us + SECOND) + waits:
                 if waits and not client.is_given_time:
                     # A server that has slept sees only now that its client's time is up.
                     client.is_given_time, client.silent_since = True, now - int(waits)

@@ -20,7 +20,7 @@ from leto_sim.server_level.disk import DiskLane, Room, SimulatedDirectory, Wound
 from leto_sim.server_level.key_comparison import contrast_keys
 from leto_sim.server_level.network import StreamNetwork
 from leto_sim.server_level.observer import ServerLife
-from leto_sim.server_level.own_machine import CommandPromises, FoldedOwnMachine, OwnMachine
+from leto_sim.server_level.own_machine import FoldedOwnMachine, OwnMachine, commands_in
 from leto_sim.server_level.process import FactHandler, HostClock, Process, Witness
 from leto_sim.server_level.promises import Promises
 from leto_sim.server_level.redis_client import Manners, Questions, RedisClient
@@ -117,8 +117,8 @@ class ServerCluster:
         self.journal = Journal(self.scheduler, self.lanes, traced=traced)
         self.remark = self.journal.remark
         self.panel = Checkers()
-        usual = Promises if parts is None else CommandPromises
-        self.promises = usual() if promises is None else promises
+        # No two commands of a user's machine are equal, so each is its own token.
+        self.promises = promises or (Promises() if parts is None else Promises(commands_in))
         self.promises.clocks = self._clocks
         fold = (
             partial(FoldedMachine, self.promises.scripts)
@@ -170,9 +170,7 @@ class ServerCluster:
 
     @property
     def leader(self) -> ServerLife | None:
-        lives = [machine.life for machine in self.machines if machine.takes_part]
-        leading = [life for life in lives if life and life.status.role is RoleName.LEADER]
-        return max(leading, key=lambda life: life.status.current_term, default=None)
+        return leader_among(self.machines)
 
     def has_group(self, cluster_id: int) -> bool:
         return cluster_id == self.cluster_id
@@ -196,6 +194,9 @@ class ServerCluster:
         lives = [machine.life for machine in self.machines if machine.life is not None]
         machines = [life.server.status.machine for life in lives]
         return [machine.stamp_ms + machine.correction_ms for machine in machines]
+
+    def latest_time_ms(self) -> int:
+        return max(self.times_ms(), default=0)
 
     @property
     def is_whole(self) -> bool:
@@ -412,6 +413,12 @@ class ServerCluster:
         if life is not None:
             life.ended()
         return process
+
+
+def leader_among(machines: Sequence[ServerMachine]) -> ServerLife | None:
+    lives = [machine.life for machine in machines if machine.takes_part]
+    leading = [life for life in lives if life and life.status.role is RoleName.LEADER]
+    return max(leading, key=lambda life: life.status.current_term, default=None)
 
 
 def _host(number: int) -> str:

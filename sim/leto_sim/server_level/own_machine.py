@@ -9,7 +9,6 @@ from leto.server.program.machine import FORMAT
 from leto_sim.checkers.observed import Observed
 from leto_sim.checkers.state_machine import Determinism, guarded, restore
 from leto_sim.parts import Parts
-from leto_sim.server_level.promises import Promises
 from leto_sim.server_level.server_log import requests_in
 from leto_sim.trace import Journal
 
@@ -64,13 +63,6 @@ class FoldedOwnMachine(StateMachine):
 
     def restore(self, content: bytes) -> None:
         raise NotImplementedError
-
-
-class CommandPromises(Promises):
-    """Promises where a command, of which no two are equal, is its own token."""
-
-    def tokens_in(self, data: bytes) -> Sequence[bytes]:
-        return commands_in(data)
 
 
 def commands_in(data: bytes) -> Sequence[bytes]:

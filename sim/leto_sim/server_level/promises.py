@@ -60,7 +60,10 @@ class Cut:
 
 
 class Promises:
-    def __init__(self) -> None:
+    """`tokens_in` finds the tokens in an entry's data; without tokens, the log breaks no promise."""
+
+    def __init__(self, tokens_in: Callable[[bytes], Sequence[bytes]] = TOKEN.findall) -> None:
+        self._tokens_in = tokens_in
         self.stamp_ms = 0  # the latest that any node has applied
         self.place: Callable[[], int] = int  # the latest in the clients' history
         self.has_forced = False  # a quorum was given up, and sessions with it, perhaps
@@ -115,13 +118,10 @@ class Promises:
                 self._read.append((index, self.place()))
                 if isinstance(entry.payload, Command):
                     self.stamp_ms = max(self.stamp_ms, stamp_of(entry.payload.data))
-                    for token in self.tokens_in(entry.payload.data):
+                    for token in self._tokens_in(entry.payload.data):
                         self._note(token, entry.id)
                     if self.final_after is not None and index > self.final_after:
                         self._check_final(entry.id, entry.payload.data)
-
-    def tokens_in(self, data: bytes) -> Sequence[bytes]:
-        return TOKEN.findall(data)
 
     def _check_final(self, entry_id: EntryId, data: bytes) -> None:
         for request in map(command_in, requests_of(data)):
@@ -177,13 +177,6 @@ class Promises:
     def place_of(self, token: bytes) -> int | None:
         """Which of all tokens in the log it is; None if no node has applied it."""
         return self._places.get(token)
-
-
-class UnheardPromises(Promises):
-    """Of writes whose clients tell nothing: whatever the log says breaks no promise."""
-
-    def tokens_in(self, _data: bytes) -> Sequence[bytes]:
-        return ()
 
 
 @attrs.define(eq=False)

@@ -14,13 +14,14 @@ from leto.resp import OK, ErrorReply, Push, Reply, ReplyParser, Simple, encode_r
 from leto.server import world
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.promises import Fate
+from leto_sim.server_level.server_log import ALL
 from leto_sim.world.time import SECOND
 
 ONE_REPLY: Final = "exactly one reply to each command, in order"
 SENT_TO_A_MEMBER: Final = "clients are sent to a member"
+PASSED_ON: Final = "a node that forwards never tells a plain client MOVED"
 LOST: Final = ErrorReply("UNKNOWN the connection was lost")
 
-_ALL: Final = 1 << 30
 _AT_THE_LEADER: Final = pattern("not leader (.*)|MOVED [0-9]+ (.*)")
 _READ_ONLY: Final = "READONLY "
 _NEWS: Final = frozenset({b"message", b"pmessage", b"smessage", b"invalidate"})
@@ -34,11 +35,22 @@ _REFUSALS: Final = (
 @attrs.frozen(eq=False)
 class Question:
     arguments: tuple[bytes, ...]
-    heard: Callable[[Reply], None]  # its one reply, or `LOST`
+    heard: Callable[[Reply], None] = lambda _: None  # its one reply, or `LOST`
     is_last: bool = False  # the client hangs up behind it
 
 
 Questions: TypeAlias = Callable[[], Sequence[Question]]  # what to ask next; nothing: not now
+
+
+@attrs.define(eq=False)
+class Asking:
+    """The `Questions` of a client that is asked for more until its part in the run is over."""
+
+    is_over: bool = attrs.field(default=False, init=False)  # nothing new is begun
+    is_done: bool = attrs.field(default=True, init=False)  # nothing has to be asked again
+
+    def __call__(self) -> Sequence[Question]:
+        raise NotImplementedError
 
 
 @attrs.frozen(kw_only=True)
@@ -53,9 +65,10 @@ class Manners:
     abandon_chance: float = 0.0  # of hanging up in the middle of a pipeline
     doze_chance: float = 0.0  # of not reading for a while
     farewell_chance: float = 0.0  # of saying QUIT behind a pipeline
-    outstanding_max: int = 32
+    outstanding_max: int = 32  # 1: the client waits for the answers to each pipeline
     sends_singly: bool = False  # each command of a pipeline, as soon as it is known
     follows: bool = True  # whoever names the leader; or it stays where it is
+    is_plain: bool = False  # it knows nothing of clusters, and asks nodes that forward
 
 
 def fate_of(reply: Reply) -> Fate:
@@ -64,6 +77,10 @@ def fate_of(reply: Reply) -> Fate:
     if reply.message.startswith(_REFUSALS):
         return Fate.REFUSED
     return Fate.UNKNOWN if reply.message.startswith("UNKNOWN ") else Fate.ACKNOWLEDGED
+
+
+def is_moved(reply: Reply) -> bool:
+    return isinstance(reply, ErrorReply) and reply.message.startswith("MOVED ")
 
 
 def is_news(reply: Reply) -> bool:
@@ -93,7 +110,7 @@ class RedisClient:
         self._connection: world.ConnectionId | None = None
         self._is_dialling = False
         self._parser = ReplyParser()
-        self._outstanding: deque[tuple[Callable[[Reply], None], Micros]] = deque()
+        self._outstanding: deque[tuple[Question, Micros]] = deque()
         self._act_at: Micros | None = manners.begins_us
         self._is_dozing = False
         self._master: str | None = None  # a Sentinel has just said
@@ -153,14 +170,15 @@ class RedisClient:
             self._send(self._connection)
 
     def _send(self, connection: world.ConnectionId) -> None:
-        manners = self._manners
+        manners, asking = self._manners, self._questions
         has_room = len(self._outstanding) < manners.outstanding_max
-        questions = self._questions() if has_room and not self.is_resting else ()
+        rests = self.is_resting or getattr(asking, "is_over", False)
+        has_ended = rests and getattr(asking, "is_done", True)
+        questions = asking() if has_room and not (self.is_resting or has_ended) else ()
         if not questions:
-            rests = self.is_resting or getattr(self._questions, "is_over", False)
             self._act_after(SECOND if rests else manners.idle_us or manners.think_us)
             return
-        self._outstanding.extend((question.heard, self._now) for question in questions)
+        self._outstanding.extend((question, self._now) for question in questions)
         pieces = [encode_request(question.arguments) for question in questions]
         if self._rng.random() < manners.farewell_chance:
             pieces.append(self._quit())
@@ -183,7 +201,7 @@ class RedisClient:
                 raise PropertyViolated(ONE_REPLY, f"QUIT is answered {reply!r}")
 
         self._is_leaving = True
-        self._outstanding.append((heard, self._now))
+        self._outstanding.append((Question((b"QUIT",), heard), self._now))
         return b"QUIT\r\nPING\r\n"  # QUIT has one answer; what follows is not heard
 
     def _dialled(self, dial: world.DialId, connection: world.ConnectionId) -> None:
@@ -200,14 +218,17 @@ class RedisClient:
         self._parser.feed(data)
         leader: str | None = None
         is_refused = is_no_master = False
-        for reply in self._parser.take(_ALL):
+        for reply in self._parser.take(ALL):
             if is_news(reply):
                 self._told(reply)
                 continue
             if not self._outstanding:
                 raise PropertyViolated(ONE_REPLY, f"{reply!r} answers nothing")
-            heard, _ = self._outstanding.popleft()
-            heard(reply)
+            question, _ = self._outstanding.popleft()
+            if self._manners.is_plain and is_moved(reply):
+                what = f"{b' '.join(question.arguments)!r} is answered {reply!r}"
+                raise PropertyViolated(PASSED_ON, what)
+            question.heard(reply)
             leader, self._master = self._master or leader, None
             if isinstance(reply, ErrorReply) and not reply.message.startswith("ERR"):
                 is_refused = True
@@ -245,8 +266,8 @@ class RedisClient:
             self._master = known or self._rng.choice(self._addresses)
 
         assert self._connection is not None, "it has just been told something"
-        self._outstanding.append((heard, self._now))
         words = (b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"mymaster")
+        self._outstanding.append((Question(words, heard), self._now))
         self._orders.append(world.Transmit(self._connection, encode_request(words)))
 
     def _follow(self, address: str) -> None:
@@ -278,7 +299,7 @@ class RedisClient:
     def _lose_outstanding(self) -> None:
         self._is_dozing = False
         while self._outstanding:
-            self._outstanding.popleft()[0](LOST)
+            self._outstanding.popleft()[0].heard(LOST)
 
     def _act_after(self, mean_us: Micros) -> None:
         self._act_at = self._now + 1 + int(self._rng.expovariate(1.0) * mean_us)

@@ -14,7 +14,7 @@ from leto_sim.lincheck.strings import KeyCommand, KeyReply, Verb
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.history import History
 from leto_sim.server_level.promises import ClientOrder, Fate
-from leto_sim.server_level.redis_client import LOST, ONE_REPLY, Manners, Question, fate_of
+from leto_sim.server_level.redis_client import LOST, ONE_REPLY, Asking, Manners, Question, fate_of
 from leto_sim.workloads import EXACTLY_ONCE
 from leto_sim.world.time import MS
 
@@ -43,9 +43,7 @@ class Workload:
     value_bytes: int = 10  # beyond the token
     life_ms_max: int = 2_000
     ordered: float = 0.0  # the share of pipelines that write and read one key by turns
-    twins: float = 0.0  # without effect, as five others: older scenario files name them
     counters: int = 0  # clients that count up in sessions, and repeat themselves
-    loners: int = 0
     replica_readers: int = 0  # clients that read from one node, however old its answers are
     anything: int = 0  # clients that send any command
     is_alone: bool = False  # these are, so they may take everything away
@@ -56,9 +54,6 @@ class Workload:
     lists: int = 0  # clients that append to lists
     ruled: int = 0  # 1: a client that may not touch others' keys
     recorded: int = 0  # clients that repeat what others have said to a redis-server
-    monitors: int = 0
-    pairs: int = 0
-    crowd: int = 0
     tallies: int = 16  # that they count up: a history of thousands on one key takes long to judge
 
 
@@ -78,10 +73,6 @@ def tally_keys(workload: Workload) -> Sequence[bytes]:
 def lasting_keys(workload: Workload) -> Sequence[bytes]:
     common = [b"k%d" % key for key in range(workload.keys)]
     return [*common, *ordered_keys(workload), *tally_keys(workload)]
-
-
-def ignore(_: Reply) -> None:
-    """That there is one, and only one, is the client's business."""
 
 
 def ask_key(
@@ -126,9 +117,9 @@ def _as_key_reply(verb: Verb, reply: Reply) -> KeyReply:
             raise PropertyViolated(ONE_REPLY, f"{verb.value} is answered {reply!r}")
 
 
-class RandomRequests:
+class RandomRequests(Asking):
     def __init__(self, name: str, workload: Workload, history: History, rng: Random) -> None:
-        self.is_over = False
+        super().__init__()
         self.order = ClientOrder(name)
         self._name = name
         self._workload = workload
@@ -141,8 +132,6 @@ class RandomRequests:
 
     def __call__(self) -> Sequence[Question]:
         """The next pipeline. Its keys differ, so that each operation's order is its key's."""
-        if self.is_over:
-            return ()
         rng, workload = self._rng, self._workload
         if rng.random() < workload.ordered:
             return list(self._ordered_pipeline(rng.choice(ordered_keys(workload))))
@@ -158,9 +147,9 @@ class RandomRequests:
         for _ in range(self._rng.randint(2, self._ordered_max)):
             chosen = self._rng.random()
             if chosen < _SHARE_OF_STALE_READS:
-                yield Question((b"READONLY",), ignore)
+                yield Question((b"READONLY",))
                 yield self._stale_read(key)
-                yield Question((b"READWRITE",), ignore)
+                yield Question((b"READWRITE",))
             elif chosen < _HALF or self._verbs == [Verb.GET]:
                 act = self.order.asked(key, "read", self._connections)
                 yield self._on_key(key, Verb.GET, act.ended)
@@ -182,7 +171,7 @@ class RandomRequests:
             verb = Verb.GET if rng.random() < workload.reads else rng.choice(self._verbs)
             return self._on_key(b"k%d" % key, verb)
         if rng.random() < _HALF:
-            return Question((b"GET", b"p%d" % key), ignore)
+            return Question((b"GET", b"p%d" % key))
         token, life_ms = self._token(), rng.randint(1, workload.life_ms_max)
         promises.asked(token)
         words = (b"SET", b"p%d" % key, token, b"PX", b"%d" % life_ms)
@@ -217,11 +206,9 @@ class ReplicaReader(RandomRequests):
     """It is always being served: more reads are under way than answers find room for."""
 
     def __call__(self) -> Sequence[Question]:
-        if self.is_over:
-            return ()
         keys = self._rng.choices(ordered_keys(self._workload), k=3)
-        reads = [(Question((b"HELLO",), ignore), self._stale_read(key)) for key in keys]
-        return [Question((b"READONLY",), ignore), *(one for pair in reads for one in pair)]
+        reads = [(Question((b"HELLO",)), self._stale_read(key)) for key in keys]
+        return [Question((b"READONLY",)), *(one for pair in reads for one in pair)]
 
 
 def replica_manners(manners: Manners) -> Manners:
@@ -230,15 +217,14 @@ def replica_manners(manners: Manners) -> Manners:
     return attrs.evolve(hurried, leave_chance=0.0, follows=False)
 
 
-class SessionRequests:
+class SessionRequests(Asking):
     """Increments in a session (§6.3), one after the other, each repeated until there is an answer.
 
     Some come once more, late: in the history each is one INCR, and the next counts on from there.
     """
 
     def __init__(self, name: str, workload: Workload, history: History, rng: Random) -> None:
-        self.is_over = False  # nothing new is begun
-        self.is_done = True  # the increment that was begun has its answer
+        super().__init__()
         self._name = name
         self._tallies = tally_keys(workload)
         self._history = history
@@ -247,18 +233,18 @@ class SessionRequests:
         self._active_ms = 0  # it was, at the earliest
         self._number = 0  # of its latest increment
         self._is_waiting = False  # for an answer
-        self._on_key = Question((), ignore)  # what the history knows of the latest increment
+        self._on_key = Question(())  # what the history knows of the latest increment
         self._answered: tuple[bytes, ...] = ()  # the last one, as it was sent
 
     def __call__(self) -> Sequence[Question]:
-        if self._is_waiting or (self.is_over and self.is_done):
+        if self._is_waiting:
             return ()
         session = b"%d" % self._session_id
         words: tuple[bytes, ...] = (b"SESSION", b"REGISTER")
         if self._session_id:
             if self.is_done and self._rng.random() < _CLOSE_CHANCE:
                 self._session_id = 0
-                return (Question((b"SESSION", b"CLOSE", session), ignore),)
+                return (Question((b"SESSION", b"CLOSE", session)),)
             if self.is_done:
                 self._begin()
             number = b"%d" % self._number
@@ -267,7 +253,7 @@ class SessionRequests:
         asked = Question(words, partial(self._heard, words, self._history.promises.stamp_ms))
         if not self._answered or self._rng.random() >= _LATE_CHANCE:
             return (asked,)
-        return self._rng.sample((asked, Question(self._answered, ignore)), 2)
+        return self._rng.sample((asked, Question(self._answered)), 2)
 
     def _begin(self) -> None:
         self.is_done = False

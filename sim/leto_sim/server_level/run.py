@@ -41,7 +41,7 @@ from leto_sim.run import Run, WorkloadRun
 from leto_sim.scenario import changed
 from leto_sim.screen import Asked
 from leto_sim.server_level.applications.any_command import AnyRequests, ways
-from leto_sim.server_level.applications.roster import Applications, Asking
+from leto_sim.server_level.applications.roster import Applications
 from leto_sim.server_level.applications.rules import KNOWN_EVERYWHERE
 from leto_sim.server_level.audit import WRITE_BRIEFLY, Audit, check_holdings
 from leto_sim.server_level.bounds import check_at_work, rest_of, tidiness_of
@@ -54,8 +54,8 @@ from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.operator import ServerOperator, is_carried_out, is_heard_of
 from leto_sim.server_level.process import Process
 from leto_sim.server_level.program_clients import Clientele, ProgramClient, fate_of_answer
-from leto_sim.server_level.promises import FINAL_AFTER_US, PROGRESS, UnheardPromises
-from leto_sim.server_level.redis_client import Manners, Questions, RedisClient
+from leto_sim.server_level.promises import FINAL_AFTER_US, PROGRESS, Promises
+from leto_sim.server_level.redis_client import Asking, Manners, Questions, RedisClient
 from leto_sim.server_level.requests import (
     RandomRequests,
     ReplicaReader,
@@ -128,7 +128,7 @@ class ServerLevelRun(Run):
         self._redis_clients: list[RedisClient] = []
         self._asking: list[Asking] = []  # what each of them asks for
         # What a caller writes by hand may look like the clients' own values.
-        promises = None if own or scenario.workload.clients else UnheardPromises()
+        promises = None if own or scenario.workload.clients else Promises(lambda _: ())
         made = new_object if parts.machine is called_object else None
         self.cluster = self._cluster_kind(
             scenario, own, traced=traced, promises=promises, new_object=made
@@ -136,11 +136,12 @@ class ServerLevelRun(Run):
         self.servers = ServerOperator(self.cluster)
         nemesis = self._nemesis_kind(self.cluster, self.servers)
         super().__init__(self.cluster, parts, nemesis, self.servers)
+        self.key_history = History(self.cluster.promises, lambda: self.scheduler.now)
         self._employ()
 
     def _employ(self) -> None:
         scenario, workload = self._scenario, self._scenario.workload
-        history = self.key_history = History(self.cluster.promises, lambda: self.scheduler.now)
+        history = self.key_history
         self.servers.on_forced = history.forced
         addresses = self.cluster.addresses
         hurried = attrs.evolve(scenario.manners, abandon_chance=_COUNTERS_ABANDON)
@@ -219,8 +220,8 @@ class ServerLevelRun(Run):
     def _calm(self) -> None:
         self.cluster.upgrade()
         for asking in self._asking:
-            asking.is_over |= isinstance(asking, ReplicaReader)  # they take most of the time
-            asking.is_over |= _gives_orders(asking)
+            # Readers of replicas take most of the time.
+            asking.is_over |= isinstance(asking, ReplicaReader) or _gives_orders(asking)
         super()._calm()
 
     def _outlast(self) -> None:
@@ -288,10 +289,8 @@ class ServerLevelRun(Run):
 
     def _return_to_silence(self, name: str) -> None:
         """A node comes back by a snapshot, or restarts alone, and no later entry helps it."""
-        shifts, nemesis = (
-            [self._applications.begin_shift(self, [name]) for _ in range(2)],
-            self.nemesis,
-        )
+        nemesis = self.nemesis
+        shifts = [self._applications.begin_shift(self, [name]) for _ in range(2)]
         self.pause()
         if self._cut_off(name):
             for shift in shifts:
@@ -306,7 +305,7 @@ class ServerLevelRun(Run):
             nemesis.mend_links()
         self._applications.end_shifts(self)
         self.answer_to((*_RULE, b">new"))
-        self._run_until(lambda: self.is_quiet, "the nodes do not come to agree")
+        self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
         users = self._answer_at(name, _USERS)
         nemesis.isolate(name)
         nemesis.crash(name)
@@ -353,7 +352,7 @@ class ServerLevelRun(Run):
     def _lose_leader_during_a_start(self) -> None:
         """A node that has much of its log to apply is not elected: it would take no writes."""
         self._let_rest(rests=True)
-        self._run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
+        self.run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
         nemesis, config, old = self.nemesis, self._scenario.config, self.cluster.leader
         others = [one for one in self.cluster.machines if one.life is not old]
         slow = min(others, key=lambda one: one.node_id or 0)  # the first to campaign
@@ -362,9 +361,9 @@ class ServerLevelRun(Run):
         nemesis.crash(slow.name, with_power=False)
         slow.entry_us = config.election_timeout_min_us // _SLOW_ENTRIES
         nemesis.start(slow.name)
-        self._run_until(lambda: slow.entries_behind is not None, f"{slow.name} does not start")
+        self.run_until(lambda: slow.entries_behind is not None, f"{slow.name} does not start")
         nemesis.crash(old.name, with_power=False)
-        self._run_until(lambda: self.cluster.leader is not None, "no node is elected")
+        self.run_until(lambda: self.cluster.leader is not None, "no node is elected")
         if self.cluster.leader is slow.life and (slow.entries_behind or 0) > 3 * _SLOW_ENTRIES:
             what = f"{slow.name} is elected with {slow.entries_behind} committed entries to apply"
             raise PropertyViolated(READY_TO_LEAD, f"{what}, beside nodes that have none")
@@ -378,7 +377,7 @@ class ServerLevelRun(Run):
         def look(name: str) -> None:
             def told(reply: Reply) -> None:
                 values[name] = reply if isinstance(reply, bytes) else None
-                self.after(_BETWEEN_LOOKS_US, partial(look, name))
+                self.scheduler.after(_BETWEEN_LOOKS_US, partial(look, name))
 
             if len(set(values.values())) > 1 or None in values.values():
                 self.command((b"HGET", CHANGED, b"field"), name, told)
@@ -386,7 +385,7 @@ class ServerLevelRun(Run):
         self.answer_to((b"RAFT", b"COMPARE"))
         for name in self.names:
             look(name)
-        self._run_until(
+        self.run_until(
             lambda: len(set(values.values())) == 1 and None not in values.values(),
             f"{CHANGED!r}, which differs on one node, is not healed",
         )
@@ -395,7 +394,7 @@ class ServerLevelRun(Run):
         """Memory has no limit, every node has a vote, and may lead."""
         clients = zip(self._redis_clients, self._asking, strict=True)
         operators = [one for one, asking in clients if _gives_orders(asking)]
-        self._run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
+        self.run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
         self.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
         for name in map(str.encode, self.names):
             self.answer_to((b"RAFT", b"ROLE", name, b"VOTER"))
@@ -412,11 +411,9 @@ class ServerLevelRun(Run):
 
     def _await_progress(self) -> None:
         """A client that tries everywhere writes something."""
-        replies: list[Reply] = []
         # Memory may be full by an operator's order.
         write = (b"DEL", PROGRESS) if self._scenario.workload.operators else (b"SET", PROGRESS, b"")
-        self.servers.ask(self.cluster.addresses, write, is_carried_out, replies.append)
-        self._run_until(lambda: bool(replies), "nothing is written")
+        self.answer_to(write)
 
     def _stop_clients(self) -> None:
         for asking in self._asking:
@@ -424,14 +421,13 @@ class ServerLevelRun(Run):
 
     def _are_clients_answered(self) -> bool:
         return all(client.is_idle for client in self._redis_clients) and all(
-            asking.is_done for asking in self._asking if isinstance(asking, SessionRequests)
+            asking.is_done for asking in self._asking
         )
 
     # --- judgement ----------------------------------------------------------------------
 
     def _judge(self) -> None:
-        for process in self.cluster.clients.values():
-            process.kill()  # they have heard all
+        self._kill_clients()  # they have heard all
         self._await_agreement()
         self._look_at_removed()
         self._audit()
@@ -439,10 +435,19 @@ class ServerLevelRun(Run):
         limits = self._scenario.limits
         is_quick = limits.batch_commands_max > 1 and limits.batch_bytes_max >= MIB
         for life in filter(None, [one.life for one in self.cluster.machines if is_quick]):
-            life.clients.expect_prompt(SECOND + 3 * self._scenario.config.election_timeout_max_us)
+            life.clients.prompt_us = SECOND + 3 * self._scenario.config.election_timeout_max_us
         self._applications.judge(self)
+        self._kill_clients()
+        self._judge_at_rest()
+        if self._scenario.joins_all:  # empty machines start, and must wait for the one with data
+            self.servers.lose_quorum(self.cluster.machines)
+            self._run_for(_BACK_US)
+
+    def _kill_clients(self) -> None:
         for process in self.cluster.clients.values():
             process.kill()
+
+    def _judge_at_rest(self) -> None:
         self._come_to_rest()
         self._invariants.look_at_last()
         promises = self.cluster.promises
@@ -456,11 +461,6 @@ class ServerLevelRun(Run):
         for chapter in self.key_history.judged():
             known = [operation for operation in chapter if operation.key not in unknowable]
             check_order(known, StringKey(), KeyDialect())
-        if (
-            self._scenario.joins_all
-        ):  # empty machines start, and must wait for the one with the data
-            self.servers.lose_quorum(self.cluster.machines)
-            self._run_for(_BACK_US)
 
     def _look_at_removed(self) -> None:
         """Nodes that have left know it by now: else they would serve old data for ever."""
@@ -469,7 +469,7 @@ class ServerLevelRun(Run):
             if machine.process is not None:
                 machine.process.resume()
         names = ", ".join(machine.name for machine in removed)
-        self._run_until(
+        self.run_until(
             lambda: all(machine.process is None for machine in removed),
             f"nodes that were removed, {names}, do not learn it",
         )
@@ -479,11 +479,14 @@ class ServerLevelRun(Run):
 
     def answer_to(self, request: Request, addresses: Sequence[str] = ()) -> Reply:
         """What a client is told that tries these addresses, or all."""
+        addresses = addresses or self.cluster.addresses
+        ask = partial(self.servers.ask, addresses, request, is_carried_out)
+        return self._awaited(ask, f"{b' '.join(request)!r} is not answered")
+
+    def _awaited(self, ask: Callable[[Callable[[Reply], None]], object], otherwise: str) -> Reply:
         replies: list[Reply] = []
-        self.servers.ask(
-            addresses or self.cluster.addresses, request, is_carried_out, replies.append
-        )
-        self._run_until(lambda: bool(replies), f"{request} is not answered")
+        ask(replies.append)
+        self.run_until(lambda: bool(replies), otherwise)
         return replies[0]
 
     @property
@@ -496,20 +499,14 @@ class ServerLevelRun(Run):
             name, [self.nemesis.machine(node).client_address], asking, _EMPLOYED
         )
 
-    def after(self, after_us: Micros, act: Callable[[], None]) -> None:
-        self.scheduler.after(after_us, act)
-
     def pause(self) -> None:
         """Let the world go on for a while."""
         self._run_for(SECOND // 2)
 
-    def wait(self, is_reached: Callable[[], bool], otherwise: str) -> None:
-        self._run_until(is_reached, otherwise)
-
     @property
     def _has_log_gone_back(self) -> bool:
         """Where most clocks were set back, or others joined a node that was ahead of them."""
-        return self.cluster.latest_unix_ms > max(self.cluster.times_ms(), default=0)
+        return self.cluster.latest_unix_ms > self.cluster.latest_time_ms()
 
     def _let_clocks_pass(self) -> Micros:
         """Keys live on then, as with Redis: until clocks pass them. How long the log needs for it."""
@@ -535,7 +532,7 @@ class ServerLevelRun(Run):
             Audit(self.cluster, machine, lasting, expiring, self.key_history)
             for machine in self.cluster.machines
         ]
-        self._run_until(lambda: all(audit.is_done for audit in audits), "the last requests fail")
+        self.run_until(lambda: all(audit.is_done for audit in audits), "the last requests fail")
         for audit in audits:
             audit.compare_with(audits[0])
 
@@ -578,7 +575,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     def _await_progress(self) -> None:
         """Something is committed, if clients write anything."""
         panel, before = self.cluster.panel, self.cluster.panel.commits
-        self._run_until(
+        self.run_until(
             lambda: panel.commits > before or not self.clientele.has_proposed,
             "nothing is committed",
         )
@@ -594,7 +591,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         life, machine.may_stop = machine.life, True
         if life is not None and life.own_machine is not None:
             life.own_machine.is_other = True
-            self._run_until(
+            self.run_until(
                 lambda: machine.life is not life,
                 f"{machine.name}, whose results differ, does not stop",
             )
@@ -662,13 +659,12 @@ class ObjectRun(ServerLevelRun):
         super().__init__(changed(scenario, {"config": trailing}), parts, traced=traced)
 
     def _employ(self) -> None:
-        self.key_history = History(self.cluster.promises)  # it stays empty
         self.cluster.panel.safety.compare_with(FoldedObject, command_at=0, contrast=None)
         self._callers = Callers(self.cluster, stream(self._scenario.seed, "callers"))
 
     def _await_progress(self) -> None:
         answers = self._callers.answers
-        self._run_until(lambda: self._callers.answers > answers, "no call is done")
+        self.run_until(lambda: self._callers.answers > answers, "no call is done")
 
     def _work_on(self) -> None:
         """A node starts again from a snapshot."""

@@ -120,17 +120,14 @@ class ServerScenario(AnyScenario):
     reads: ReadMode = ReadMode.LINEARIZABLE
     writes: WriteMode = WriteMode.REFUSE
     names_hosts: bool = True  # in -listen and -raftbind; or the nodes must find out
-    joins_by_hand: bool = False  # without effect; older scenario files name it
     joins_all: bool = False  # -join names all nodes, as if one file had the settings of each
     weather: StreamWeather = attrs.field(factory=StreamWeather)
     disk: DiskTiming = attrs.field(factory=DiskTiming)
     round_us: Micros = 0  # a server takes in what happens in so long at once; 0: each fact alone
     entry_us: Micros = 0  # what a server works for each entry that it applies
     clocks: tuple[HostClock, ...] = ()  # of the machines; those not named keep time
-    newer: int = 0  # the same
     workload: Workload = attrs.field(factory=Workload)
     manners: Manners = attrs.field(factory=Manners)
-    strangers: int = 0  # the same
     replicates_registers: bool = False  # for the programs they live in, and no keys and values
     calls_object: bool = False  # with `replicates_registers`: an object takes their place
     secret: str = ""  # of the cluster

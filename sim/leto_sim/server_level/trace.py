@@ -39,8 +39,7 @@ class Diary:
             if isinstance(fact, world.Log):
                 self._journal.trace(f"{process.name} {text}")
 
-    def ordered(self, process: Process, order: world.Order) -> None:
-        self.told(process, order)
+    ordered = told
 
     def handled(self, process: Process) -> None:
         parts, self._parts = self._parts, []

@@ -41,7 +41,7 @@ def test_a_client_is_answered_in_time(sockets):
 
 def test_a_healthy_cluster_answers_commands_on_keys_promptly(sockets):
     sockets.told(BytesReceived(ONE, b"SAVE\r\nGET k\r\n"), 0)
-    sockets.expect_prompt(SECOND)
+    sockets.prompt_us = SECOND
     sockets.handled(2 * SECOND)
     sockets.transmitted(Transmit(ONE, b"+OK\r\n"), 2 * SECOND)
 

@@ -3,7 +3,6 @@
 It judges no reply. Nodes are compared: what each holds, and what each answers to each entry.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
@@ -11,8 +10,9 @@ from typing import Final
 from leto.kv import COMMANDS, Command, Kind
 from leto.resp import ErrorReply, Reply, Request
 from leto_sim.server_level.applications.grammar import Form, Words, forms
-from leto_sim.server_level.promises import Fate, Promises
-from leto_sim.server_level.redis_client import Question, fate_of
+from leto_sim.server_level.cluster import ServerCluster
+from leto_sim.server_level.promises import Fate
+from leto_sim.server_level.redis_client import Asking, Question, fate_of
 
 ALONE: Final = ""
 IN_MULTI: Final = " in MULTI"
@@ -70,37 +70,22 @@ def ways() -> Sequence[str]:
     return list(names)
 
 
-class AnyRequests:
-    """`leads` tells whether the node at an address does.
-
-    `prefixes` are those of keys that it uses; `alone`: nobody else has data here; `orders`: it is an
-    operator; `at_once`: it sends so many pipelines, and as many times; 0: one, and for ever.
-    """
+class AnyRequests(Asking):
+    """`orders`: it is an operator; `at_once`: it sends so many pipelines, and as many times; 0: one, and for ever."""
 
     _enveloped = 0.1  # the share of requests with nodes' own words in front
+    _prefixes: Sequence[bytes] = (b"",)  # of the keys that it uses
+    _has_scripts_run_again = True
 
     def __init__(
-        self,
-        rng: Random,
-        now_ms: Callable[[], int],
-        leads: Callable[[str], bool],
-        counted: Counter[str],
-        *,
-        prefixes: Sequence[bytes] = (b"",),
-        alone: bool = False,
-        orders: bool = False,
-        promises: Promises | None = None,
-        at_once: int = 0,
+        self, cluster: ServerCluster, rng: Random, *, orders: bool = False, at_once: int = 0
     ) -> None:
-        self.is_over = False
+        super().__init__()
+        self._cluster = cluster
         self._at_once = self._left = at_once
         self._rng = rng
-        self._words = Words(rng, now_ms, prefixes)
-        self._leads = leads
-        self._counted = counted
-        self._is_alone = alone
+        self._words = Words(rng, cluster.latest_time_ms, self._prefixes)
         self.orders = orders
-        self._promises = promises  # if its scripts are to be run again
         self._forms = [form for form in forms() if self._allows(form)]
         self._address = ""
         self._performed = 0  # numbers of commands in its session
@@ -109,11 +94,10 @@ class AnyRequests:
         self._address = address
 
     def _allows(self, form: Form) -> bool:
-        return form.is_order == self.orders and (self._is_alone or not form.disturbs)
+        is_alone = self._cluster.scenario.workload.is_alone  # no other client has data here
+        return form.is_order == self.orders and (is_alone or not form.disturbs)
 
     def __call__(self) -> Sequence[Question]:
-        if self.is_over:
-            return ()
         self._left -= 1
         self.is_over = not self._left
         questions: list[Question] = []
@@ -136,15 +120,15 @@ class AnyRequests:
         else:
             queued = [self._form(way) for _ in range(rng.randint(1, _QUEUED_MAX))]
             yield Question((b"MULTI",), self._heard_of("multi", ALONE))
-            yield from [Question(self._request(form), lambda _: None) for form in queued]
+            yield from [Question(self._request(form)) for form in queued]
             if rng.random() < _DISCARD_CHANCE:
                 yield Question((b"DISCARD",), self._heard_of("discard", ALONE))
             else:
                 yield Question((b"EXEC",), lambda reply: self._heard_all(queued, reply))
 
     def _in_a_script(self, form: Form, request: Request) -> Question:
-        promises, rng = self._promises, self._rng
-        if promises is None or form.name in _BY_CHANCE or rng.random() < _HALF:
+        promises, rng = self._cluster.promises, self._rng
+        if not self._has_scripts_run_again or form.name in _BY_CHANCE or rng.random() < _HALF:
             return self._asked(form, (*rng.choice(_CALLS), *request), IN_A_SCRIPT)
         token, script = promises.script(_CALL_AND_TELL, request)
         question = self._asked(form, script, IN_A_SCRIPT)
@@ -204,5 +188,5 @@ class AnyRequests:
         return lambda reply: None if isinstance(reply, ErrorReply) else self._count(name, way)
 
     def _count(self, name: str, way: str) -> None:
-        where = _AT_THE_LEADER if self._leads(self._address) else _AT_A_FOLLOWER
-        self._counted[f"{name}{way}{where}"] += 1
+        where = _AT_THE_LEADER if self._cluster.leads(self._address) else _AT_A_FOLLOWER
+        self._cluster.panel.situations.commands[f"{name}{way}{where}"] += 1

@@ -14,7 +14,7 @@ import attrs
 
 from leto.resp import Reply, Request
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.redis_client import Question
+from leto_sim.server_level.redis_client import Asking, Question
 
 GIVEN_ONCE: Final = "what a group has given to a worker goes to others only once it was idle"
 
@@ -84,29 +84,19 @@ class Deliveries:
 
 
 @attrs.define(eq=False)
-class ConsumerRequests:
+class ConsumerRequests(Asking):
     """A client that adds entries to the stream, and reads, claims and acknowledges entries."""
 
-    _name: str
     _deliveries: Deliveries
+    _name: str
     _rng: Random
-    is_over: bool = False
-    _is_waiting: bool = False  # for an answer
     _entries: list[bytes] = attrs.field(factory=list[bytes])  # received, and not acknowledged
 
-    def connected(self, _address: str) -> None:
-        self._is_waiting = False
-
     def __call__(self) -> Sequence[Question]:
-        if self.is_over or self._is_waiting:
-            return ()
         if self._entries and self._rng.random() < _ACKNOWLEDGED:
             entry = self._entries.pop()
             words = (b"XACK", b"jobs", b"workers", entry)
-            return [self._ask(words, lambda reply: self._deliveries.acknowledged(entry, reply))]
-        return self._take_entry()
-
-    def _take_entry(self) -> Sequence[Question]:
+            return [Question(words, lambda reply: self._deliveries.acknowledged(entry, reply))]
         is_claim = self._rng.random() < _CLAIMS
         given = self._deliveries.ask_for_entries(_IDLE_MS if is_claim else inf)
 
@@ -117,20 +107,11 @@ class ConsumerRequests:
             given(entries)
             self._entries += entries
 
-        add = Question(self._request(self._rng.choice(_ADDS)), lambda _: None)
-        return add, self._ask(self._request(_CLAIM if is_claim else _READ), heard)
+        add = Question(self._request(self._rng.choice(_ADDS)))
+        return add, Question(self._request(_CLAIM if is_claim else _READ), heard)
 
     def _request(self, text: bytes) -> Request:
         return tuple(text.replace(b"OWN", self._name.encode()).split())
-
-    def _ask(self, request: Request, then: Callable[[Reply], None]) -> Question:
-        self._is_waiting = True
-
-        def heard(reply: Reply) -> None:
-            self._is_waiting = False
-            then(reply)
-
-        return Question(request, heard)
 
 
 def _entries_in(reply: Reply) -> Sequence[bytes]:

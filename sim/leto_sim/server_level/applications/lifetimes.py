@@ -14,7 +14,7 @@ import attrs
 from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.redis_client import Question
+from leto_sim.server_level.redis_client import Asking, Question
 from leto_sim.world.time import MS, duration
 
 EXPIRES_IN_TIME: Final = "a key lives for as long as its client has said"
@@ -49,18 +49,15 @@ class Lifetimes:
         self.keys = deque[_Key](maxlen=_KEPT_MAX)
 
 
-class LifetimeRequests:
+@attrs.define(eq=False)
+class LifetimeRequests(Asking):
     """One client, which writes and reads."""
 
-    def __init__(self, lifetimes: Lifetimes, rng: Random, reads: float = 0.7) -> None:
-        self.is_over = False
-        self._all = lifetimes
-        self._rng = rng
-        self._reads = reads  # their share
+    _all: Lifetimes
+    _rng: Random
+    _reads: float = 0.7  # their share
 
     def __call__(self) -> Sequence[Question]:
-        if self.is_over:
-            return ()
         asked_us = self._all.now()
         if self._all.keys and self._rng.random() < self._reads:
             key = self._rng.choice(self._all.keys)

@@ -5,7 +5,6 @@ as Elle judges it (`leto_sim.lincheck.append`).
 """
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from itertools import count
 from random import Random
 from typing import Final, TypeAlias
@@ -16,7 +15,7 @@ from leto.resp import OK, ErrorReply, Reply, Request
 from leto_sim.lincheck.append import List, Transaction, Value, find_anomaly
 from leto_sim.result import Evidence, PropertyViolated
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import LOST, Question, fate_of
+from leto_sim.server_level.redis_client import LOST, Asking, Question, fate_of
 
 STRICTLY_SERIALIZABLE: Final = "transactions are strictly serializable"
 
@@ -82,21 +81,13 @@ class Lists:
             raise PropertyViolated(STRICTLY_SERIALIZABLE, what, evidence=lambda: evidence)
 
 
-class ListRequests:
-    def __init__(self, name: str, lists: Lists, rng: Random) -> None:
-        self.is_over = False
-        self._name = name
-        self._lists = lists
-        self._rng = rng
-        self._is_waiting = False  # for an answer
-
-    def connected(self, _address: str) -> None:
-        self._is_waiting = False
+@attrs.define(eq=False)
+class ListRequests(Asking):
+    _lists: Lists
+    _name: str
+    _rng: Random
 
     def __call__(self) -> Sequence[Question]:
-        if self.is_over or self._is_waiting:
-            return ()
-        self._is_waiting = True
         steps = self._lists.draw(self._rng)
         heard = self._lists.begin(self._name, steps)
         requests = [_request(step) for step in steps]
@@ -105,53 +96,34 @@ class ListRequests:
                 keys = [key.encode() for key, _ in steps]
                 values = [b"" if value is None else str(value).encode() for _, value in steps]
                 script = (b"EVAL", _SCRIPT, b"%d" % len(keys), *keys, *values)
-                return [Question(script, partial(self._hears, heard))]
+                return [Question(script, heard)]
             case 1 if len(steps) == 1:
-                return [Question(requests[0], lambda reply: self._hears(heard, _alone(reply)))]
+                return [Question(requests[0], lambda reply: heard(_alone(reply)))]
             case 2:
                 return self._behind_watch(steps, requests, heard)
             case _:
-                return _transaction(requests, partial(self._hears, heard))
+                return _transaction(requests, heard)
 
     def _behind_watch(
         self, steps: Steps, requests: Sequence[Request], heard: Callable[[Reply], None]
     ) -> Sequence[Question]:
         """What it reads is read before the transaction, which is done only if that is still so."""
         read: list[Reply] = []  # what WATCH answers, and then the lists
-        outside = [
-            request for request, (_, value) in zip(requests, steps, strict=True) if value is None
-        ]
-        inside = [
-            request
-            for request, (_, value) in zip(requests, steps, strict=True)
-            if value is not None
-        ]
+        outside = [_request(step) for step in steps if step[1] is None]
+        inside = [_request(step) for step in steps if step[1] is not None]
+        watched = [request[1] for request in outside]
 
         def done(reply: Reply) -> None:
             if isinstance(reply, tuple):
                 is_right = read[0] == OK  # else these are of several moments
                 replies, reads = iter(reply), iter(read[1:] if is_right else [LOST] * len(read))
                 reply = tuple(next(reads if value is None else replies) for _, value in steps)
-            self._hears(heard, reply)
+            heard(reply)
 
-        if not outside or any(
-            key == other
-            for key, value in steps
-            if value is None
-            for other, of in steps
-            if of is not None
-        ):
-            return _transaction(requests, partial(self._hears, heard))  # it reads what it appends
-        watch = Question((b"WATCH", *[request[1] for request in outside]), read.append)
-        return [
-            watch,
-            *[Question(request, read.append) for request in outside],
-            *_transaction(inside, done),
-        ]
-
-    def _hears(self, heard: Callable[[Reply], None], reply: Reply) -> None:
-        self._is_waiting = False
-        heard(reply)
+        if not outside or any(request[1] in watched for request in inside):
+            return _transaction(requests, heard)  # it reads what it appends
+        before = [Question(one, read.append) for one in ((b"WATCH", *watched), *outside)]
+        return [*before, *_transaction(inside, done)]
 
 
 def _request(step: tuple[str, Value | None]) -> Request:
@@ -164,12 +136,7 @@ def _request(step: tuple[str, Value | None]) -> Request:
 
 
 def _transaction(requests: Sequence[Request], heard: Callable[[Reply], None]) -> Sequence[Question]:
-    words = ((b"MULTI",), *requests)
-    return [*[Question(one, _ignore) for one in words], Question((b"EXEC",), heard)]
-
-
-def _ignore(_reply: Reply) -> None:
-    """EXEC tells whether it was queued."""
+    return [*map(Question, ((b"MULTI",), *requests)), Question((b"EXEC",), heard)]
 
 
 def _alone(reply: Reply) -> Reply:

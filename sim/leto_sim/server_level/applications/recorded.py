@@ -10,11 +10,13 @@ from hashlib import sha1
 from random import Random
 from typing import Final
 
+import attrs
+
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.conversations import ANY, Step, conversations, flat, read
 from leto_sim.server_level.promises import Fate, Promises
-from leto_sim.server_level.redis_client import Question, fate_of
+from leto_sim.server_level.redis_client import Asking, Question, fate_of
 
 AS_REDIS: Final = "clients are answered as redis-server answers them"
 TOLD_IN_TIME: Final = "a client with a cache is told before it shows an old value"
@@ -41,33 +43,24 @@ _SHA: Final = sha1(_SCRIPT).hexdigest().encode()  # noqa: S324 - Redis's
 _CALLS: Final = ((b"EVAL", _SCRIPT), (b"EVALSHA", _SHA), (b"FCALL", b"say"))
 
 
+@attrs.define(eq=False, slots=False)
 class Conversation:
     """`number` says which it begins with, and every `stride`th follows."""
 
-    def __init__(
-        self,
-        number: int,
-        stride: int,
-        database: bytes,
-        promises: Promises,
-        now_ms: Callable[[], int],
-    ) -> None:
-        self.database = database
-        self.is_busy = False  # one of its clients waits for answers
-        self.done = 0  # steps
-        self.begun = 0
-        self.has_library = False
-        self._number = number
-        self._stride = stride
-        self._promises = promises
-        self._now_ms = now_ms
-        self.lost = 0  # so many times nobody knew what had been done, or would be soon
-        self._looks: Sequence[Request] = ()
-        self.begin()
+    _number: int
+    _stride: int
+    database: bytes
+    _promises: Promises
+    _now_ms: Callable[[], int]
+    is_busy: bool = False  # one of its clients waits for answers
+    done: int = 0  # steps
+    begun: int = 0
+    has_library: bool = False
+    lost: int = 0  # so many times nobody knew what had been done, or would be soon
+    _looks: Sequence[Request] = ()
 
-    @property
-    def is_free(self) -> bool:
-        return not self.is_busy and not self.is_void
+    def __attrs_post_init__(self) -> None:
+        self.begin()
 
     def may_begin(self) -> bool:
         """Whether all that is to expire has done so; the next one has other keys if that takes long."""
@@ -119,23 +112,20 @@ class Conversation:
         return steps[:done]
 
 
-class RecordedRequests:
+@attrs.define(eq=False)
+class RecordedRequests(Asking):
     """One client's part in a conversation."""
 
-    def __init__(
-        self, name: str, conversation: Conversation, rng: Random, *, is_hurried: bool = False
-    ) -> None:
-        self.is_over = False
-        self._is_hurried = is_hurried  # since nothing disturbs the nodes
-        self._name = name
-        self._conversation = conversation
-        self._rng = rng
-        self._address = ""
-        self._is_known = False  # its connection is in the database
-        self._is_tracked = False  # it is told when what it has read changes
-        self._watches: int | None = None  # what has expired by now, unless `lost` has changed
-        self._kept: dict[Request, Reply] = {}  # reads, and what they would say
-        self._changed: dict[bytes, None] = {}  # keys, while it waits for an answer
+    _name: str
+    _conversation: Conversation
+    _rng: Random
+    _is_hurried: bool = False  # since nothing disturbs the nodes
+    _address: str = ""
+    _is_known: bool = False  # its connection is in the database
+    _is_tracked: bool = False  # it is told when what it has read changes
+    _watches: int | None = None  # what has expired by now, unless `lost` has changed
+    _kept: dict[Request, Reply] = attrs.Factory(dict)  # reads, and what they would say
+    _changed: dict[bytes, None] = attrs.Factory(dict)  # keys, while it waits for an answer
 
     def connected(self, address: str) -> None:
         self._address, self._is_known, self._watches = address, False, None
@@ -159,7 +149,7 @@ class RecordedRequests:
 
     def __call__(self) -> Sequence[Question]:
         conversation = self._conversation
-        if self.is_over or not conversation.is_free:
+        if conversation.is_busy or conversation.is_void:
             return ()
         self._changed.clear()
         if not conversation.may_begin():

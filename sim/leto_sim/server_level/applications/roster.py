@@ -1,8 +1,9 @@
 """Which applications a scenario has, and how they are judged when all is over."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from random import Random
-from typing import Final, Protocol
+from typing import Final
 
 import attrs
 
@@ -13,14 +14,15 @@ from leto_sim.server_level.applications.lifetimes import LifetimeRequests, Lifet
 from leto_sim.server_level.applications.lists import ListRequests, Lists
 from leto_sim.server_level.applications.recorded import Conversation, RecordedRequests
 from leto_sim.server_level.applications.rules import RuledRequests
-from leto_sim.server_level.applications.secrets import GuestRequests, Loan, OwnerRequests
+from leto_sim.server_level.applications.secrets import GuestRequests, Owner
 from leto_sim.server_level.applications.workers import Shift, World, jobs_in
 from leto_sim.server_level.cluster import ServerCluster
-from leto_sim.server_level.redis_client import Manners, Question
+from leto_sim.server_level.redis_client import Asking, Manners
 from leto_sim.server_level.requests import Workload
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
+# These clients never hurry: each waits for the answers to its pipeline.
 _RESTLESS: Final = Manners(
     think_us=40 * MS, hurry_chance=0.0, leave_chance=0.1, abandon_chance=0.01, follows=False
 )
@@ -37,23 +39,13 @@ _AT_LEISURE: Final = attrs.evolve(_RESTLESS, think_us=SECOND // 5)
 _PATIENT: Final = attrs.evolve(_RESTLESS, patience_us=3 * SECOND, abandon_chance=0.05)
 
 
-class Asking(Protocol):
-    """What a client asks for, until it `is_over`."""
-
-    is_over: bool
-
-    def __call__(self) -> Sequence[Question]: ...
-
-
 class Applications:
     def __init__(self, cluster: ServerCluster, workload: Workload) -> None:
         self._cluster = cluster
         self._workload = workload
-        self._now_ms = lambda: max(cluster.times_ms(), default=0)
-        clocks = self._now_ms, lambda: cluster.scheduler.now // MS
+        clocks = cluster.latest_time_ms, lambda: cluster.scheduler.now // MS
         self._deliveries = Deliveries(clocks)
         self._lists = Lists()
-        self._loan = Loan(cluster.node_at)
         self._lifetimes = Lifetimes(lambda: cluster.scheduler.now)
         self._conversations = self._conversations_in(_DATABASES, _PER_SEED)
         self._ruled: list[RuledRequests] = []
@@ -84,58 +76,35 @@ class Applications:
     def employ(self) -> Iterator[tuple[str, Asking, Manners]]:
         """Each client's name, what it asks for, and how it behaves."""
         workload, cluster = self._workload, self._cluster
-        seed = cluster.scenario.seed
-        for letter, count, employ in (
-            ("a", workload.anything, self._for_anything),
-            ("o", workload.operators, self._for_orders),
-            ("w", min(1, workload.guests), lambda _name, _rng: OwnerRequests(self._loan)),
-            ("g", workload.guests, lambda _name, rng: GuestRequests(self._loan, rng)),
-            ("e", workload.expiries if cluster.scenario.keeps_time else 0, self._for_a_while),
-            ("q", workload.queues, self._for_jobs),
-            ("l", workload.lists, self._for_lists),
-            ("b", workload.ruled, self._with_rules),
-            ("x", workload.recorded, self._with_a_recording),
-        ):
-            for number in range(count):
-                name = f"{letter}{number + 1}"
-                yield name, employ(name, stream(seed, "errands", name)), self._manners(letter)
-
-    def _manners(self, letter: str) -> Manners:
-        manners = {"q": _PATIENT, "o": _AT_LEISURE, "x": _BUSY}.get(
-            letter, _EAGER if letter in "bgw" else _RESTLESS
+        owner, expiries = Owner(cluster.node_at), workload.expiries * cluster.scenario.keeps_time
+        kinds: Sequence[tuple[str, int, Manners, Callable[[str, Random], Asking]]] = (
+            ("a", workload.anything, _RESTLESS, lambda _, rng: AnyRequests(cluster, rng)),
+            (
+                "o",
+                workload.operators,
+                _AT_LEISURE,
+                lambda _, rng: AnyRequests(cluster, rng, orders=True),
+            ),
+            ("w", min(1, workload.guests), _EAGER, lambda _name, _rng: owner),
+            ("g", workload.guests, _EAGER, lambda _, rng: GuestRequests(owner, rng)),
+            ("e", expiries, _RESTLESS, lambda _, rng: LifetimeRequests(self._lifetimes, rng)),
+            ("q", workload.queues, _PATIENT, partial(ConsumerRequests, self._deliveries)),
+            ("l", workload.lists, _RESTLESS, partial(ListRequests, self._lists)),
+            ("b", workload.ruled, _EAGER, self._with_rules),
+            ("x", workload.recorded, _BUSY, self._with_a_recording),
         )
-        follows = self._cluster.scenario.writes is not WriteMode.FORWARD
-        return attrs.evolve(manners, follows=follows)
+        for letter, count, manners, employ in kinds:
+            for name in [f"{letter}{number + 1}" for number in range(count)]:
+                yield name, employ(name, self._rng_of(name)), self._finding_leader(manners)
 
-    def _for_anything(self, _name: str, rng: Random, at_once: int = 0) -> AnyRequests:
-        counted, leads = self._cluster.panel.situations.commands, self._cluster.leads
-        is_alone = self._workload.is_alone
-        return AnyRequests(
-            rng,
-            self._now_ms,
-            leads,
-            counted,
-            alone=is_alone,
-            promises=self._cluster.promises,
-            at_once=at_once,
-        )
+    def _rng_of(self, name: str) -> Random:
+        return stream(self._cluster.scenario.seed, "errands", name)
 
-    def _for_orders(self, _name: str, rng: Random) -> AnyRequests:
-        counted, leads = self._cluster.panel.situations.commands, self._cluster.leads
-        return AnyRequests(rng, self._now_ms, leads, counted, orders=True)
-
-    def _for_a_while(self, _name: str, rng: Random) -> LifetimeRequests:
-        return LifetimeRequests(self._lifetimes, rng)
-
-    def _for_jobs(self, name: str, rng: Random) -> ConsumerRequests:
-        return ConsumerRequests(name, self._deliveries, rng)
-
-    def _for_lists(self, name: str, rng: Random) -> ListRequests:
-        return ListRequests(name, self._lists, rng)
+    def _finding_leader(self, manners: Manners) -> Manners:
+        return attrs.evolve(manners, follows=self._cluster.scenario.writes is not WriteMode.FORWARD)
 
     def _with_rules(self, _name: str, rng: Random) -> RuledRequests:
-        counted = self._cluster.panel.situations.commands
-        self._ruled.append(RuledRequests(rng, self._now_ms, self._cluster.leads, counted))
+        self._ruled.append(RuledRequests(self._cluster, rng))
         return self._ruled[-1]
 
     def _with_a_recording(self, name: str, rng: Random) -> RecordedRequests:
@@ -160,7 +129,7 @@ class Applications:
         world.pause()
         for shift in self._shifts:
             shift.end()
-        world.wait(
+        world.run_until(
             lambda: all(shift.has_ended for shift in self._shifts), "a listener is not answered"
         )
         for shift in self._shifts:  # before a write can wake their workers
@@ -176,8 +145,8 @@ class Applications:
         if workload.anything and cluster.scenario.keeps_time:
             self._watch_expiry(world)
         for name in world.names if workload.anything else ():
-            rng = stream(cluster.scenario.seed, "errands", f"any-{name}")
-            world.employ(f"any-{name}", name, self._for_anything(name, rng, AT_ONCE))
+            asking = AnyRequests(cluster, self._rng_of(f"any-{name}"), at_once=AT_ONCE)
+            world.employ(f"any-{name}", name, asking)
         for _ in range(_SHIFTS[self._is_thorough] if workload.queues else 0):
             self.begin_shift(world, world.names).supply()
         for ruled in self._ruled:
@@ -190,8 +159,7 @@ class Applications:
 
     def _watch_expiry(self, world: World) -> None:
         """Keys expire while hardly any write lets the log's time pass, and leaders change."""
-        rng = stream(self._cluster.scenario.seed, "errands", "expiry")
-        client = LifetimeRequests(self._lifetimes, rng, reads=_WATCHING_READS)
+        client = LifetimeRequests(self._lifetimes, self._rng_of("expiry"), reads=_WATCHING_READS)
         for name in world.names:
             world.employ(f"expiry-{name}", name, client)
 
@@ -199,7 +167,7 @@ class Applications:
             world.command((b"RAFT", b"TRANSFER"), None, lambda _: None)
 
         for after_ms in (100, 200, 300):
-            world.after(after_ms * MS, transfer)
+            world.scheduler.after(after_ms * MS, transfer)
         world.pause()
         client.is_over = True
 
@@ -215,10 +183,11 @@ class Applications:
         clients: list[RecordedRequests] = []
         for at, conversation in enumerate(conversations):
             name = f"y{at}"
-            rng = stream(cluster.scenario.seed, "errands", name)
-            clients.append(RecordedRequests(name, conversation, rng, is_hurried=True))
-            cluster.run_client(name, cluster.addresses, clients[-1], self._manners("x"))
-        world.wait(
+            clients.append(
+                RecordedRequests(name, conversation, self._rng_of(name), is_hurried=True)
+            )
+            cluster.run_client(name, cluster.addresses, clients[-1], self._finding_leader(_BUSY))
+        world.run_until(
             lambda: all(one.begun > at_last or one.is_void for one in conversations),
             "conversations do not end",
         )

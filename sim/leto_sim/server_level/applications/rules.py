@@ -4,9 +4,7 @@ It may do what it likes with `bob:*`, read `open:*`, and nothing else, whatever 
 It tries most when all is calm, at every node.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from random import Random
 from typing import Final
 
@@ -16,6 +14,7 @@ from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.any_command import AT_ONCE, BY_NAME, AnyRequests, can_be
 from leto_sim.server_level.applications.grammar import LIBRARY, Form
 from leto_sim.server_level.applications.workers import World
+from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.redis_client import Question
 
 KNOWN_EVERYWHERE: Final = "every node knows the users"
@@ -52,18 +51,11 @@ _LEFT_OUT: Final = frozenset({"reset", "auth", "monitor", "subscribe", "psubscri
 
 class RuledRequests(AnyRequests):
     _enveloped = 0.4
+    _prefixes = (b"bob:", *_PREFIXES)
+    _has_scripts_run_again = False
 
-    def __init__(
-        self,
-        rng: Random,
-        now_ms: Callable[[], int],
-        leads: Callable[[str], bool],
-        counted: Counter[str],
-        *,
-        at_once: int = 0,
-    ) -> None:
-        prefixes = (b"bob:", *_PREFIXES)
-        super().__init__(rng, now_ms, leads, counted, prefixes=prefixes, at_once=at_once)
+    def __init__(self, cluster: ServerCluster, rng: Random, *, at_once: int = 0) -> None:
+        super().__init__(cluster, rng, at_once=at_once)
         self._hard = [
             form
             for form in self._forms
@@ -73,15 +65,12 @@ class RuledRequests(AnyRequests):
         self._is_known = False  # on this connection
         self.answer: Reply = None  # to AUTH
         self._visitors: dict[str, RuledRequests] = {}  # the same at each node, in the end
-        self._visiting = partial(RuledRequests, rng, now_ms, leads, counted, at_once=AT_ONCE)
 
     def connected(self, address: str) -> None:
         super().connected(address)
         self._is_known = False
 
     def __call__(self) -> Sequence[Question]:
-        if self.is_over:
-            return ()
         if not self._is_founded:
             return self._found()
         if not self._is_known:
@@ -110,14 +99,9 @@ class RuledRequests(AnyRequests):
         def heard(reply: Reply) -> None:
             self._is_founded = told == [OK] and isinstance(reply, tuple)
 
-        queued = [Question(words, lambda _: None) for words in ((b"MULTI",), clean, *_OTHERS)]
         load = (b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY)
-        return (
-            Question(tuple(_USER.split()), told.append),
-            Question(load, lambda _: None),
-            *queued,
-            Question((b"EXEC",), heard),
-        )
+        between = map(Question, (load, (b"MULTI",), clean, *_OTHERS))
+        return Question(tuple(_USER.split()), told.append), *between, Question((b"EXEC",), heard)
 
     def _authenticated(self, reply: Reply) -> None:
         self.answer = reply
@@ -135,7 +119,7 @@ class RuledRequests(AnyRequests):
     def come_back(self, world: World) -> None:
         """Its user comes to each node, which has some time to answer until all is judged."""
         for name in world.names if self._is_founded else ():
-            self._visitors[name] = self._visiting()
+            self._visitors[name] = RuledRequests(self._cluster, self._rng, at_once=AT_ONCE)
             world.employ(f"bob-{name}", name, self._visitors[name])
 
     def judge(self, world: World) -> None:

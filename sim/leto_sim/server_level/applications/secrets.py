@@ -9,11 +9,13 @@ from functools import partial
 from random import Random
 from typing import Final
 
+import attrs
+
 from leto.resp import ErrorReply, Reply, Request
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.conversations import flat
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Question, fate_of
+from leto_sim.server_level.redis_client import Asking, Question, fate_of
 
 TAKEN_BACK: Final = "what a user may not read any more, it does not see"
 NOTHING_OLD: Final = "a node that has taken a new password takes no older one"
@@ -25,85 +27,71 @@ _KEYS_PER_PASSWORD: Final = 8  # a new password ends the connections of guests
 _LOOKS: Final = ((b"GET",), (b"EVAL", b"return redis.call('GET',KEYS[1])", b"1"))
 
 
-class Loan:
-    """`node_at` tells which node a client finds at an address."""
+class Owner(Asking):
+    """Lends the next key in place of the last one, and writes a secret into the last one at once.
+
+    `node_at` tells which node a client finds at an address.
+    """
 
     def __init__(self, node_at: Callable[[str], object]) -> None:
+        super().__init__()
         self.node_at = node_at
         self.user = 0  # the number of the one that may read
         self.password = 0  # the same of its password
         self.key = 0  # the number of the key that is lent
         self.taken: dict[tuple[int, object], int] = {}  # the newest password of each user and node
-        self.secrets: dict[
-            bytes, None
-        ] = {}  # values that were written after their key was taken back
         self.seen: dict[bytes, str] = {}  # values that guests have read, and how
+        self._secrets: set[bytes] = set()  # written after their key was taken back
+        self._count = 0  # of secrets
 
     def check(self, value: bytes) -> None:
-        if value in self.secrets and value in self.seen:
+        if value in self._secrets and value in self.seen:
             raise PropertyViolated(TAKEN_BACK, self.seen[value])
 
-
-class OwnerRequests:
-    """Lends the next key in place of the last one, and writes a secret into the last one at once."""
-
-    def __init__(self, loan: Loan) -> None:
-        self.is_over = False
-        self._loan = loan
-        self._count = 0  # of secrets
-        self._is_waiting = False
-
     def __call__(self) -> Sequence[Question]:
-        if self.is_over or self._is_waiting:
-            return ()
-        self._is_waiting, self._count, loan = True, self._count + 1, self._loan
-        is_new = not loan.password or loan.key % _KEYS_PER_PASSWORD == 0
-        login = (b"reset", b"on", b"+@all", b">pw%d" % (loan.password + 1)) if is_new else ()
-        rules = (b"guest%d" % loan.user, *login, b"resetkeys", b"~lent:%d" % (loan.key + 1))
+        self._count += 1
+        is_new = not self.password or self.key % _KEYS_PER_PASSWORD == 0
+        login = (b"reset", b"on", b"+@all", b">pw%d" % (self.password + 1)) if is_new else ()
+        rules = (b"guest%d" % self.user, *login, b"resetkeys", b"~lent:%d" % (self.key + 1))
         secret = b"secret-%d" % self._count
         lend = Question((b"ACL", b"SETUSER", *rules), partial(self._heard, secret, is_new=is_new))
-        return lend, Question((b"SET", b"lent:%d" % loan.key, secret), lambda _: None)
+        return lend, Question((b"SET", b"lent:%d" % self.key, secret))
 
     def _heard(self, secret: bytes, reply: Reply, *, is_new: bool) -> None:
-        self._is_waiting, loan = False, self._loan
         if fate_of(reply) is Fate.UNKNOWN:  # another user follows, with other keys
-            loan.user, loan.password, loan.key = loan.user + 1, 0, loan.key + 2
+            self.user, self.password, self.key = self.user + 1, 0, self.key + 2
         elif not isinstance(reply, ErrorReply):
-            loan.password, loan.key, loan.secrets[secret] = (
-                loan.password + is_new,
-                loan.key + 1,
-                None,
-            )
-            loan.check(secret)
+            self.password, self.key = self.password + is_new, self.key + 1
+            self._secrets.add(secret)
+            self.check(secret)
 
 
-class GuestRequests:
+@attrs.define(eq=False)
+class GuestRequests(Asking):
     """A client of that user, with a password of its choice."""
 
-    def __init__(self, loan: Loan, rng: Random) -> None:
-        self.is_over = False
-        self._loan = loan
-        self._rng = rng
-        self._address = ""
-        self._is_known = False
+    _owner: Owner
+    _rng: Random
+    _address: str = ""
+    _is_known: bool = False
 
     def connected(self, address: str) -> None:
         self._address, self._is_known = address, False
 
     def __call__(self) -> Sequence[Question]:
-        loan, rng = self._loan, self._rng
-        if self.is_over or not loan.password:
+        owner, rng = self._owner, self._rng
+        if not owner.password:
             return ()
         if not self._is_known:
-            password = max(1, loan.password - rng.randint(0, _OLD_PASSWORDS))
-            place = loan.user, loan.node_at(self._address)
-            newest = loan.taken.get(place, 0)
+            password = max(1, owner.password - rng.randint(0, _OLD_PASSWORDS))
+            place = owner.user, owner.node_at(self._address)
+            newest = owner.taken.get(place, 0)
             told = partial(self._authenticated, place, password, newest)
-            return [Question((b"AUTH", b"guest%d" % loan.user, b"pw%d" % password), told)]
-        look = (*rng.choice(_LOOKS), b"lent:%d" % loan.key)
+            return [Question((b"AUTH", b"guest%d" % owner.user, b"pw%d" % password), told)]
+        look = (*rng.choice(_LOOKS), b"lent:%d" % owner.key)
         words = [(b"MULTI",), look, (b"EXEC",)] if rng.random() < _TRANSACTIONS else [look]
         if rng.random() < _HANGS_UP:  # to come back with another password
-            return [Question((b"PING",), lambda _: None, is_last=True)]
+            return [Question((b"PING",), is_last=True)]
         return [Question(one, partial(self._look, look)) for one in words]
 
     def _authenticated(
@@ -112,15 +100,15 @@ class GuestRequests:
         if isinstance(reply, ErrorReply):
             return
         self._is_known = True
-        if password < newest and place[1] == self._loan.node_at(self._address):
+        if password < newest and place[1] == self._owner.node_at(self._address):
             what = f"guest{place[0]} is let in with pw{password} where pw{newest} was taken before"
             raise PropertyViolated(NOTHING_OLD, f"{what}, at {self._address}")
-        self._loan.taken[place] = max(password, self._loan.taken.get(place, 0))
+        self._owner.taken[place] = max(password, self._owner.taken.get(place, 0))
 
     def _look(self, look: Request, reply: Reply) -> None:
         for value in flat(reply):
             if isinstance(value, bytes):
-                self._loan.seen[value] = (
+                self._owner.seen[value] = (
                     f"{b' '.join(look)!r} is answered {reply!r} at {self._address}"
                 )
-                self._loan.check(value)
+                self._owner.check(value)

@@ -7,15 +7,19 @@ Who listens to a channel hears each job that is published there.
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, TypeAlias
 
-from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.recorded import TOLD_IN_TIME
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Question, Questions, fate_of
+from leto_sim.server_level.redis_client import Question, fate_of
 from leto_sim.world.time import MS
+
+if TYPE_CHECKING:
+    from leto_sim.server_level.run import ServerLevelRun
+
+World: TypeAlias = "ServerLevelRun"
 
 POPPED_ONCE: Final = "what is pushed to a queue is popped once, or is still there"
 WOKEN: Final = "a client that waits is given what is there"
@@ -48,29 +52,6 @@ _TRACKS: Final = 0.5  # the share of listeners
 _SOON_MS: Final = 20
 _AT_ONCE_MS: Final = 3
 _JOBS_MAX: Final = 100  # of a shift
-
-
-class World(Protocol):
-    """A cluster that is asked, and time."""
-
-    @property
-    def names(self) -> Sequence[str]: ...  # of its nodes
-
-    def answer_to(self, request: Request) -> Reply: ...
-
-    def command(
-        self, words: Request, name: str | None, told: Callable[[Reply], None]
-    ) -> Callable[[], None]: ...
-
-    def owes(self, name: str, request: Request) -> bool: ...  # that node, to a client that waits
-
-    def employ(self, name: str, node: str, asking: Questions) -> None: ...
-
-    def after(self, after_us: Micros, act: Callable[[], None]) -> None: ...
-
-    def pause(self) -> None: ...  # let it work
-
-    def wait(self, is_reached: Callable[[], bool], otherwise: str) -> None: ...
 
 
 class _Worker:
@@ -118,7 +99,7 @@ class _Listener:
 
     def connected(self, _address: str) -> None:
         self.owed = self._cached = None
-        self._questions.append(Question((b"HELLO", b"3"), lambda _: None))
+        self._questions.append(Question((b"HELLO", b"3")))
         if self._tracks:
             self._questions.append(Question((b"CLIENT", b"TRACKING", b"ON"), self._track))
         else:
@@ -187,8 +168,8 @@ class Shift:
         world.command((b"SET", self._news, b"x"), None, lambda _: None)
         soon_us = rng.choice((_AT_ONCE_MS, _SOON_MS)) * MS
         for _ in range(rng.randint(1, _WORKERS)):
-            world.after(rng.randrange(soon_us), self._push)
-        world.after(2 * _SOON_MS * MS, self._publish)
+            world.scheduler.after(rng.randrange(soon_us), self._push)
+        world.scheduler.after(2 * _SOON_MS * MS, self._publish)
 
     def _employ(self, own: bytes) -> _Worker:
         rng = self._rng
@@ -197,7 +178,7 @@ class Shift:
         request = self._request(rng.choice(_WAITS), words)
         worker = _Worker(self._world, request, own, rng.choice(self._nodes), wait_ms)
         if rng.random() < _LEAVES:
-            self._world.after(rng.randrange(_SOON_MS * MS), worker.leave)
+            self._world.scheduler.after(rng.randrange(_SOON_MS * MS), worker.leave)
         return worker
 
     def _push(self) -> None:

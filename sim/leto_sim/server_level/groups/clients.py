@@ -11,16 +11,13 @@ import attrs
 from leto.resp import Reply
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.lists import Lists, Steps
-from leto_sim.server_level.applications.roster import Asking
 from leto_sim.server_level.applications.workers import POPPED_ONCE, jobs_in
-from leto_sim.server_level.groups.owners import is_moved
 from leto_sim.server_level.history import History
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Question, fate_of
+from leto_sim.server_level.redis_client import Asking, Question, fate_of
 from leto_sim.server_level.requests import SessionRequests, Workload
 from leto_sim.world.time import MS, SECOND
 
-PASSED_ON: Final = "a node that forwards never tells a plain client MOVED"
 SESSIONS_DIFFER: Final = "no two sessions have one number"
 _TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the slots
 QUEUES: Final = tuple(f"{tag}queue".encode() for tag in _TAGS[:2])
@@ -79,19 +76,15 @@ class Jobs:
             raise PropertyViolated(POPPED_ONCE, f"{what}, after {self.unknown_pops} unknown pops")
 
 
-@attrs.define
-class Worker:
+@attrs.define(eq=False)
+class Worker(Asking):
     """Pushes a job, or waits for one."""
 
     _jobs: Jobs
     _rng: Random
-    is_over: bool = False
-    _is_waiting: bool = False
 
     def __call__(self) -> Sequence[Question]:
-        if self.is_over or self._is_waiting:
-            return ()
-        self._is_waiting, key = True, self._rng.choice(QUEUES)
+        key = self._rng.choice(QUEUES)
         if self._rng.random() < _HALF:
             wait_us = self._rng.choice(_WAITS_US)
             return [Question((b"BLPOP", key, b"%.3f" % (wait_us / SECOND)), self._popped)]
@@ -100,30 +93,10 @@ class Worker:
         return [Question((b"RPUSH", key, job), partial(self._pushed, job))]
 
     def _pushed(self, job: bytes, reply: Reply) -> None:
-        self._is_waiting, fate = False, fate_of(reply)
+        fate = fate_of(reply)
         if fate is not Fate.UNKNOWN:
             (self._jobs.refused if fate is Fate.REFUSED else self._jobs.pushed).append(job)
 
     def _popped(self, reply: Reply) -> None:
-        self._is_waiting = False
         self._jobs.popped += jobs_in(reply)
         self._jobs.unknown_pops += fate_of(reply) is Fate.UNKNOWN
-
-
-class Plain:
-    """A client that knows nothing of clusters, at nodes that forward."""
-
-    def __init__(self, asking: Asking) -> None:
-        self._asking = asking
-        self.connected = getattr(asking, "connected", lambda _address: None)
-
-    def __call__(self) -> Sequence[Question]:
-        return [attrs.evolve(one, heard=partial(_hear_plainly, one)) for one in self._asking()]
-
-
-def _hear_plainly(question: Question, reply: Reply) -> None:
-    if is_moved(reply):
-        raise PropertyViolated(
-            PASSED_ON, f"{b' '.join(question.arguments)!r} is answered {reply!r}"
-        )
-    question.heard(reply)

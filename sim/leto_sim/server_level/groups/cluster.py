@@ -18,13 +18,14 @@ from leto.wal import ClusterJoined, Record
 from leto_sim.checkers.observed import Observed, violated
 from leto_sim.checkers.situations import Situation
 from leto_sim.checkers.state_machine import Determinism
-from leto_sim.server_level.cluster import ServerCluster, ServerMachine
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine, leader_among
 from leto_sim.server_level.groups.divisions import Moment
-from leto_sim.server_level.groups.owners import Group, Owners, is_moved
+from leto_sim.server_level.groups.owners import Group, Owners
 from leto_sim.server_level.key_comparison import Answers, requests_of
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.own_machine import OwnMachine
 from leto_sim.server_level.process import Process
+from leto_sim.server_level.redis_client import is_moved
 from leto_sim.server_level.scenario import ServerScenario
 
 COMMON_LOG: Final = (
@@ -65,9 +66,7 @@ class DividingCluster(ServerCluster):
         return [machine for machine in self.machines if self.group_of(machine) is group]
 
     def leader_of(self, group: Group) -> ServerLife | None:
-        lives = [machine.life for machine in self.machines_of(group) if machine.takes_part]
-        leading = [life for life in lives if life and life.status.role is RoleName.LEADER]
-        return max(leading, key=lambda life: life.status.current_term, default=None)
+        return leader_among(self.machines_of(group))
 
     @property
     def leader(self) -> ServerLife | None:

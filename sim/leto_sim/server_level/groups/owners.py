@@ -13,7 +13,7 @@ import attrs
 from leto.kv.groups.slots import NO_SLOT, slot_in, slot_of
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index
-from leto.resp import ErrorReply, Reply, Request
+from leto.resp import Request
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.state_machine import shown
 from leto_sim.result import PropertyViolated
@@ -35,10 +35,6 @@ class Group:
 
     def has_in_its_log(self, group: "Group", index: Index) -> bool:
         return group is self or index <= self.inherited.get(group, 0)
-
-
-def is_moved(reply: Reply) -> bool:
-    return isinstance(reply, ErrorReply) and reply.message.startswith("MOVED ")
 
 
 class Owners(Promises):
@@ -68,5 +64,5 @@ class Owners(Promises):
                 before = f"{other.name} has executed a request for slot {slot} at its entry {index}"
                 raise PropertyViolated(ONE_OWNER, f"{what}, and {before}")
             self._executed[slot] = group, entry.index
-        for token in self.tokens_in(text):
+        for token in self._tokens_in(text):
             self._note(token, entry)

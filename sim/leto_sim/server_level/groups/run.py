@@ -17,7 +17,7 @@ from leto.kv.groups.slots import SLOT_COUNT, slot_of
 from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
 from leto_sim.checkers.memory import Rest
-from leto_sim.lincheck.strings import KeyCommand, KeyDialect, StringKey, Verb
+from leto_sim.lincheck.strings import KeyCommand, Verb
 from leto_sim.parts import Parts, keys_and_values
 from leto_sim.result import PropertyViolated
 from leto_sim.run import Run
@@ -28,16 +28,14 @@ from leto_sim.server_level.bounds import rest_of, tidiness_of
 from leto_sim.server_level.groups import clients
 from leto_sim.server_level.groups.cluster import DividingCluster
 from leto_sim.server_level.groups.nemesis import DividingNemesis
-from leto_sim.server_level.groups.owners import ONE_OWNER, Group, is_moved
+from leto_sim.server_level.groups.owners import ONE_OWNER, Group
 from leto_sim.server_level.groups.scenario import draw_divided_scenario
-from leto_sim.server_level.history import History
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.operator import is_carried_out
 from leto_sim.server_level.promises import ACKNOWLEDGED_SURVIVES
-from leto_sim.server_level.redis_client import Manners, Question
+from leto_sim.server_level.redis_client import Asking, Manners, Question, is_moved
 from leto_sim.server_level.requests import RandomRequests, ask_key, lasting_keys
 from leto_sim.server_level.scenario import ServerScenario
-from leto_sim.workloads import check_order
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
@@ -60,7 +58,6 @@ class DividedRun(undivided.ServerLevelRun):
 
     def _employ(self) -> None:
         """The clients begin with the storm."""
-        self.key_history = History(self.cluster.promises, lambda: self.scheduler.now)
         self._lists, self._jobs = clients.TaggedLists(), clients.Jobs()
 
     def _begin_clients(self) -> None:
@@ -73,29 +70,29 @@ class DividedRun(undivided.ServerLevelRun):
                 rng = stream(scenario.seed, "errands", name)
                 is_plain = scenario.writes is WriteMode.FORWARD and rng.random() < _HALF
                 workload = attrs.evolve(counts, echoes=0.0) if is_plain else counts
-                asking: RandomRequests | clients.SessionForKey | ListRequests | clients.Worker
+                asking: Asking
                 match letter:
                     case "c":
                         asking = RandomRequests(name, workload, history, rng)
                     case "s":
                         asking = clients.SessionForKey(name, workload, history, rng, session_ids)
                     case "l":
-                        asking = ListRequests(name, self._lists, rng)
+                        asking = ListRequests(self._lists, name, rng)
                     case _:
                         asking = clients.Worker(self._jobs, rng)
-                questions = clients.Plain(asking) if is_plain else asking
-                addresses, manners = self.cluster.addresses, scenario.manners
-                client = self.cluster.run_client(name, addresses, questions, manners)
-                self._redis_clients.append(client)
-                self._asking.append(asking)
+                at_once = 1 if letter in "lq" else scenario.manners.outstanding_max
+                manners = attrs.evolve(scenario.manners, is_plain=is_plain, outstanding_max=at_once)
+                self._run_client(name, self.cluster.addresses, asking, manners)
 
     # --- storm and calm -------------------------------------------------------------------
 
     def _storm(self) -> None:
         scheduler, journal, scenario = self.scheduler, self.journal, self._scenario
-        self._run_until(self._have_all_joined, "the nodes do not join")
+        self.run_until(self._have_all_joined, "the nodes do not join")
         for machine in self.cluster.further:
-            while self._answer_of_leader(("RAFT", "ROLE", machine.name, "LEARNER")) != OK:
+            words = ("RAFT", "ROLE", machine.name, "LEARNER")
+            tell = partial(self.nemesis.tell, self.cluster.first_group, words)
+            while self._awaited(tell, f"{words} is not answered") != OK:
                 self._run_for(scenario.config.heartbeat_interval_us)
         probes = [word for key in self._probes for word in (key, _KEPT)]
         self._answers(self.cluster.first_group, [(b"MSET", *probes)])
@@ -128,20 +125,14 @@ class DividedRun(undivided.ServerLevelRun):
         members = leader.status.committed_configuration.members if leader else ()
         return len(members) == len(self.names)
 
-    def _answer_of_leader(self, words: Sequence[str]) -> Reply:
-        replies: list[Reply] = []
-        self.nemesis.tell(self.cluster.first_group, words, replies.append)
-        self._run_until(lambda: bool(replies), f"{words} is not answered")
-        return replies[0]
-
     def _calm(self) -> None:
         self._custom_faults.heal()
         self.view.mend_links()
         self.nemesis.heal_all()
         self._stop_clients()
-        self._run_until(lambda: not self.nemesis.to_divide, "RAFT DIVIDE is not answered OK")
-        self._run_until(self._are_clients_answered, "clients are not answered")
-        self._run_until(lambda: self.is_quiet, "the division does not end")
+        self.run_until(lambda: not self.nemesis.to_divide, "RAFT DIVIDE is not answered OK")
+        self.run_until(self._are_clients_answered, "clients are not answered")
+        self.run_until(lambda: self.is_quiet, "the division does not end")
 
     @property
     def is_quiet(self) -> bool:
@@ -170,26 +161,17 @@ class DividedRun(undivided.ServerLevelRun):
     # --- judgement ------------------------------------------------------------------------
 
     def _judge(self) -> None:
-        for process in self.cluster.clients.values():
-            process.kill()
+        self._kill_clients()
         keys, owners = self._keys, self._find_owners()
         left: list[bytes] = []
         for group in self.cluster.groups:
             self._read_at_last(group, [key for key in keys if owners[slot_of(key)] is group], left)
-        self._run_until(lambda: self.is_quiet, "the nodes do not come to agree")
+        self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
         for group in self.cluster.groups:
             self._check_contents(group, owners)
-        self._come_to_rest()
-        self._invariants.look_at_last()
         self._jobs.judge(left)
         self._lists.judge()
-        self.cluster.promises.settle()
-        for asking in self._asking:
-            if isinstance(asking, RandomRequests):
-                asking.order.check(self.cluster.promises.place_of)
-        self.key_history.close()
-        for chapter in self.key_history.judged():
-            check_order(chapter, StringKey(), KeyDialect())
+        self._judge_at_rest()
 
     @property
     def _probes(self) -> Sequence[bytes]:
@@ -237,18 +219,15 @@ class DividedRun(undivided.ServerLevelRun):
 
     def _ask(self, group: Group, questions: Sequence[Question]) -> None:
         """Send one pipeline to a group's leader, and wait for the answers."""
-        cluster, pipelines = (
-            self.cluster,
-            [[Question(_AS_CLUSTER_CLIENT, lambda _: None), *questions]],
-        )
-        self._run_until(lambda: cluster.leader_of(group) is not None, f"{group.name} has no leader")
+        cluster, pipelines = self.cluster, [[Question(_AS_CLUSTER_CLIENT), *questions]]
+        self.run_until(lambda: cluster.leader_of(group) is not None, f"{group.name} has no leader")
         leader = cluster.leader_of(group)
         assert leader is not None, "the run has waited for one"
         address = cluster.machine_of(leader).client_address
         client = cluster.run_client(
             "last", [address], lambda: pipelines.pop() if pipelines else (), _LAST
         )
-        self._run_until(lambda: not pipelines and client.is_idle, "the last requests fail")
+        self.run_until(lambda: not pipelines and client.is_idle, "the last requests fail")
         cluster.clients.pop("last").kill()
 
     def _read_at_last(self, group: Group, keys: Sequence[bytes], jobs: list[bytes]) -> None:

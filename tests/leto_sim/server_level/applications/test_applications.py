@@ -91,6 +91,7 @@ class Machine:
         self.machine = KeyValueMachine()
         self.has_listeners = has_listeners
         self.later = []
+        self.scheduler = self
 
     def answer_to(self, request):
         return self.machine.apply(request, NOW_MS)
@@ -153,7 +154,7 @@ def test_who_listens_is_told_what_is_published():
 
 def test_what_clients_of_lists_see_in_a_machine_has_an_order():
     lists, machine = Lists(), KeyValueMachine()
-    clients = [ListRequests(f"l{number}", lists, Random(number)) for number in range(3)]
+    clients = [ListRequests(lists, f"l{number}", Random(number)) for number in range(3)]
     for _ in range(100):
         for client in clients:
             queue = None

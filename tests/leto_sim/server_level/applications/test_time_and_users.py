@@ -11,7 +11,7 @@ from leto.resp import OK, encode_requests
 from leto.steps import finish
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.lifetimes import LifetimeRequests, Lifetimes
-from leto_sim.server_level.applications.secrets import GuestRequests, Loan, OwnerRequests
+from leto_sim.server_level.applications.secrets import GuestRequests, Owner
 from leto_sim.server_level.server_log import FoldedMachine
 
 SCRIPT = (b"EVAL", b"return {ARGV[1], redis.call('INCR', 'n')}", b"0", b"<script.0>")
@@ -44,11 +44,10 @@ def test_a_key_lives_for_as_long_as_its_client_has_said(after_s, reply, complain
 @pytest.fixture
 def loan():
     """A user has been given a key, and a second password."""
-    loan = Loan(lambda _address: "a node")
-    owner = OwnerRequests(loan)
+    owner = Owner(lambda _address: "a node")
     for _ in range(9):
         owner()[0].heard(OK)
-    return loan
+    return owner
 
 
 def test_a_guest_does_not_see_what_the_owner_has_taken_back(loan):
