@@ -77,17 +77,15 @@ class Revolt:
 
 
 @attrs.frozen
-class SlowDown:
-    victim: Victim
+class SlowDown(OnNode):
     event_us: Micros  # to handle one
     for_us: Micros
 
 
 @attrs.frozen
-class DriftClock:
+class DriftClock(OnNode):
     """The node's clock runs at so many millionths of true time for a while."""
 
-    victim: Victim
     rate: int
     for_us: Micros
 
@@ -159,8 +157,7 @@ class Direction(Enum):
 
 
 @attrs.frozen
-class Isolate:
-    victim: Victim
+class Isolate(OnNode):
     direction: Direction  # in which messages are lost; clients still reach it
     for_us: Micros
 
@@ -177,25 +174,22 @@ class FailDisk(EndsProcess):
 
 
 @attrs.frozen
-class FillDisk:
-    victim: Victim
+class FillDisk(OnNode):
     for_us: Micros
     to_the_brim: bool = False  # among whole servers: the reserve is full, too
 
 
 @attrs.frozen
-class FailReads:
+class FailReads(OnNode):
     """The disk cannot be read for a while: so many starts fail, one after the other."""
 
-    victim: Victim
     starts: int
 
 
 @attrs.frozen
-class LoseDisk:
+class LoseDisk(OnNode):
     """The data is gone, and the node with it, unless that could cost what was acknowledged."""
 
-    victim: Victim
     at_once: bool = False  # one joint change instead of two, at node level
 
 
@@ -239,15 +233,13 @@ class CrashWhileWriting(EndsProcess):
 
 
 @attrs.frozen
-class CrashWhenSending:
-    victim: Victim
+class CrashWhenSending(OnNode):
     message: str
     down_us: Micros
 
 
 @attrs.frozen
-class CutOffWhenSending:
-    victim: Victim
+class CutOffWhenSending(OnNode):
     message: str
     for_us: Micros
 
@@ -292,8 +284,7 @@ class BareQuorum(ForAWhile):
 
 
 @attrs.frozen
-class AdvanceClock:
-    victim: Victim
+class AdvanceClock(OnNode):
     by_us: Micros  # back it never goes: it is a monotonic one
 
 
@@ -318,10 +309,9 @@ class StallMachine(OnNodeForAWhile):
 
 
 @attrs.frozen
-class SpoilChunks:
+class SpoilChunks(OnNode):
     """The next pieces of a snapshot that the node reads, so many, come damaged from its disk."""
 
-    victim: Victim
     chunks: int
 
 
@@ -388,10 +378,9 @@ class DiskDamage(Enum):
 
 
 @attrs.frozen
-class DamageDisk:
+class DamageDisk(OnNode):
     """Something that was synced is damaged: the server refuses to go on, and is replaced."""
 
-    victim: Victim
     damage: DiskDamage
     dies: bool  # the process too; it starts again at once
 
@@ -401,10 +390,9 @@ class ResetStreams(OnNode):
 
 
 @attrs.frozen
-class JumpClock:
+class JumpClock(OnNode):
     """The wall clock is set, forwards or back."""
 
-    victim: Victim
     by_ms: int
 
 

@@ -12,6 +12,7 @@ import sys
 import zlib
 from contextlib import contextmanager
 from math import inf
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import pytest
@@ -258,6 +259,18 @@ def file_name(test: str) -> str:
     if len(name) <= _NAME_MAX:
         return name
     return f"{name[:_NAME_MAX]}-{zlib.crc32(name.encode()):08x}"
+
+
+def written(file: Path, text: str) -> str:
+    """Write a file of a failed test; return where it is, as seen from here, or why it is not."""
+    try:
+        if not file.parent.is_dir():
+            file.parent.mkdir(parents=True)
+            (file.parent / ".gitignore").write_text("*\n", encoding="utf-8")
+        file.write_text(text, encoding="utf-8")
+    except OSError as error:
+        return f"(not written: {error})"
+    return str(file.relative_to(Path.cwd()) if file.is_relative_to(Path.cwd()) else file)
 
 
 def _again(item: pytest.Item, cluster: SimulatedCluster | None) -> str:

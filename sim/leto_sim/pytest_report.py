@@ -14,6 +14,7 @@ from pathlib import Path
 import attrs
 
 from leto_sim.levels import level_of
+from leto_sim.pytest_plugin import written
 from leto_sim.result import SimulationFailed
 from leto_sim.scenario_files import PartsMissing, saved_scenario, write_scenario
 from leto_sim.screen import render
@@ -90,17 +91,7 @@ class Report:
         return told if is_kept else f"{told}\n\n{text}"
 
     def _write(self, text: str, suffix: str) -> str:
-        """Where the text is now, as seen from here; or why it is not."""
-        file = self.path.with_name(self.path.name + suffix)
-        try:
-            if not file.parent.is_dir():
-                file.parent.mkdir(parents=True)
-                (file.parent / ".gitignore").write_text("*\n", encoding="utf-8")
-            file.write_text(text, encoding="utf-8")
-        except OSError as error:
-            return f"(not written: {error})"
-        here = Path.cwd()
-        return str(file.relative_to(here) if file.is_relative_to(here) else file)
+        return written(self.path.with_name(self.path.name + suffix), text)
 
 
 def _line(title: str, text: str) -> str:

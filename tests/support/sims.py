@@ -35,7 +35,7 @@ def cluster_of(nodes, *, tells_deaths=False):
 def pass_time(cluster, for_us):
     scheduler = cluster.scheduler
     until = scheduler.now + for_us
-    while scheduler.next_time is not None and scheduler.next_time < until:
+    while scheduler.queue and scheduler.queue[0][0] < until:
         scheduler.step()
 
 

@@ -54,15 +54,14 @@ class _Voter:
     resigned_in: Term = 0  # it has asked another node to lead
 
 
+@attrs.define(eq=False)
 class Leases:
-    def __init__(
-        self, configurations: Configurations, platters: dict[NodeId, Platter], *, are_judged: bool
-    ) -> None:
-        self._configurations, self._platters = configurations, platters
-        self._are_judged = are_judged
-        self.are_given = False  # there are no leases, most often
-        self._voters: dict[NodeId, _Voter] = {}
-        self._now: Callable[[], Micros] = int  # of the world, once there is one
+    _configurations: Configurations
+    _platters: dict[NodeId, Platter]
+    _are_judged: bool
+    are_given: bool = False  # there are no leases, most often
+    _voters: dict[NodeId, _Voter] = attrs.Factory(dict)
+    _now: Callable[[], Micros] = int  # of the world, once there is one
 
     def started(self, node: Observed, clock: Clock, now: Callable[[], Micros]) -> None:
         self._now = now

@@ -59,24 +59,19 @@ class Open:
     asked_at: Micros
 
 
+@attrs.define(eq=False)
 class Requests:
-    def __init__(
-        self,
-        safety: "StateMachineSafety",
-        ledger: "Ledger",
-        configurations: Configurations,
-        nodes: "Mapping[NodeId, Observed]",
-        may_be_old: Collection[ReadPolicy],
-    ) -> None:
-        self._safety, self._ledger = safety, ledger
-        self._configurations, self._nodes = configurations, nodes
-        self._may_be_old = may_be_old
-        self.open_requests: dict[RequestId, Open] = {}
-        self._proposed: dict[bytes, EntryId | None] = {}  # and where it was applied
-        self._refused: set[bytes] = set()
-        self._count = 0  # of requests: the time that counts here
-        # By leader and term, the latest last: how many requests had been made at each answer.
-        self._followed: dict[tuple[NodeId, Term], dict[NodeId, int]] = {}
+    _safety: "StateMachineSafety"
+    _ledger: "Ledger"
+    _configurations: Configurations
+    _nodes: "Mapping[NodeId, Observed]"
+    _may_be_old: Collection[ReadPolicy]
+    open_requests: dict[RequestId, Open] = attrs.Factory(dict)
+    _proposed: dict[bytes, EntryId | None] = attrs.Factory(dict)  # and where it was applied
+    _refused: set[bytes] = attrs.Factory(set)
+    _count: int = 0  # of requests: the time that counts here
+    # By leader and term, the latest last: how many requests had been made at each answer.
+    _followed: dict[tuple[NodeId, Term], dict[NodeId, int]] = attrs.Factory(dict)
 
     def requested(self, node: Observed, event: Requested, now: Micros) -> None:
         """A client asks the node for something. Proposals must all differ in their data."""

@@ -57,7 +57,7 @@ def situations_of(level: str) -> tuple[Situation, ...]:
 
 class Situations:
     def __init__(self) -> None:
-        self._counts: dict[str, int] = {}  # by title
+        self._counts = Counter[str]()  # by title
         # The commands that clients have sent, and how (`applications.any_command`).
         self.commands = Counter[str]()
         self._chunks: dict[tuple[NodeId, NodeId], tuple[int, int]] = {}  # transfer, and its end
@@ -69,7 +69,7 @@ class Situations:
         return {title: self._counts[title] for title in titles if title in self._counts}
 
     def occurred(self, situation: Situation) -> None:
-        self._counts[situation.title] = self._counts.get(situation.title, 0) + 1
+        self._counts[situation.title] += 1
 
     def started(self, node: Observed) -> None:
         mark = node.platter.snapshot

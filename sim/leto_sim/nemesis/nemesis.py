@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import product
 from random import Random
-from typing import Any, Final, Generic, Protocol, TypeVar, TypeVarTuple, assert_never
+from typing import Any, Final, Generic, Protocol, TypeVarTuple, assert_never
 
 import attrs
 
@@ -16,7 +16,7 @@ from leto.raft.types import Micros
 from leto_sim import faults as f
 from leto_sim.checkers.situations import Situation
 from leto_sim.cluster_view import ClusterView, Link, NodeView
-from leto_sim.nemesis.operator import HasNode, Operator, World
+from leto_sim.nemesis.operator import Machine, MachineT, Operator, World
 from leto_sim.world.randomness import Draws, exponential_us
 from leto_sim.world.time import MS, TRUE_RATE
 
@@ -28,26 +28,16 @@ _SHARE_OF_STARVED_LEADERS: Final = 0.3  # of those outside the core
 _SHARE_OF_FULL_LEADERS: Final = 0.5  # of those outside the core
 
 
-class FaultTarget(HasNode, Protocol):
-    """A simulated machine, at either level."""
-
-    @property
-    def name(self) -> str: ...
-
-
 class Cluster(World, Protocol):
     network: Any  # its links are between what `Nemesis.ends_of` says
 
     @property
-    def leader(self) -> FaultTarget | None: ...
+    def leader(self) -> Machine | None: ...
 
     @property
     def start(self) -> Callable[[Any], None]: ...
 
     def remark(self, text: str, shown: Callable[[], str] | None = None) -> None: ...
-
-
-MachineT = TypeVar("MachineT", bound=FaultTarget)
 
 
 class Nemesis(ClusterView, ABC, Generic[MachineT]):

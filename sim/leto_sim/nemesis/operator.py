@@ -57,12 +57,16 @@ class World(Protocol):
     def record(self, recording: Recording) -> None: ...
 
 
-class HasNode(Protocol):
+class Machine(Protocol):
+    """A simulated machine, at either level."""
+
+    @property
+    def name(self) -> str: ...
     @property
     def node_id(self) -> NodeId | None: ...
 
 
-MachineT = TypeVar("MachineT", bound=HasNode)
+MachineT = TypeVar("MachineT", bound=Machine)
 
 
 @attrs.frozen(kw_only=True, eq=False)

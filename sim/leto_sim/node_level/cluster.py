@@ -1,8 +1,8 @@
 """A cluster of nodes on simulated machines, which start, crash and lose their disks."""
 
 import zlib
-from collections.abc import Callable
 from itertools import count
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -23,6 +23,9 @@ from leto_sim.view.recording import Recording
 from leto_sim.world.log_on_disk import Platter
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _LEADER = RoleName.LEADER  # looked up once: the nemesis asks who leads very often
 _NODE_ID_BITS = 64
@@ -54,10 +57,6 @@ class Host:
             self.alive.status, self.node_id, is_paused=self.alive.processor.is_paused
         )
 
-    @property
-    def has_lost_data(self) -> bool:
-        return self.is_gone or self.is_corrupt
-
 
 class Cluster:
     def __init__(
@@ -77,7 +76,7 @@ class Cluster:
         self.on_elected: Callable[[Process], None] = lambda _: None
         self.on_refusal: Callable[[Host], None] = lambda _: None
         self._hosts_by_id: dict[NodeId, Host] = {}
-        self._unheard: set[NodeId] = set()
+        self.unheard: set[NodeId] = set()  # nothing arrives that these nodes have sent
         self.traps: dict[NodeId, Trap] = {}
         self.new_request_id: Callable[[], RequestId] = count(1).__next__
         self._node_ids = stream(self.seed, "node ids")
@@ -116,7 +115,7 @@ class Cluster:
             self.remark(f"{host.name} cannot read its disk")
             self.scheduler.after(START_AGAIN_US, self.start, host)
         else:
-            self._unheard.discard(host.node_id)
+            self.unheard.discard(host.node_id)
             host.incarnation += 1
             restored = host.platter.restored(host.node_id, host.incarnation)
             host.process = Process(self, host.name, restored, host.platter)
@@ -129,16 +128,6 @@ class Cluster:
             self.remark(f"{host.name} crashes")
             if self.scenario.tells_deaths:
                 self._tell_death(host)
-
-    def silence(self, host: Host) -> None:
-        self._unheard.add(host.node_id)
-
-    def hear_again(self, host: Host) -> None:
-        self._unheard.discard(host.node_id)
-
-    def set_trap(self, host: Host, message: str, spring: Callable[[], None]) -> None:
-        """Calls that as soon as the node has sent a message of that name."""
-        self.traps[host.node_id] = (message, spring)
 
     def wipe(self, host: Host) -> None:
         self.retire(host)
@@ -176,7 +165,7 @@ class Cluster:
 
     def _deliver(self, source: NodeId, target: NodeId, message: Message) -> None:
         host = self._hosts_by_id.get(target)
-        if host is None or host.process is None or source in self._unheard:
+        if host is None or host.process is None or source in self.unheard:
             return
         if self.network.mail is not None and not host.process.is_over:
             is_taken_in = not host.process.processor.holds_back
@@ -187,7 +176,7 @@ class Cluster:
         """A process that dies takes its links with it, which the other ends notice."""
         delay_us = 2 * self.scenario.weather.delay_least_us
         for host in self.hosts:
-            if host is not dead and self.network.reaches(dead.node_id, host.node_id):
+            if host is not dead and (dead.node_id, host.node_id) not in self.network.links_cut:
                 self.scheduler.after(delay_us, self._notice_death, host, dead)
 
     def _notice_death(self, host: Host, dead: Host) -> None:

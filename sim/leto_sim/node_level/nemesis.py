@@ -113,9 +113,9 @@ class Nemesis(nemesis.Nemesis[Host]):
         if event == "writes":
             process.disk.set_trap(spring)
         elif event == "works":
-            process.machine_work.set_trap(spring)
+            process.machine_work.trap = spring
         else:
-            self.cluster.set_trap(self.machine(process.name), event, spring)
+            self.cluster.traps[process.node_id] = event, spring
 
     def _meet_leader(self, elected: Process) -> None:
         if self._at_elections and not self._is_over:
@@ -123,7 +123,7 @@ class Nemesis(nemesis.Nemesis[Host]):
 
     def _ambush(self, ambush: f.Ambush, leader: Host) -> None:
         if ambush.unheard:
-            self.cluster.silence(leader)
+            self.cluster.unheard.add(leader.node_id)
         self._later(ambush.delay_us, partial(self._take_down, down_us=ambush.down_us), leader.name)
 
     def _crash_writer(self, name: str, down_us: Micros) -> None:
@@ -263,7 +263,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         host.starts_to_fail = 0
         if host.alive is not None:
             self.cluster.traps.pop(host.node_id, None)
-            self.cluster.hear_again(host)
+            self.cluster.unheard.discard(host.node_id)
             host.alive.disk.mend()
             host.alive.machine_work.mend()
             self.fill_disk(name, is_full=False)

@@ -46,15 +46,15 @@ class _Traffic:
     flights: int = 0
 
 
+@attrs.define(eq=False)
 class Mail:
     """Writes down when each message of a recorded run departs, reaches a node, and is taken in."""
 
-    def __init__(
-        self, recording: Recording, journal: Journal, name_of: Callable[[NodeId], str]
-    ) -> None:
-        self._recording, self._journal, self._name_of = recording, journal, name_of
-        # The message itself is kept, so that no other can have its identity.
-        self._under_way: dict[tuple[NodeId, NodeId, int], tuple[Passage, Message]] = {}
+    _recording: Recording
+    _journal: Journal
+    _name_of: Callable[[NodeId], str]
+    # The message itself is kept, so that no other can have its identity.
+    _under_way: dict[tuple[NodeId, NodeId, int], tuple[Passage, Message]] = attrs.Factory(dict)
 
     def sent(self, source: NodeId, target: NodeId, message: Message) -> None:
         text, event = describe_message(message), self._journal.events
@@ -99,9 +99,6 @@ class Datagrams(Links[NodeId]):
             self._let_fly(link, traffic, roll[1:4], message)
         if roll[4] < weather.duplication * DRAW_RANGE:
             self._let_fly(link, traffic, roll[5:], message)
-
-    def reaches(self, source: NodeId, target: NodeId) -> bool:
-        return (source, target) not in self._cuts
 
     def _let_fly(self, link: Link, traffic: _Traffic, roll: Roll, message: Message) -> None:
         weather = self.weather

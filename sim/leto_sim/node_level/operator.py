@@ -85,7 +85,7 @@ class NodeOperator(Operator[Host]):
             node=process,
             is_up=process is not None,
             is_paused=process is not None and process.processor.is_paused,
-            is_damaged=machine.has_lost_data,
+            is_damaged=machine.is_gone or machine.is_corrupt,
             lives=machine.incarnation,
             machine=None if process is None else process.machine,
         )
@@ -233,7 +233,7 @@ class NodeOperator(Operator[Host]):
         host = self._cluster.host_of(node_id)
         assert host is not None, "every node has a host"
         self._cluster.retire(host)
-        self._cluster.silence(host)
+        self._cluster.unheard.add(node_id)
 
     def _ask_survivors(self) -> None:
         if not self._orders_open:

@@ -275,16 +275,13 @@ class MachineWork:
         self._journal = world.journal
         self._journal.restorations.pop(process.name, None)
         self._mean_us, self._snapshot_us = scenario.machine_us, scenario.snapshot_us
-        self._results: dict[Index, bytes] = {}
+        self.results: dict[Index, bytes] = {}
         self._is_busy = False  # with entries or with a restoration that were ordered
-        self._trap: Callable[[], None] | None = None
+        self.trap: Callable[[], None] | None = None  # for its next work; set by the nemesis
         self._jobs = 0
         self._free_at: Micros = 0
         self._stalled_until: Micros = 0
         self._held: list[Callable[[], None]] = []  # what was ordered since
-
-    def result(self, index: Index) -> bytes | None:
-        return self._results.get(index)
 
     # --- what the nemesis does to it --------------------------------------------------------
 
@@ -296,9 +293,6 @@ class MachineWork:
     def mend(self) -> None:
         self._stalled_until = 0
         self._go_on()
-
-    def set_trap(self, spring: Callable[[], None]) -> None:
-        self._trap = spring
 
     # --- what the node orders ---------------------------------------------------------------
 
@@ -326,7 +320,7 @@ class MachineWork:
         """Something is ordered that takes its time: until it is done the content is in between."""
         self._check_idle(what)
         self._is_busy = True
-        trap, self._trap = self._trap, None
+        trap, self.trap = self.trap, None
         if trap is not None:
             trap()
 
@@ -347,7 +341,7 @@ class MachineWork:
     def _perform(self, index: Index, command: bytes) -> None:
         where = f" at index {index}"
         result = guarded(self._process.name, "apply", self.machine.apply, command, where=where)
-        self._results[index] = result
+        self.results[index] = result
         content = self._snapshot() if self._compares_every_content else None
         self._checkers.determinism.performed(self._process, index, command, result, content)
 

@@ -97,7 +97,7 @@ class Client(clients.Client[Process, NodeId]):
                 self._try_later([one])
             case Committed(id=entry):
                 self._leader = process.node_id
-                self._settle(one, now, replica.result(entry.index), entry.index)
+                self._settle(one, now, replica.results.get(entry.index), entry.index)
             case Readable(policy=policy) if policy in self._may_be_old:
                 self._settle(one)  # as good as no answer, to the judge
             case Readable() if isinstance(one.request, Query):
@@ -134,9 +134,7 @@ class NodeLevelRun(WorkloadRun):
         def settle(outcome: Outcome | None) -> None:
             match outcome:
                 case Committed(id=entry):
-                    result = process.machine_work.result(entry.index)
-                    assert result is not None, "what is committed has a result"
-                    answered(result)
+                    answered(process.machine_work.results[entry.index])
                 case Refused(refusal=refusal, leader=leader):
                     known = None if leader is None else self.cluster.name_of(leader)
                     answered(NotApplied(refusal.value, known))
@@ -163,7 +161,7 @@ class NodeLevelRun(WorkloadRun):
     def _await_progress(self) -> None:
         ledger, leader = self.cluster.panel.ledger, self.cluster.leader
         proposed = ledger.last.index if leader is None else leader.status.last_log.index
-        self._run_until(lambda: ledger.last.index > proposed, "nothing is committed")
+        self.run_until(lambda: ledger.last.index > proposed, "nothing is committed")
 
     def _prove_healthy(self) -> None:
         self.cluster.network.weather = CALM
@@ -175,7 +173,7 @@ class NodeLevelRun(WorkloadRun):
         slack_us = (2 * scenario.habits.clients * scenario.habits.burst_max + 20) * entry_us
         stability = Stability(self.cluster.panel, scenario.config, slack_us)
         until = self.journal.events + _HEALTHY_EVENTS_MAX
-        self._run_until(
+        self.run_until(
             lambda: stability.look(self.cluster.leader) or self.journal.events > until,
             "no leader stays",
         )
@@ -188,7 +186,7 @@ class NodeLevelRun(WorkloadRun):
 
     def _await_agreement(self) -> None:
         super()._await_agreement()
-        self._run_until(
+        self.run_until(
             lambda: has_converged(self.cluster.leader, self.cluster.alive),
             "the members do not converge",
         )

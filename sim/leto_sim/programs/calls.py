@@ -81,25 +81,20 @@ class Line:
     owed: deque[Call | None] = attrs.field(factory=deque[Call | None])
 
 
+@attrs.define(eq=False)
 class Calls:
     """All calls in a run. `now` tells the time, `note` is told of all that happens."""
 
-    def __init__(
-        self,
-        now: Callable[[], Micros],
-        note: Callable[[str, str], None],
-        strikes: Sequence[Strike] = (),
-    ) -> None:
-        self.all: list[Call] = []
-        self.struck: list[Strike] = []
-        self.struck_us: Micros | None = None  # the first time
-        self.happenings: list[tuple[Micros, str, str]] = []  # besides: when, to whom, what
-        self.news_us: Micros = 0  # when a program last heard or did something new
-        self._now = now
-        self._note = note
-        self._strikes = list(strikes)
-        self._counts: Counter[tuple[str, str]] = Counter()
-        self._told: dict[tuple[str, str], list[bytes]] = {}  # to whom, by which call, the last time
+    _now: Callable[[], Micros]
+    _note: Callable[[str, str], None]
+    _strikes: list[Strike] = attrs.Factory(list)
+    all: list[Call] = attrs.Factory(list)
+    struck: list[Strike] = attrs.Factory(list)
+    struck_us: Micros | None = None  # the first time
+    happenings: list[tuple[Micros, str, str]] = attrs.Factory(list)  # besides: when, to whom, what
+    news_us: Micros = 0  # when a program last heard or did something new
+    _counts: Counter[tuple[str, str]] = attrs.Factory(Counter)
+    _told: dict[tuple[str, str], list[bytes]] = attrs.Factory(dict)  # last, by program and call
 
     def asks(self, line: Line, data: bytes) -> Strike | None:
         """A program sends this; returns what strikes before it arrives."""

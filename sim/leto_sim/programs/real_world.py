@@ -32,7 +32,7 @@ class RealWorld:
     def __init__(self, server: str, strikes: Sequence[Strike] = ()) -> None:
         parts = urlsplit(server)
         began_us = real_now_us()
-        self.calls = Calls(lambda: real_now_us() - began_us, lambda _who, _what: None, strikes)
+        self.calls = Calls(lambda: real_now_us() - began_us, lambda _who, _what: None, [*strikes])
         self._client: redis.Redis = import_module("redis").Redis.from_url(server)
         if count := self._client.dbsize():
             raise NotEmpty(

@@ -1,12 +1,11 @@
 """What is told of a test that failed: what had struck, and what the programs asked and heard."""
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from leto_sim.programs.calls import Call, Calls
 from leto_sim.programs.real_world import RealWorld
-from leto_sim.pytest_plugin import FOLDER, file_name
+from leto_sim.pytest_plugin import FOLDER, file_name, written
 
 if TYPE_CHECKING:
     import pytest
@@ -35,18 +34,8 @@ def explain(
         lines += ["", f'again       pytest "{node}" --leto-seeds {number}..{number}']
         if not isinstance(world, RealWorld) and world.is_recorded:
             page = request.config.rootpath / FOLDER / f"{file_name(request.node.nodeid)}.html"
-            lines += [f"view        {_written(page, headline, world)}"]
+            lines += [f"view        {written(page, world.servers.page(headline, world.calls.all))}"]
     error.add_note("\n".join(lines))
-
-
-def _written(page: Path, headline: str, world: "World") -> str:
-    try:
-        page.parent.mkdir(exist_ok=True)
-        (page.parent / ".gitignore").write_text("*\n", encoding="utf-8")
-        page.write_text(world.servers.page(headline, world.calls.all), encoding="utf-8")
-    except OSError as problem:
-        return f"(not written: {problem})"
-    return str(page.relative_to(Path.cwd()) if page.is_relative_to(Path.cwd()) else page)
 
 
 def _has_waited(call: Call, calls: Calls) -> bool:

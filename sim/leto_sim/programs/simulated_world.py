@@ -252,7 +252,7 @@ class World:
         self.is_recorded = recorded
         self.on_failure: Callable[[Exception], None] = lambda _error: None  # of the test
         self.servers = Servers(nodes, seed, keeps, recorded=recorded)
-        self.calls = Calls(lambda: self.servers.now_us, self.servers.note, strikes)
+        self.calls = Calls(lambda: self.servers.now_us, self.servers.note, [*strikes])
         self.ears = _Ears(self)
         self.programs: list[Program] = []
         self.processes: list[Process] = []  # every life of every program

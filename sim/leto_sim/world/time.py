@@ -54,10 +54,6 @@ class Scheduler:
         due = self.now + delay_us if delay_us > 0 else self.now
         heappush(self.queue, (due, self._next_number(), perform, arguments))
 
-    @property
-    def next_time(self) -> Micros | None:
-        return self.queue[0][0] if self.queue else None
-
     def step(self) -> bool:
         if not self.queue:
             return False

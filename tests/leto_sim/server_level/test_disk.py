@@ -95,7 +95,7 @@ class Bench:
             self.lane.submit(DiskJob(number, steps))
 
     def run(self, until=10**9):
-        while (due := self.scheduler.next_time) is not None and due <= until:
+        while self.scheduler.queue and self.scheduler.queue[0][0] <= until:
             self.scheduler.step()
         return [fact for _, fact in self.facts]
 

@@ -26,7 +26,7 @@ def test_what_is_due_at_the_same_time_happens_in_the_order_of_scheduling():
     run(scheduler)
 
     assert ["a", "b", "c", "too late is now"] == happened
-    assert (20, None) == (scheduler.now, scheduler.next_time)
+    assert (20, []) == (scheduler.now, scheduler.queue)
 
 
 @given(clocks, st.integers(0, 10**12), st.integers(0, 10**6), st.integers(0, 2_000_000))
