@@ -1,7 +1,7 @@
 """What a run of the simulator ends with, whichever level it simulated."""
 
 from collections.abc import Callable, Mapping
-from traceback import extract_tb
+from traceback import extract_tb, walk_tb
 from typing import TypeAlias
 
 import attrs
@@ -38,11 +38,13 @@ class PropertyViolated(Exception):
 
 
 def described(mistake: Exception) -> str:
-    """What was raised, and where."""
+    """What was raised, where, and with which tuples, such as requests."""
     where = extract_tb(mistake.__traceback__)[-1]
     place = f"{where.name}, line {where.lineno} of {where.filename.rpartition('/')[2]}"
     told = str(mistake) or (where.line or "").strip()  # an assertion may say nothing
-    return f"{type(mistake).__name__}: {told} ({place})"
+    *_, (frame, _) = walk_tb(mistake.__traceback__)
+    held = [f"; {name}={one!r:.150}" for name, one in frame.f_locals.items() if type(one) is tuple]
+    return f"{type(mistake).__name__}: {told} ({place}){''.join(held)}"
 
 
 @attrs.frozen(kw_only=True)

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 PROGRESS: Final = "progress after the storm"
 SAME_CONTENT: Final = "state machines agree in the end"
 _NODE_ID: Final = re.compile(r"\b\d{12,20}\b")  # no other number is as long
+_NODE_NAME: Final = re.compile(r"\bid\d+\b")
 _EVENTS_BETWEEN_LOOKS: Final = 20
 _BETWEEN_MEMORY_CHECKS_US: Final = 200 * MS
 _LONGER_EACH_TIME_US: Final = 7 * MS  # between glances at nodes that have nothing to do
@@ -123,12 +124,18 @@ class Run(ABC):
         evidence, told = fault.evidence(), [fault.explanation]
         asked = [one for one in self.operations() if one.is_in(evidence)]
         told += [f"{one.text} {one.result}" for one in asked]
-        machines = self.describe_machines() if self.parts.has_own_machine else ()
+        machines = self.describe_machines() if self.parts.has_own_machine else self._past(fault)
         return attrs.evolve(
             evidence,
             lines=(*evidence.lines, *machines),
             events=self.journal.lines_about(" ".join(told), asked),
         )
+
+    def _past(self, fault: PropertyViolated) -> Iterator[str]:
+        """What happened before to the nodes that the violation is about."""
+        told = f"{fault.node} {self._with_names(fault.explanation)}"
+        for name in dict.fromkeys(_NODE_NAME.findall(told)):
+            yield from self.journal.course_of(name)
 
     # --- what others look at ------------------------------------------------------------
 
@@ -337,8 +344,11 @@ class Run(ABC):
                 achieved, give_up_at = self._achieved(), scheduler.now + patience_us
             if scheduler.now > min(give_up_at, limit):
                 why = describe_standstill(self.operator.machines_now(), self._world.name_of)
-                what = f"{otherwise} within {duration(patience_us)}; {why}"
-                raise PropertyViolated(PROGRESS, what)
+                what = f"{otherwise} within {duration(patience_us)}"
+                raise PropertyViolated(PROGRESS, "; ".join([what, *self._hold_ups(), why]))
+
+    @abstractmethod
+    def _hold_ups(self) -> Iterable[str]: ...  # requests that are not answered, or are refused
 
     def _achieved(self) -> int:
         return sum(

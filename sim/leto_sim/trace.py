@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 from hashlib import blake2b
+from itertools import groupby
 from operator import attrgetter
 from typing import Final, TypeAlias
 
@@ -32,13 +33,14 @@ Form: TypeAlias = int | float | bytes | str | tuple["Form", ...] | None  # see `
 
 TRACE_LINES = 60
 DOWN: Final = "x"  # how a node stands that does not run
+_CHANGES_SHOWN = 3
 _DIGEST_BYTES = 16
 _BATCH = 256
 # Of all that turns numbers and bytes into bytes the fastest. This version of it writes
 # no references, and so the same for equal values, in every process and Python.
 _MARSHAL_VERSION = 2
 _ENTRY: Final = re.compile(r"\b(?:entry |(?=\d+@))(\d+)(?:@(\d+))?\b")  # as violations name them
-_KEY: Final = re.compile(r"'([^']+)' of database \d")  # as violations name keys
+KEY: Final = re.compile(r"'([^']+)' of database (\d+)")  # as violations name keys
 _TOKEN: Final = re.compile(r"<[a-z0-9]+\.\d+>")  # in what a client writes
 
 
@@ -105,12 +107,20 @@ class Journal:
 
     def lines_about(self, told: str, asked: Iterable[Asked]) -> tuple[TraceLine, ...]:
         """Where the entries and values that are named there were written, and this was asked for."""
-        tokens, keys = _TOKEN.findall(told), _KEY.findall(told)
+        tokens, keys = _TOKEN.findall(told), [key for key, _ in KEY.findall(told)]
         places = {*self._entries_in(told, keys), *map(self._request_of, asked)}
         places |= {self._first(re.escape(token)) for token in tokens}
         lines = [self._lines[place] for place in sorted(places) if place < len(self._lines)]
         names = [*tokens, *keys]
         return tuple(attrs.evolve(line, text=_part_with(names, line.text)) for line in lines)
+
+    def course_of(self, node: str) -> Iterator[str]:
+        """The node's last roles and terms, and when its state came from a snapshot."""
+        stood = groupby(self._lines, key=lambda line: dict(line.lanes).get(node))
+        changes = [f"{how} from event {next(lines).event}" for how, lines in stood if how]
+        yield f"{node} was {', '.join(changes[-_CHANGES_SHOWN:])}"
+        if node in self.restorations:
+            yield f"{node} was restored from a snapshot at event {self.restorations[node]}"
 
     def _entries_in(self, told: str, keys: Iterable[str]) -> Iterator[int]:
         """Those that are named, and the last ones until then that wrote to these keys."""

@@ -23,6 +23,7 @@ from leto.raft.events import (
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Term
 from leto_sim.checkers.configuration import Configurations, has_quorum
 from leto_sim.checkers.observed import Observed, violated
+from leto_sim.world.time import duration
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -57,6 +58,13 @@ class Open:
     committed: Index
     number: int
     asked_at: Micros
+    event: Requested
+    leader: NodeId | None  # as the node knew it
+
+    def __str__(self) -> str:
+        what = "a proposal" if self.data is not None else str(self.event)
+        asked = f"asked {duration(self.asked_at)} into the run, when its leader was {self.leader}"
+        return f"{self.node_id} has not answered {what}, {asked}"
 
 
 @attrs.define(eq=False)
@@ -85,7 +93,9 @@ class Requests:
         for request_id, data in asked:
             assert request_id not in self.open_requests, f"request {request_id} is made twice"
             self._count += 1
-            self.open_requests[request_id] = Open(node.node_id, data, committed, self._count, now)
+            self.open_requests[request_id] = Open(
+                node.node_id, data, committed, self._count, now, event, node.status.leader
+            )
 
     def followed(self, node: Observed, send: Send) -> None:
         led = send.to, send.message.term

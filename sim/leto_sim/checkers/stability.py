@@ -48,9 +48,9 @@ class Stability:
         if leader is None or now < settled_at:
             return False
         # Those that were made earlier may wait for a node that the storm has left behind.
-        for request_id, request in self._checkers.requests.open_requests.items():
+        for request in self._checkers.requests.open_requests.values():
             if settled_at <= request.asked_at < now - self._patience_us:
-                raise violated(ANSWERED, leader, f"leads, and request {request_id} waits")
+                raise violated(ANSWERED, leader, f"leads, and {request}")
         return led_us >= (_SETTLED + _JUDGED) * self._timeout_us
 
 

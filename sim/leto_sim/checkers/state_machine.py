@@ -27,8 +27,8 @@ RETURNS_BYTES: Final = "the state machine returns bytes"
 RESTORES: Final = "restore() brings back what snapshot() gave"
 _SHOWN_MAX: Final = 160
 
-Contrast: TypeAlias = Callable[[bytes, bytes], tuple[str, str]]
-"""Puts the difference of two contents into words: what either holds."""
+Contrast: TypeAlias = Callable[[bytes, bytes, object], tuple[str, str]]
+"""Puts the difference of two contents into words; also gets the machine of the second, or None."""
 
 
 @runtime_checkable
@@ -113,7 +113,7 @@ class StateMachineSafety:
             return
         other, other_name = self._contents.setdefault(index, (content, node.name))
         if other != content:
-            ours, theirs = self._contrast(content, other)
+            ours, theirs = self._contrast(content, other, None)
             what = f"as of entry {index} {node.name} holds {ours}, and {other_name} {theirs}"
             raise PropertyViolated(SAME_CONTENT, what, node=node.name)
         if self._begin is None or index <= self._machine_at:
@@ -130,7 +130,7 @@ class StateMachineSafety:
                 self._machine.apply(entry.payload.data[self._command_at :])
         self._machine_at = index
         if (fold := self._machine.snapshot()) != content:
-            ours, theirs = self._contrast(content, fold)
+            ours, theirs = self._contrast(content, fold, self._machine)
             what = (
                 f"as of entry {index} {node.name} holds {ours}; the log's commands lead to {theirs}"
             )
@@ -219,5 +219,5 @@ def shown(content: bytes, other: bytes = b"") -> str:
     return f"{len(content)} bytes, from {start} on {piece!r}"
 
 
-def contrast_bytes(ours: bytes, theirs: bytes) -> tuple[str, str]:
+def contrast_bytes(ours: bytes, theirs: bytes, _fold: object = None) -> tuple[str, str]:
     return shown(ours, theirs), shown(theirs, ours)

@@ -178,6 +178,9 @@ class NodeLevelRun(WorkloadRun):
             "no leader stays",
         )
 
+    def _hold_ups(self) -> Iterable[str]:
+        return map(str, [*self.cluster.panel.requests.open_requests.values()][:1])
+
     def _rests(self) -> Iterable[Rest]:
         return [rest_of(lambda: self.cluster.alive)]
 

@@ -61,7 +61,7 @@ class Audit:
         history: History,
     ) -> None:
         self._name = f"audit of {machine.name}"
-        self._machine = machine
+        self.machine = machine
         self._history = history
         self._forwards = cluster.scenario.writes is WriteMode.FORWARD
         self._unread = list(lasting)
@@ -78,9 +78,9 @@ class Audit:
     def compare_with(self, other: "Audit") -> None:
         for words, reply in self.answers.items():
             if reply != other.answers[words]:
-                theirs = other.answers[words]
-                what = f"{b' '.join(words)!r} is {reply!r} here, {theirs!r} on another node"
-                raise PropertyViolated(SAME_CONTENT, what, node=self._machine.name)
+                theirs = f"{other.answers[words]!r} on {other.machine.name}"
+                what = f"{b' '.join(words)!r} is {reply!r} on {self.machine.name}, {theirs}"
+                raise PropertyViolated(SAME_CONTENT, what, node=self.machine.name)
 
     def _questions(self) -> Sequence[Question]:
         """A write; linearizable reads, for the history; then with READONLY the node's own state machine."""
@@ -97,7 +97,7 @@ class Audit:
     def _popped(self, pushed: Sequence[Reply], reply: Reply) -> None:
         if isinstance(pushed[0], int) and not reply:
             what = f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"
-            raise PropertyViolated(WOKEN, what, node=self._machine.name)
+            raise PropertyViolated(WOKEN, what, node=self.machine.name)
         self._has_written = isinstance(reply, tuple) or not self._forwards
 
     def _read(self, key: bytes) -> Question:
@@ -115,5 +115,5 @@ class Audit:
         living = reply if isinstance(reply, tuple) else words[1:] if reply is not None else ()
         if not set(self._expiring).isdisjoint(living):
             what = f"{b' '.join(words)!r} is still answered {reply!r}"
-            raise PropertyViolated(EXPIRED_IS_NIL, what, node=self._machine.name)
+            raise PropertyViolated(EXPIRED_IS_NIL, what, node=self.machine.name)
         self.answers[words] = reply

@@ -99,6 +99,7 @@ class ClientSockets:
     _is_judged: bool = True  # or clients may ask for anything, such as to wait for an hour
     prompt_us: float = inf  # commands on keys take no longer than this, once all nodes are healthy
     may_divide: bool = False
+    refusal: tuple[Request, str] | None = None  # the last answer, if it was one; for messages
     _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
     _look_at: Micros = 0
     _told_ok: list[Request] = attrs.Factory(list)  # in this event
@@ -134,6 +135,7 @@ class ClientSockets:
                 continue  # the client itself complains of a reply too many
             request = client.owed.popleft()
             self._answered(reply)
+            self.refusal = (request, reply.message) if isinstance(reply, ErrorReply) else None
             if request:
                 self._check_reply(client, request, reply)
             if reply == OK and request and request[0] in {b"JOIN", b"LEAVE"}:
@@ -146,7 +148,9 @@ class ClientSockets:
         elif queued is not None and name in _ENDING:
             client.queued, asked = None, [one for one, _ in queued]
             if name == b"EXEC" and isinstance(reply, tuple) and len(reply) != len(queued):
-                what = f"answers EXEC with {len(reply)} replies, after it has answered {queued}"
+                refused = [(one[0], told) for one, told in queued if isinstance(told, ErrorReply)]
+                what = f"answers EXEC of {len(queued)} commands with {len(reply)} replies"
+                what += f", after it has refused {len(refused)} inside MULTI: {refused[:1]}"
                 raise violated(ALL_OR_NOTHING, self._node, what)
         elif queued is not None:
             queued.append((request, reply))

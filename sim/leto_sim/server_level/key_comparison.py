@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from re import compile as pattern
 from typing import Final
 
 from leto.kv import TRANSACTION, KeyValueMachine, command_in
@@ -11,9 +12,11 @@ from leto.raft.entries import Command, Entry
 from leto.resp import RESP3, Reply, Request, RequestParser, encode_reply
 from leto_sim.checkers.observed import Observed
 from leto_sim.checkers.state_machine import Determinism, contrast_bytes, shown
-from leto_sim.server_level.server_log import ALL, requests_in
+from leto_sim.server_level.server_log import ALL, FoldedMachine, requests_in
 
 _NODES_OWN: Final = frozenset({b"PUBLISH", b"SPUBLISH"})  # they count this node's clients
+_FRAMING: Final = pattern(rb"[*$]\d+\r\n")
+_BEFORE_KEY: Final = 40  # bytes of a request that are shown
 _READS: Final[Mapping[str, tuple[bytes, ...]]] = {
     "string": (b"GET",),
     "hash": (b"HGETALL",),
@@ -65,18 +68,46 @@ def requests_of(data: bytes) -> Sequence[Request]:
     ]
 
 
-def contrast_keys(ours: bytes, theirs: bytes) -> tuple[str, str]:
-    """The first key in which two snapshots differ, with what either holds."""
+def contrast_keys(ours: bytes, theirs: bytes, fold: object = None) -> tuple[str, str]:
+    """The first key in which two snapshots differ, with what either holds.
+
+    `fold` holds the second one, and was never restored: a restore may lose the difference.
+    """
     try:
-        one, other = restored(ours), restored(theirs)
+        one = restored(ours)
+        other = fold.machine if isinstance(fold, FoldedMachine) else restored(theirs)
     except SnapshotUnreadable:
         return contrast_bytes(ours, theirs)
     for number, key in dict.fromkeys((*_keys(one), *_keys(other))):
         held = [_describe(machine, number, key) for machine in (one, other)]
         if held[0] != held[1]:
-            place = f"{key.decode('utf-8', 'backslashreplace')!r} of database {number}"
-            return f"{shown(*held)} in {place}", shown(*reversed(held))
+            ours, theirs = [in_words((one,)) for one in held]
+            return f"{shown(ours, theirs)} in {key_named(key, number)}", shown(theirs, ours)
     return contrast_bytes(ours, theirs)
+
+
+def key_named(key: bytes, number: int = 0) -> str:
+    """In the words by which a report finds the writes to the key."""
+    return f"{key.decode('utf-8', 'backslashreplace')!r} of database {number}"
+
+
+def changes_of(key: bytes, number: int, entries: Iterable[Entry]) -> Iterator[str]:
+    """The requests of the log that have changed the key, in entries after which the key differs."""
+    fold, held = FoldedMachine({}), _describe(KeyValueMachine(), number, key)
+    for entry in entries:
+        if isinstance(entry.payload, Command):
+            fold.begin_entry(entry.id.index)
+            fold.apply(entry.payload.data)
+            before, held = held, _describe(fold.machine, number, key)
+            for request in requests_of(entry.payload.data) if held != before else ():
+                if key in (text := in_words(request)):
+                    part = text[max(0, text.rindex(key) - _BEFORE_KEY) :][: 4 * _BEFORE_KEY]
+                    yield f"entry {entry.id} has changed {key!r}: {part!r}"
+
+
+def in_words(request: Request) -> bytes:
+    """A request in one line, also the commands within a transaction or a script's outcome."""
+    return b" ".join(_FRAMING.sub(b" ", b" ".join(request)).split())
 
 
 def restored(content: bytes) -> KeyValueMachine:
@@ -94,7 +125,7 @@ def _keys(machine: KeyValueMachine) -> Iterator[tuple[int, bytes]]:
 
 
 def _describe(machine: KeyValueMachine, number: int, key: bytes) -> bytes:
-    name, *words = _READS.get(machine.type_of(number, key).text, (b"EXISTS",))
-    reply = machine.read((DATABASE, b"%d" % number, *name.split(), key, *words), 0)
+    name, *options = _READS.get(machine.type_of(number, key).text, (b"EXISTS",))
+    reply = machine.read((DATABASE, b"%d" % number, *name.split(), key, *options), 0)
     due_ms = machine.due_ms_of(number, key)
     return encode_reply(reply, RESP3) + (b"" if due_ms is None else b" until %d" % due_ms)

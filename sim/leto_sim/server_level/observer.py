@@ -25,7 +25,7 @@ from leto_sim.server_level.key_comparison import Answers
 from leto_sim.server_level.own_machine import OwnMachine
 from leto_sim.server_level.process import Process
 from leto_sim.server_level.server_log import read_record
-from leto_sim.world.log_on_disk import LogImage, Platter
+from leto_sim.world.log_on_disk import ImpossibleWrite, LogImage, Platter
 
 if TYPE_CHECKING:
     from leto_sim.server_level.cluster import ServerCluster, ServerMachine
@@ -48,6 +48,7 @@ class ServerLife:
     ) -> None:
         checkers = cluster.panel
         self.name = machine.name
+        cluster.journal.restorations.pop(self.name, None)
         self.memory = LogImage()
         self.own_machine = own_machine  # a user's, if that is what is replicated
         self.answers = Answers()  # else
@@ -72,6 +73,7 @@ class ServerLife:
         self._status: Status | None = None  # once it takes part
         self._applied: list[Entry] = []  # since the last event
         self._applied_until: Index = 0
+        self._restored_until: Index = 0
         self._named: SnapshotMark | None = None  # in the write that became durable now
         self._written: HardState | None = None  # in this event
         self._committed = EMPTY_CONFIGURATION
@@ -106,7 +108,11 @@ class ServerLife:
         if type(fact) is world.BytesReceived:
             return  # half of all facts
         if isinstance(fact, world.DiskJobDone):
-            self._disk.catch_up(self._write_durable)
+            try:
+                self._disk.catch_up(self._write_durable)
+            except ImpossibleWrite as fault:
+                fault.node = self.name
+                raise
             mark, self._named = self._named, None
             if mark is not None and has_file(mark):
                 # A snapshot that is named, our own or a leader's, is what was committed until there.
@@ -155,6 +161,10 @@ class ServerLife:
                 self._check_members()
             if self._applied:
                 self._check_applied()
+            is_restored = self.status.last_applied > max(self._applied_until, self._restored_until)
+            if is_restored and self.own_machine is None:
+                self._restored_until = self.status.last_applied
+                self._cluster.journal.restored(self.name)
         self.clients.handled(self._now)
         if self._machine.wounds and self.has_begun:
             check_noticed(self._machine, self.status)

@@ -21,7 +21,6 @@ class OwnMachine(StateMachine):
         self.is_other = False  # its program comes to other results
         self._name = name
         self._journal = journal
-        journal.restorations.pop(name, None)
         self._command_at = parts.workload.header_bytes
         self._shows_contents = parts.compares_every_content
         # In entries that were not compared yet: each result and, if it is compared, the content.

@@ -7,6 +7,7 @@ in the end, and the clients' histories are judged; a user's machine has programs
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from random import Random
+from textwrap import wrap
 from typing import Final, TypeAlias
 
 import attrs
@@ -22,6 +23,7 @@ from leto.server import WriteMode
 from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
 from leto_sim.checkers.memory import Rest
+from leto_sim.checkers.state_machine import shown
 from leto_sim.faults import LEADER, ChangeKey, JumpClock, ResetStreams
 from leto_sim.habits import Habits
 from leto_sim.levels import Level
@@ -48,6 +50,7 @@ from leto_sim.server_level.bounds import check_at_work, rest_of, tidiness_of
 from leto_sim.server_level.client_sockets import waits_us
 from leto_sim.server_level.cluster import OLDER, ServerCluster
 from leto_sim.server_level.history import History
+from leto_sim.server_level.key_comparison import changes_of, in_words
 from leto_sim.server_level.nemesis import CHANGED, ServerNemesis
 from leto_sim.server_level.objects import Callers, FoldedObject, new_object
 from leto_sim.server_level.observer import ServerLife
@@ -72,6 +75,7 @@ from leto_sim.server_level.scenario import (
     draw_server_scenario,
 )
 from leto_sim.simulated_cluster import Answer, MaybeApplied, NotApplied
+from leto_sim.trace import KEY
 from leto_sim.workloads import Propose, check_order
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
@@ -101,6 +105,7 @@ _TRAILING_MAX: Final = 20  # so many are written, so that a node needs a snapsho
 _RULE: Final = (b"ACL", b"SETUSER", b"zoe", b"reset")
 _USERS: Final = (b"ACL", b"LIST")
 _SLOW_ENTRIES: Final = 16  # a slow node applies so many in an election timeout
+_CHANGES_SHOWN: Final = 2
 _YEAR_MS: Final = 365 * 86_400_000
 _COUNTERS_ABANDON: Final = 0.02  # hang up so often: then they have something to repeat
 
@@ -180,6 +185,20 @@ class ServerLevelRun(Run):
         """Those of a user's machines; keys and values are compared where snapshots are taken."""
         if self.cluster.runs_own_machine:
             super().compare_contents()
+
+    def _past(self, fault: PropertyViolated) -> Iterator[str]:
+        """Also the last changes of the keys that the violation is about."""
+        yield from super()._past(fault)
+        panel = self.cluster.panel
+        for key, number in KEY.findall(fault.explanation):
+            entries = filter(None, map(panel.safety.entry_at, range(panel.commits + 1)))
+            for change in [*changes_of(key.encode(), int(number), entries)][-_CHANGES_SHOWN:]:
+                yield from wrap(change, subsequent_indent="  ")
+
+    def _hold_ups(self) -> Iterator[str]:
+        for life in filter(None, [machine.life for machine in self.cluster.machines]):
+            if refusal := life.clients.refusal:
+                yield f"{life.name} answers {shown(in_words(refusal[0]))} with {refusal[1]}"
 
     def history_lines(self) -> Iterator[str]:
         self.key_history.close()
@@ -292,6 +311,7 @@ class ServerLevelRun(Run):
         nemesis = self.nemesis
         shifts = [self._applications.begin_shift(self, [name]) for _ in range(2)]
         self.pause()
+        self._write_at(name)
         if self._cut_off(name):
             for shift in shifts:
                 shift.supply()
@@ -304,6 +324,7 @@ class ServerLevelRun(Run):
             self.pause()
             nemesis.mend_links()
         self._applications.end_shifts(self)
+        self._write_at(name)
         self.answer_to((*_RULE, b">new"))
         self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
         users = self._answer_at(name, _USERS)
@@ -314,6 +335,10 @@ class ServerLevelRun(Run):
             what = f"{name} had the users {users!r}, and has {shown!r} after a restart without a leader"
             raise PropertyViolated(KNOWN_EVERYWHERE, what, node=name)
         nemesis.mend_links()
+
+    def _write_at(self, name: str) -> None:
+        if self._scenario.writes is WriteMode.FORWARD:
+            self._answer_at(name, (b"DEL", PROGRESS))
 
     def _disturb(self, rng: Random) -> None:
         """One short fault, during which workers that have begun to wait get their jobs."""

@@ -136,22 +136,22 @@ class FoldedMachine(StateMachine):
     """Keys and values, as the entries of the log make them."""
 
     def __init__(self, scripts: Mapping[bytes, Request]) -> None:
-        self._machine = KeyValueMachine()
+        self.machine = KeyValueMachine()
         self._scripts = scripts  # by the tokens in their replies
 
     def begin_entry(self, index: Index) -> None:
-        self._machine.begin_entry(index)
+        self.machine.begin_entry(index)
 
     def apply(self, command: bytes) -> bytes:
         stamp_ms = stamp_of(command)
         held_bytes = -1
-        while held_bytes != self._machine.memory_bytes:  # until all that has expired is swept
-            held_bytes = self._machine.memory_bytes
-            whole(self._machine.advance_time(stamp_ms))
+        while held_bytes != self.machine.memory_bytes:  # until all that has expired is swept
+            held_bytes = self.machine.memory_bytes
+            whole(self.machine.advance_time(stamp_ms))
         for request in requests_in(command):
             if request[2:3] == (OUTCOME,):
                 self._run_again(request, stamp_ms)
-            self._machine.apply(request, stamp_ms)
+            self.machine.apply(request, stamp_ms)
         return b""
 
     def _run_again(self, outcome: Request, stamp_ms: int) -> None:
@@ -162,13 +162,13 @@ class FoldedMachine(StateMachine):
         )
         if not script or b"OOM" in reply or b"MISCONF" in reply:  # by what the leader had room for
             return
-        [again] = finish(Outcomes(self._machine, stamp_ms, MIB).decide([script]))
+        [again] = finish(Outcomes(self.machine, stamp_ms, MIB).decide([script]))
         if again != outcome:
             told = " and ".join(shown(b" ".join(one[4:])) for one in (outcome, again))
             raise PropertyViolated(RUN_AGAIN, f"{shown(b' '.join(script))} comes to {told}")
 
     def snapshot(self) -> bytes:
-        return b"".join(self._machine.snapshot())
+        return b"".join(self.machine.snapshot())
 
     def restore(self, content: bytes) -> None:
         raise NotImplementedError

@@ -116,7 +116,9 @@ class Platter:
     def content(self, mark: SnapshotMark) -> bytes:
         content = self._contents.get(mark.last_included)
         if content is None or not _is_content_of(mark, content):
-            raise ImpossibleWrite(f"no content for the snapshot {mark}")
+            what = f"no content for the snapshot {mark.last_included}, which the log names"
+            sizes = f"{len(content or b'')} bytes are durable, but not the right {mark.size_bytes}"
+            raise ImpossibleWrite(f"{what}: {sizes}")
         return content
 
     def content_piece(self, last_included: EntryId, offset: int, size_bytes: int) -> bytes:

@@ -34,19 +34,21 @@ class _Key:
     life_us: Micros
     asked_us: Micros
     told_us: Micros
+    elections: int  # until it was written
 
     @property
     def end_us(self) -> Micros:
         return self.told_us + self.life_us
 
 
+@attrs.define(eq=False)
 class Lifetimes:
     """The latest keys of all clients."""
 
-    def __init__(self, now: Callable[[], Micros]) -> None:
-        self.now = now
-        self.count = 0
-        self.keys = deque[_Key](maxlen=_KEPT_MAX)
+    now: Callable[[], Micros]
+    elections: Callable[[], int] = int
+    count: int = 0
+    keys: deque[_Key] = attrs.Factory(lambda: deque(maxlen=_KEPT_MAX))
 
 
 @attrs.define(eq=False)
@@ -74,7 +76,7 @@ class LifetimeRequests(Asking):
 
         def written(reply: Reply) -> None:
             if reply == OK:
-                key = _Key(name, life_ms * MS, asked_us, self._all.now())
+                key = _Key(name, life_ms * MS, asked_us, self._all.now(), self._all.elections())
                 self._all.keys.append(key)
 
         return Question((b"SET", name, b"x", b"PX", b"%d" % life_ms), written)
@@ -90,4 +92,5 @@ class LifetimeRequests(Asking):
                 f"there {duration(late_us)} late" if reply else f"gone {duration(early_us)} early"
             )
             what = f"{key.name!r}, which was to live for {duration(key.life_us)}, is {when}"
-            raise PropertyViolated(EXPIRES_IN_TIME, f"{what} for {b' '.join(look)!r}")
+            since = f"leaders elected since the SET: {self._all.elections() - key.elections}"
+            raise PropertyViolated(EXPIRES_IN_TIME, f"{what} for {b' '.join(look)!r}; {since}")

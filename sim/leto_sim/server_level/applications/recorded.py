@@ -15,6 +15,7 @@ import attrs
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.conversations import ANY, Step, conversations, flat, read
+from leto_sim.server_level.key_comparison import in_words, key_named
 from leto_sim.server_level.promises import Fate, Promises
 from leto_sim.server_level.redis_client import Asking, Question, fate_of
 
@@ -58,6 +59,7 @@ class Conversation:
     has_library: bool = False
     lost: int = 0  # so many times nobody knew what had been done, or would be soon
     _looks: Sequence[Request] = ()
+    _last_writes: dict[bytes, str] = attrs.Factory(dict)  # by key, for messages
 
     def __attrs_post_init__(self) -> None:
         self.begin()
@@ -92,18 +94,21 @@ class Conversation:
         self.lost += 1
         self.begin()
 
-    def heard(
-        self, steps: Sequence[Step], replies: Sequence[Reply], address: str
-    ) -> Sequence[Step]:
-        """The steps that are done by the node there."""
+    def heard(self, steps: Sequence[Step], replies: Sequence[Reply], how: str) -> Sequence[Step]:
+        """The steps that are done; `how` says in which way they were sent, and to which node."""
         done = next((at for at, reply in enumerate(replies) if not _is_done(reply)), len(steps))
         for step, reply in zip(steps[:done], replies, strict=False):
+            said, keys = (
+                f"{in_words(step.request)!r} {how}",
+                [k for k in step.request if k in self.keys],
+            )
             if not step.accepts(reply):
-                what = f"{b' '.join(step.request)!r} is answered {reply!r} at {address}; Redis says"
-                keys = [one.decode("latin-1") for one in step.request if one in self.keys]
-                about = [f"{key!r} of database {self.database.decode()}" for key in keys]
-                what = f"{what} {step.reply!r}. The request is about {', '.join(about) or 'no key'}"
+                what = f"{said} is answered {reply!r}; Redis says {step.reply!r}"
+                for key in keys:
+                    last = self._last_writes.get(key, "none")
+                    what += f". The last write to {key_named(key, int(self.database))} was {last}"
                 raise PropertyViolated(AS_REDIS, what)
+            self._last_writes |= dict.fromkeys(() if step.is_read else keys, said)
         self.at += done
         self.done += done
         rest = zip(steps[done:], replies[done:], strict=True)
@@ -202,8 +207,8 @@ class RecordedRequests(Asking):
     def _say(self, steps: Sequence[Step]) -> Sequence[Question]:
         requests, keys = [step.request for step in steps], self._conversation.keys
 
-        def heard(replies: Sequence[Reply]) -> Sequence[Step]:
-            done = self._conversation.heard(steps, replies, self._address)
+        def heard(replies: Sequence[Reply], way: str = "alone") -> Sequence[Step]:
+            done = self._conversation.heard(steps, replies, f"({way}, at {self._address})")
             if self._is_tracked:
                 self._keep(done)
             return done
@@ -219,7 +224,7 @@ class RecordedRequests(Asking):
 
         def transacted(replies: Sequence[Reply]) -> None:
             told = replies[-1]
-            heard(told if isinstance(told, tuple) else [told or _NOT_DONE] * len(steps))
+            heard(told if isinstance(told, tuple) else [told or _NOT_DONE] * len(steps), "in MULTI")
 
         is_orderly = not any(isinstance(step.reply, ErrorReply) for step in steps)
         match self._rng.randrange(_WAYS_IN_HURRY if self._is_hurried else _WAYS):
@@ -227,7 +232,8 @@ class RecordedRequests(Asking):
                 return self._ask([(b"MULTI",), *requests, (b"EXEC",)], transacted)
             case 1 if is_orderly and all(step.is_for_scripts for step in steps):
                 call = (*self._rng.choice(_CALLS), b"%d" % len(keys), *keys)
-                return self._ask([(*call, *request) for request in requests], heard)
+                scripts = [(*call, *request) for request in requests]
+                return self._ask(scripts, lambda replies: heard(replies, "in a script"))
             case 2:
                 watch = (b"WATCH", *keys)
                 around = [one for request in requests for one in (watch, request, *_NOTHING)]

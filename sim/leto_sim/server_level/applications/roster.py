@@ -34,7 +34,7 @@ _DATABASES_AT_LAST: Final = (b"2", b"3", b"4")
 _THOROUGH: Final = 4  # one seed of so many goes on for long after the storm, which takes time
 _CONVERSATIONS_AT_LAST: Final = {True: 10, False: 2}  # in each of them
 _SHIFTS: Final = {True: 12, False: 3}  # of workers, at the same time
-_WATCHING_READS: Final = 0.97
+_WATCHING_READS: Final = 0.9
 _AT_LEISURE: Final = attrs.evolve(_RESTLESS, think_us=SECOND // 5)
 _PATIENT: Final = attrs.evolve(_RESTLESS, patience_us=3 * SECOND, abandon_chance=0.05)
 
@@ -46,7 +46,7 @@ class Applications:
         clocks = cluster.latest_time_ms, lambda: cluster.scheduler.now // MS
         self._deliveries = Deliveries(clocks)
         self._lists = Lists()
-        self._lifetimes = Lifetimes(lambda: cluster.scheduler.now)
+        self._lifetimes = Lifetimes(lambda: cluster.scheduler.now, lambda: cluster.panel.elections)
         self._conversations = self._conversations_in(_DATABASES, _PER_SEED)
         self._ruled: list[RuledRequests] = []
         self._shifts: list[Shift] = []
@@ -169,6 +169,7 @@ class Applications:
         for after_ms in (100, 200, 300):
             world.scheduler.after(after_ms * MS, transfer)
         world.pause()
+        world.pause()  # with one leader
         client.is_over = True
 
     def _converse(self, world: World) -> None:

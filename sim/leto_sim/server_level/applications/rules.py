@@ -15,6 +15,7 @@ from leto_sim.server_level.applications.any_command import AT_ONCE, BY_NAME, Any
 from leto_sim.server_level.applications.grammar import LIBRARY, Form
 from leto_sim.server_level.applications.workers import World
 from leto_sim.server_level.cluster import ServerCluster
+from leto_sim.server_level.key_comparison import key_named
 from leto_sim.server_level.redis_client import Question
 
 KNOWN_EVERYWHERE: Final = "every node knows the users"
@@ -135,5 +136,6 @@ class RuledRequests(AnyRequests):
         for look in _LOOKS:
             held, right = world.answer_to(look), encode_reply(machine.read(look, 0), RESP2)
             if encode_reply(held, RESP2) != right:
-                what = f"{look[1]!r} held {right!r}, and is {held!r} in the end"
+                what = f"{key_named(look[1])}, which bob may not write, held {right!r}"
+                what += f", and is {held!r} in the end"
                 raise PropertyViolated(RULES_HOLD, what)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.recorded import TOLD_IN_TIME
+from leto_sim.server_level.key_comparison import key_named
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Question, fate_of
 from leto_sim.world.time import MS
@@ -61,6 +62,7 @@ class _Worker:
         self, world: World, request: Request, own: bytes, node: str, wait_ms: int = 0
     ) -> None:
         self.request = request
+        self.node = node
         self.own = own  # its list
         self.wait_ms = wait_ms  # 0: for ever
         self.told: list[Reply] = []  # its one answer
@@ -87,6 +89,7 @@ class _Listener:
     """Hears a channel, or tracks the key of that name. A closed listener may miss something."""
 
     def __init__(self, channel: bytes, rng: Random) -> None:
+        self.node = ""  # that it asks
         self._subscribe, self.publish, head = rng.choice(_HEARING)
         self._head = (*[channel if word == b"CHANNEL" else word for word in head], channel)
         self.has_heard_all = False  # that was published before it was asked to `end`
@@ -134,10 +137,8 @@ class _Listener:
         if isinstance(reply, ErrorReply):
             self.end()
         elif isinstance(self._cached, int) and reply != self._cached:
-            what = (
-                f"EXISTS {self._channel!r} was {self._cached}, and is {reply!r} without a message"
-            )
-            raise PropertyViolated(TOLD_IN_TIME, what)
+            what = f"EXISTS {self._channel!r} was {self._cached}, and is {reply!r}"
+            raise PropertyViolated(TOLD_IN_TIME, f"{what} without a message", node=self.node)
         else:
             self.has_heard_all = True
 
@@ -154,13 +155,13 @@ class Shift:
         self._news = b"shift%d:news" % number  # a channel, and a key
         self._count = 0  # of jobs
         self._pushed: list[bytes] = []
-        self._pushes: list[bytes] = []  # the requests, for messages
         self._listener = _Listener(self._news, rng)
         self._stream = b"shift%d:stream" % number
         self._reader: _Worker | None = None  # of that stream, which will be deleted
         create = (b"XGROUP", b"CREATE", self._stream, b"crew", b"0", b"MKSTREAM")
         world.command(create, None, self._read)
-        world.employ(f"listener{number}", rng.choice(nodes), self._listener)
+        self._listener.node = rng.choice(nodes)
+        world.employ(f"listener{number}", self._listener.node, self._listener)
         self._workers = [self._employ(b"shift%d:%d" % (number, at)) for at in range(_WORKERS)]
 
     def supply(self) -> None:
@@ -185,7 +186,6 @@ class Shift:
         words = {b"both": _BOTH, b"move": _MOVE, b"other": b"shift%d:other" % self._number}
         request = self._request(self._rng.choice(_PUSHES), words)
         pushed = self._pushed
-        self._pushes.append(b" ".join(request))
 
         def told(reply: Reply) -> None:
             if not isinstance(reply, ErrorReply):  # else a busy node has taken nothing
@@ -251,11 +251,10 @@ class Shift:
         for worker in self._workers:
             request, told = worker.request, jobs_in(tuple(worker.told))
             asked = b" ".join(request)
-            is_there = any(held[key] for key in self._lists.values() if key in request)
-            if worker.waits and (is_there or worker.wait_ms):
-                return PropertyViolated(
-                    WOKEN, f"{asked!r} still waits beside {held}, of {self._pushes}"
-                )
+            ready = [key for key in self._lists.values() if key in request and held[key]]
+            if worker.waits and (ready or worker.wait_ms):
+                jobs = "".join(f", beside {held[key]} in {key_named(key)}" for key in ready)
+                return PropertyViolated(WOKEN, f"{asked!r} still waits{jobs}", node=worker.node)
             if worker.own not in request:
                 there += told
             elif worker.is_answered and told != held[worker.own]:
@@ -279,9 +278,8 @@ class Shift:
     def _look_at_reader(self) -> PropertyViolated | None:
         if self._reader is not None and self._reader.waits:
             self._world.answer_to((b"DEL", self._stream))
-            return PropertyViolated(
-                WOKEN, f"{self._stream!r} is deleted, and XREADGROUP still waits"
-            )
+            what = f"{self._stream!r} is deleted, and XREADGROUP still waits"
+            return PropertyViolated(WOKEN, what, node=self._reader.node)
         return None
 
 

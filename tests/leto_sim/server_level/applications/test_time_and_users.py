@@ -76,7 +76,7 @@ def test_a_script_is_run_again_on_the_state_at_its_place(count_before, is_right)
     """The leader ran it on a state that has another number."""
     leader, fold = KeyValueMachine(), FoldedMachine({b"<script.0>": SCRIPT})
     level = (DATABASE, b"0", LEVEL, b"%d" % COMMAND_LEVEL)
-    for machine in (leader, fold._machine):
+    for machine in (leader, fold.machine):
         machine.apply(level, 0)
     for _ in range(count_before):
         leader.apply((b"INCR", b"n"), 0)
