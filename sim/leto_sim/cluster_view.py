@@ -95,9 +95,8 @@ class NodeView:
     @property
     def machine(self) -> StateMachine:
         """Its state machine. Look at it, do not change it."""
-        now = self._now()
-        _ = self._status_of(now)  # or raises `NodeDown`
-        machine = now.machine
+        _ = self._status  # or raises `NodeDown`
+        machine = self._now().machine
         assert machine is not None, "without a machine of yours there are only keys and values"
         return machine
 
@@ -109,10 +108,7 @@ class NodeView:
 
     @property
     def _status(self) -> Status:
-        return self._status_of(self._now())
-
-    def _status_of(self, now: "MachineNow") -> Status:
-        status = now.status
+        status = self._now().status
         if status is None:
             raise NodeDown(f"{self.name} does not run")
         return status

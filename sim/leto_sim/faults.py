@@ -49,6 +49,12 @@ class ForAWhile:
     for_us: Micros
 
 
+@attrs.frozen
+class OnLinks:
+    left: int
+    right: int
+
+
 # --- processes and clocks ----------------------------------------------------------------
 
 
@@ -98,11 +104,9 @@ class TakeSnapshotNow(OnNode):
 
 
 @attrs.frozen
-class CutLinks:
+class CutLinks(OnLinks):
     """Nothing arrives from the `left` nodes at the `right` ones, nor back unless `one_way`."""
 
-    left: int
-    right: int
     one_way: bool
     for_us: Micros
 
@@ -112,11 +116,9 @@ class CutRing(ForAWhile):
 
 
 @attrs.frozen
-class FlapLinks:
+class FlapLinks(OnLinks):
     """A partition comes and goes, so many times, each time for that long."""
 
-    left: int
-    right: int
     one_way: bool
     period_us: Micros
     times: int
@@ -132,20 +134,16 @@ class Swizzle:
 
 
 @attrs.frozen
-class ClogLinks:
+class ClogLinks(OnLinks):
     """Links stop, each for an exponential time of that mean; then everything arrives."""
 
-    left: int
-    right: int
     mean_us: Micros
 
 
 @attrs.frozen
-class SlowLinks:
+class SlowLinks(OnLinks):
     """Everything takes so many times longer from the `left` nodes to the `right` ones."""
 
-    left: int
-    right: int
     factor: int
     for_us: Micros
 

@@ -307,18 +307,16 @@ class Run(ABC):
         )
 
     @abstractmethod
-    def _rests(self) -> Iterable[Rest]: ...  # what nodes hold no more once nothing is asked of them
+    def _rest(self) -> Rest: ...  # what nodes hold no more once nothing is asked of them
 
     def _come_to_rest(self) -> None:
-        give_up_at = self.scheduler.now + self._patience_us
-        for rest in self._rests():
-            pause_us = 0
-            while not rest.is_reached:
-                pause_us += _LONGER_EACH_TIME_US
-                self._run_for(pause_us)
-                rest.look()
-                if self.scheduler.now > give_up_at:
-                    rest.complain()
+        give_up_at, rest, pause_us = self.scheduler.now + self._patience_us, self._rest(), 0
+        while not rest.is_reached:
+            pause_us += _LONGER_EACH_TIME_US
+            self._run_for(pause_us)
+            rest.look()
+            if self.scheduler.now > give_up_at:
+                rest.complain()
 
     def compare_contents(self) -> None:
         held = [(node.name, node.machine.snapshot()) for node in self.view.running]

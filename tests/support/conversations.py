@@ -4,6 +4,7 @@
 answers; where Leto follows a later one, and answers otherwise, the conversation is left out.
 """
 
+import json
 import subprocess
 import sys
 import time
@@ -19,7 +20,7 @@ from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, has_to_wait
 from leto.kv.commands.key_places import keys_with_access
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL
 from leto.log_words import COMMAND_LEVEL, LEVEL, internal
-from leto.resp import RESP2, ErrorReply, encode_reply, read_reply
+from leto.resp import RESP2, ErrorReply, Simple, encode_reply, read_reply
 from leto_sim.server_level.applications import conversations
 from leto_sim.server_level.applications.conversations import ANY, KEYS, Step
 from leto_sim.server_level.applications.grammar import Words, forms
@@ -310,6 +311,27 @@ def choose(drawn):
             yield steps
 
 
+def write(steps):
+    """A step a line: the words of the request, and the reply; behind a star if it touches a key."""
+    lines = [[*[word.decode("latin-1") for word in one.request], _text(one.reply)] for one in steps]
+    stars = ["*" * one.touches for one in steps]
+    return "".join(f"{star}{json.dumps(line)}\n" for star, line in zip(stars, lines, strict=True))
+
+
+def _text(reply):
+    match reply:
+        case bytes():
+            return reply.decode("latin-1")
+        case Simple(text=text):
+            return {"is": text}
+        case ErrorReply(message=message):
+            return {"error": message}
+        case tuple():
+            return [_text(one) for one in reply]
+        case _:
+            return reply
+
+
 def main():
     rng, drawn = Random(1), []
     with TemporaryDirectory() as folder:
@@ -331,9 +353,7 @@ def main():
             dumps = list(dumped(redis))
             for _ in range(DRAWN):
                 steps = settle(redis, ask_all(redis, draw(rng, dumps), rng))
-                told = conversations.read(
-                    conversations.write(steps), b"0:1:"
-                )  # as clients will ask
+                told = conversations.read(write(steps), b"0:1:")  # as clients will ask
                 if found := lines_of(told):
                     drawn.append((steps, found))
             redis.close()
@@ -341,7 +361,7 @@ def main():
     chosen = list(choose(drawn))
     kept = f"{len(chosen)} are kept, {sum(map(len, chosen))} steps"
     sys.stdout.write(f"{len(drawn)} of {DRAWN} agree, {kept}\n")
-    conversations.FILE.write_text("\n".join(map(conversations.write, chosen)), encoding="ascii")
+    conversations.FILE.write_text("\n".join(map(write, chosen)), encoding="ascii")
 
 
 if __name__ == "__main__":

@@ -33,7 +33,7 @@ from leto.raft.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from leto.raft.types import EntryId, Index, Micros, NodeId, Term
+from leto.raft.types import EntryId, Index, Micros, NodeId
 from leto_sim.checkers.configuration import Configurations
 from leto_sim.checkers.election import Elections, Terms
 from leto_sim.checkers.leases import Leases
@@ -95,6 +95,7 @@ class Checkers:
         )
         self.leases = Leases(self.configurations, self._platters, are_judged=trusts_clocks)
         self._elections = Elections()
+        self.was_sent = self._elections.was_sent
         self._terms = Terms(config or Config())
         self.forcings = Forcings(self._elections)
         self._logs = Logs()
@@ -150,10 +151,6 @@ class Checkers:
         """That write is about to be durable: the node's disk counts only in this group."""
         old._platters.pop(node.node_id, None)
         self._platters[node.node_id] = self._ever[node.node_id] = node.platter
-
-    def was_sent(self, node_id: NodeId, term: Term) -> bool:
-        """Whether a leader has asked this node to lead in its place, in that term."""
-        return self._elections.was_sent(node_id, term)
 
     def shows_clock(self, node: Observed, clock: "Clock", now: Callable[[], Micros]) -> None:
         """The world shows what the node is told in this life (`hears`, `considered`), and when."""

@@ -4,7 +4,7 @@ They are also compared with one that is never restored: two nodes may agree and 
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias, runtime_checkable
+from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias
 
 import attrs
 
@@ -31,13 +31,12 @@ Contrast: TypeAlias = Callable[[bytes, bytes, object], tuple[str, str]]
 """Puts the difference of two contents into words; also gets the machine of the second, or None."""
 
 
-@runtime_checkable
-class EntryMachine(StateMachine, Protocol):
-    """A state machine whose content also follows from the places of its commands in the log."""
+class Fold(Protocol):
+    """The checkers' own machine, which is never restored. It may have `begin_entry(index)`, too."""
 
-    def begin_entry(self, index: Index) -> None:
-        """The next command is that of the entry with this index."""
-        ...
+    def apply(self, command: bytes) -> bytes: ...
+
+    def snapshot(self) -> bytes: ...
 
 
 class StateMachineSafety:
@@ -48,17 +47,14 @@ class StateMachineSafety:
         self._restored: dict[NodeId, Index] = {}  # up to where by a snapshot, in this life
         self._contents: dict[Index, tuple[bytes, str]] = {}  # and the first node that held it
         self._contrast: Contrast = contrast_bytes
-        self._begin: Callable[[], StateMachine] | None = None
+        self._begin: Callable[[], Fold] | None = None
         self._command_at = 0
         self.may_differ = False  # from now on: a fault has changed what a node holds
 
     def compare_with(
-        self,
-        machine: Callable[[], StateMachine],
-        command_at: int,
-        contrast: "Contrast | None" = None,
+        self, machine: Callable[[], Fold], command_at: int = 0, contrast: Contrast | None = None
     ) -> None:
-        """The checkers' own machine; there the command begins in an entry's data."""
+        """`command_at`: there the command begins in an entry's data."""
         self._contrast = contrast or contrast_bytes
         self._begin, self._command_at = machine, command_at
         self._machine, self._machine_at = machine(), 0
@@ -125,7 +121,7 @@ class StateMachineSafety:
                     SNAPSHOT_IS_THE_FOLD, node, f"is at {index}, but none applied entry {at}"
                 )
             if isinstance(entry.payload, Command):
-                if isinstance(self._machine, EntryMachine):
+                if hasattr(self._machine, "begin_entry"):
                     self._machine.begin_entry(at)
                 self._machine.apply(entry.payload.data[self._command_at :])
         self._machine_at = index
@@ -196,7 +192,7 @@ def guarded(
     raise PropertyViolated(RETURNS_BYTES, what, node=node)
 
 
-def restore(node: str, machine: "StateMachine", content: bytes, *, is_compared: bool) -> None:
+def restore(node: str, machine: StateMachine, content: bytes, *, is_compared: bool) -> None:
     """Restores a user's machine; if so wished, looks at once whether it holds that content."""
     guarded(node, "restore", machine.restore, content)
     if is_compared and (held := guarded(node, "snapshot", machine.snapshot)) != content:

@@ -217,9 +217,6 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         links = [(a, b) for a in names if a in together for b in names if b not in together]
         self._cut_for(_both_ways(links), for_us)
 
-    def _occurred(self, situation: Situation) -> None:
-        self.cluster.panel.situations.occurred(situation)
-
     # --- the end of the storm ------------------------------------------------------------
 
     def end(self) -> None:
@@ -246,7 +243,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         else:
             for name in others:
                 self._break(name, list(core), rng)
-        self._occurred(Situation.CORE_ALONE_HEALED)
+        self.cluster.panel.situations.occurred(Situation.CORE_ALONE_HEALED)
         self.cluster.remark(f"only {', '.join(core)} are healed")
 
     def _break(self, name: str, core: Sequence[str], rng: Random) -> None:

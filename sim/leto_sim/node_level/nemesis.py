@@ -127,7 +127,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         self._later(ambush.delay_us, partial(self._take_down, down_us=ambush.down_us), leader.name)
 
     def _crash_writer(self, name: str, down_us: Micros) -> None:
-        self._occurred(Situation.CRASHED_WHILE_WRITING)
+        self.cluster.panel.situations.occurred(Situation.CRASHED_WHILE_WRITING)
         self._take_down(name, down_us)
 
     def _freeze_target(self, leader: Process, for_us: Micros) -> None:

@@ -181,8 +181,8 @@ class NodeLevelRun(WorkloadRun):
     def _hold_ups(self) -> Iterable[str]:
         return map(str, [*self.cluster.panel.requests.open_requests.values()][:1])
 
-    def _rests(self) -> Iterable[Rest]:
-        return [rest_of(lambda: self.cluster.alive)]
+    def _rest(self) -> Rest:
+        return rest_of(lambda: self.cluster.alive)
 
     def _are_clients_answered(self) -> bool:
         return not self.cluster.panel.requests.open_requests and super()._are_clients_answered()

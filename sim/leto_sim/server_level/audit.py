@@ -15,7 +15,7 @@ from leto_sim.server_level.history import History
 from leto_sim.server_level.key_comparison import restored
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Manners, Question, fate_of
-from leto_sim.server_level.requests import ask_key
+from leto_sim.server_level.requests import Workload, ask_key, expiring_keys, lasting_keys
 from leto_sim.world.time import MS
 
 SAME_CONTENT: Final = "state machines agree in the end"
@@ -53,20 +53,15 @@ def check_holdings(machine: ServerMachine) -> None:
 
 class Audit:
     def __init__(
-        self,
-        cluster: ServerCluster,
-        machine: ServerMachine,
-        lasting: Sequence[bytes],
-        expiring: Sequence[bytes],
-        history: History,
+        self, cluster: ServerCluster, machine: ServerMachine, workload: Workload, history: History
     ) -> None:
         self._name = f"audit of {machine.name}"
         self.machine = machine
         self._history = history
         self._forwards = cluster.scenario.writes is WriteMode.FORWARD
-        self._unread = list(lasting)
-        self._expiring = expiring
-        self._looks = [(b"GET", key) for key in (*lasting, *expiring)] + [_KEYS, *_SHARED]
+        self._unread, self._expiring = [*lasting_keys(workload)], expiring_keys(workload)
+        reads = [(b"GET", key) for key in (*self._unread, *self._expiring)]
+        self._looks = [*reads, _KEYS, *_SHARED]
         self._has_written = False
         self.answers: dict[tuple[bytes, ...], Reply] = {}  # of its own state machine
         cluster.run_client(self._name, [machine.client_address], self._questions, _MANNERS)

@@ -101,13 +101,15 @@ def check_at_work(machine: ServerMachine, limits: Limits) -> None:
 
 
 def rest_of(cluster: ServerCluster) -> Rest:
-    """To be awaited once the clients of all servers have left."""
+    """To be awaited once all clients have left; something may still read a useless file."""
 
     def find() -> Iterator[TooMuch]:
         for machine in cluster.machines:
             if machine.life is not None and machine.life.has_begun:
                 holdings = _WALK.holdings(machine.life.server, "server")
                 yield from too_much(machine.name, holdings, _at_rest(cluster, machine))
+                sizes = {file.name: file.size_bytes for file in machine.directory.listing()}
+                yield from [(machine.name, name, sizes[name]) for name in useless_files(machine)]
 
     return Rest(find)
 
@@ -117,9 +119,7 @@ def _segments(machine: ServerMachine) -> int:
 
 
 def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
-    life, process = machine.life, machine.process
-    assert life is not None, "a server at rest runs"
-    assert process is not None, "the same"
+    process, life = machine.running
     connections = len(process.sockets.ends)
     others = len(life.status.configuration.members)
     hosts = {one.host for one in cluster.machines}
@@ -179,19 +179,6 @@ def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.lives)
         bounds |= {"Passing._passages": half_open, "GroupConnection._handshake": BUSY_MAX}
     return bounds
-
-
-def tidiness_of(cluster: ServerCluster) -> Rest:
-    """To be awaited once nothing more is written; something may still read what is useless."""
-
-    def find() -> Iterator[TooMuch]:
-        for machine in cluster.machines:
-            if machine.life is not None and machine.life.has_begun:
-                sizes = {file.name: file.size_bytes for file in machine.directory.listing()}
-                for name in useless_files(machine):
-                    yield machine.name, name, sizes[name]
-
-    return Rest(find)
 
 
 def useless_files(machine: ServerMachine) -> Iterator[str]:

@@ -42,8 +42,7 @@ class _Client:
     unsent_bytes: int = 0  # it does not read
     is_given_time: bool = False  # once more than it wanted to wait
     last: str = "none"  # of its commands
-    looks_for_master: bool = False  # by Sentinel's commands: it is closed when another node leads
-    has_logged_in: bool = False  # it is closed when its password was changed
+    may_be_closed: bool = False  # after SENTINEL by a new leader; after AUTH by a new password
     listens: bool = False  # or has: it is closed when it may have missed something
     has_left: bool = False  # it has said QUIT, or left the protocol: nothing that follows counts
     queued: list[tuple[Request, Reply]] | None = None  # since MULTI
@@ -59,8 +58,7 @@ class _Client:
         for request in self.requests.take(ALL):
             self.owed.append(request)
             self.last = shown(b" ".join(request))
-            self.looks_for_master |= request[0] == b"SENTINEL"
-            self.has_logged_in |= request[0] == b"AUTH"
+            self.may_be_closed |= request[0] in {b"SENTINEL", b"AUTH"}
             self.listens |= request[0].upper() in _LISTENING
             if request[0] in _LEAVING:
                 self.has_left = True
@@ -160,9 +158,7 @@ class ClientSockets:
 
     def closed(self, connection: world.ConnectionId) -> None:
         client = self._clients.pop(connection, None)
-        if client is None or self._parts_with_all or client.looks_for_master:
-            return
-        if client.has_logged_in:
+        if client is None or self._parts_with_all or client.may_be_closed:
             return
         if client.owed or not (client.has_left or client.listens):
             what = f"closes client connection {connection}, whose last command was {client.last}"

@@ -2,14 +2,13 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from leto.log_words import COMMAND_LEVEL
 from leto.raft.actions import RoleName
 from leto.raft.types import Micros, NodeId
-from leto.resp import Reply
 from leto.server import Server, Settings, WriteMode
 from leto.server.log.machine import LoggedMachine
 from leto.server.program import ObjectMachine
@@ -32,6 +31,9 @@ from leto_sim.trace import DOWN, Journal, Lanes, describe_standing
 from leto_sim.view.recording import Recording
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
+
+if TYPE_CHECKING:
+    from leto.resp import Reply
 
 CLIENT_PORT: Final = 5379
 OLDER: Final = "id2"  # if one is of an earlier release
@@ -79,6 +81,12 @@ class ServerMachine:
         return runs and self.life is not None and self.life.has_begun
 
     @property
+    def running(self) -> tuple[Process, ServerLife]:
+        assert self.process is not None, "asked only while its server runs"
+        assert self.life is not None, "a process has a life"
+        return self.process, self.life
+
+    @property
     def entries_behind(self) -> int | None:
         """The committed entries that its node has yet to apply; None before it knows a leader."""
         status = self.life.status if self.life and self.life.has_begun else None
@@ -120,17 +128,15 @@ class ServerCluster:
         # No two commands of a user's machine are equal, so each is its own token.
         self.promises = promises or (Promises() if parts is None else Promises(commands_in))
         self.promises.clocks = self._clocks
-        fold = (
-            partial(FoldedMachine, self.promises.scripts)
-            if parts is None
-            else partial(FoldedOwnMachine, parts)
-        )
-        contrast = contrast_keys if parts is None else None
-        self.panel.safety.compare_with(fold, command_at=0, contrast=contrast)
+        if parts is None:
+            fold = partial(FoldedMachine, self.promises.scripts)
+            self.panel.safety.compare_with(fold, contrast=contrast_keys)
+        else:
+            self.panel.safety.compare_with(partial(FoldedOwnMachine, parts))
         self.network = StreamNetwork(self.scheduler, scenario.seed, scenario.weather)
         self.disk_timing = scenario.disk
         self.on_stop: Callable[[ServerMachine, Stop], None] = lambda _machine, _stop: None
-        self.on_answer: Callable[[Reply], None] = lambda _: None
+        self.on_answer: Callable[[Reply], None] = lambda _: None  # that a node sends a client
         self.clients: dict[str, Process] = {}
         self.diary = Diary(self.journal)
         self.latest_unix_ms = 0  # that the log has known: it may go back
@@ -362,10 +368,6 @@ class ServerCluster:
 
     def break_off(self) -> None:
         self.diary.break_off()
-
-    def answered(self, reply: Reply) -> None:
-        """A node sends a client this."""
-        self.on_answer(reply)
 
     def _new_machine(self, join: str | None) -> ServerMachine:
         number = len(self._by_name)

@@ -348,7 +348,7 @@ def _places(machine: "ServerMachine") -> list[tuple[str, int]]:
     """The files that a boot must find whole, by name, and how many bytes of each."""
     # Spared is what tells damage from a torn tail: the frames behind the furthest sync mark.
     found: list[tuple[str, int]] = []
-    synced, files = machine.disk.furthest_mark, machine.directory.durable_files
+    synced, files = machine.disk.reader.furthest, machine.directory.durable_files
     for name in sorted(files):
         number = segment_number(name)
         if number is not None and number <= synced.segment:

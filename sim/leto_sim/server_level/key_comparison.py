@@ -1,14 +1,17 @@
 """Nodes with Leto's keys and values are compared: their answers to each request, and what they hold."""
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from re import compile as pattern
 from typing import Final
+
+import attrs
 
 from leto.kv import TRANSACTION, KeyValueMachine, command_in
 from leto.log_words import DATABASE
 from leto.machine import SnapshotUnreadable
 from leto.raft.entries import Command, Entry
+from leto.raft.types import EntryId
 from leto.resp import RESP3, Reply, Request, RequestParser, encode_reply
 from leto_sim.checkers.observed import Observed
 from leto_sim.checkers.state_machine import Determinism, contrast_bytes, shown
@@ -27,11 +30,12 @@ _READS: Final[Mapping[str, tuple[bytes, ...]]] = {
 }
 
 
+@attrs.define(eq=False)
 class Answers:
     """Those of one life of a server to what the log holds."""
 
-    def __init__(self) -> None:
-        self._given = deque[tuple[Request, Reply]]()  # not compared yet
+    _on_answer: Callable[[EntryId, Request, Reply], None] = lambda *_: None
+    _given: deque[tuple[Request, Reply]] = attrs.Factory(deque)  # not compared yet
 
     def show(self, request: Request, reply: Reply) -> None:
         self._given.append((request, reply))
@@ -42,6 +46,7 @@ class Answers:
             requests = requests_of(payload.data) if isinstance(payload, Command) else ()
             for nth in range(len(requests)):
                 request, reply = self._given.popleft()
+                self._on_answer(entry.id, request, reply)
                 answer = encode_reply(_replicated(command_in(request), reply), RESP3)
                 command = b" ".join(request)
                 determinism.performed(node, entry.id.index, command, answer, None, nth=nth)

@@ -41,7 +41,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
                 told_ms = self.cluster.promises.stamp_ms
                 unix_ms = max(told_ms, HostClock().unix_ms(self.now_us))  # at first it is told none
                 for machine in self.machines:
-                    machine.clock.set_unix(unix_ms + by_ms, self.now_us)
+                    clock = machine.clock
+                    clock.unix_offset_ms += unix_ms + by_ms - clock.unix_ms(self.now_us)
                 self.perform(f.StopServer(f.LEADER, 0))
             case f.RemoveNode(victim):  # the machine comes back as another node
                 self._strike(victim, lambda name: self.operator.replace_node(self.machine(name)))

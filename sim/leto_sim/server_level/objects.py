@@ -9,7 +9,6 @@ from functools import partial
 from random import Random
 from typing import ClassVar, Final, cast
 
-from leto.machine import StateMachine
 from leto.replicated import Machine, ReadOnly, answer_of, command
 from leto.replicated.converters import NEWEST
 from leto.server.program import NodeStopped, NotDone
@@ -57,7 +56,7 @@ def new_object() -> SharedMachine:
     return SharedMachine(Ledger())
 
 
-class FoldedObject(StateMachine):
+class FoldedObject:
     """The object, as the entries of the log make it."""
 
     def __init__(self) -> None:
@@ -72,9 +71,6 @@ class FoldedObject(StateMachine):
 
     def snapshot(self) -> bytes:
         return b"".join(self._shared.snapshot(1 << 20))
-
-    def restore(self, content: bytes) -> None:
-        raise NotImplementedError
 
 
 class Callers:

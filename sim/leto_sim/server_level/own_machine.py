@@ -47,7 +47,7 @@ class OwnMachine(StateMachine):
                 determinism.performed(node, entry.id.index, ours, result, content, nth=nth)
 
 
-class FoldedOwnMachine(StateMachine):
+class FoldedOwnMachine:
     def __init__(self, parts: Parts) -> None:
         self._machine = parts.machine()
         self._command_at = parts.workload.header_bytes
@@ -59,9 +59,6 @@ class FoldedOwnMachine(StateMachine):
 
     def snapshot(self) -> bytes:
         return FORMAT + self._machine.snapshot()
-
-    def restore(self, content: bytes) -> None:
-        raise NotImplementedError
 
 
 def commands_in(data: bytes) -> Sequence[bytes]:

@@ -67,9 +67,6 @@ class HostClock:
     def unix_ms(self, time_us: Micros) -> int:
         return FIRST_UNIX_MS + time_us // 1000 + self.unix_offset_ms
 
-    def set_unix(self, unix_ms: int, time_us: Micros) -> None:
-        self.unix_offset_ms += unix_ms - self.unix_ms(time_us)
-
 
 @attrs.define(eq=False)
 class Process:

@@ -73,11 +73,10 @@ class ProgramClient(Client[ServerMachine, str]):
         return self._rng.choice(machines) if machines else None
 
     def _ask(self, node: ServerMachine, requests: Sequence[OpenRequest]) -> None:
-        assert node.process is not None, "a machine that takes part runs"
-        assert node.life is not None, "the same"
-        program, promises = node.life.server.program, self._all.cluster.promises
+        process, life = node.running
+        program, promises = life.server.program, self._all.cluster.promises
         for one in requests:
-            number = one.number = self._all.asked(node.process)
+            number = one.number = self._all.asked(process)
             told = partial(self._told, one, number, node)
             if one.is_read:
                 program.read(self._rng.choice(self._all.policies), told)
@@ -85,8 +84,8 @@ class ProgramClient(Client[ServerMachine, str]):
             command = self._encoded(one, number)
             self._all.has_proposed = True
             promises.asked(command)
-            program.propose(command, partial(self._answered, command, told, node.life))
-        node.process.tell(ClockTicked())  # the program's turn
+            program.propose(command, partial(self._answered, command, told, life))
+        process.tell(ClockTicked())  # the program's turn
 
     def _answered(
         self,

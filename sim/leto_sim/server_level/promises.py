@@ -75,7 +75,7 @@ class Promises:
         self._written: dict[EntryId, Sequence[Micros]] = {}  # when a log had it first
         self._fates: dict[bytes, Fate] = {}
         self._applied: dict[bytes, Index] = {}  # in the order of the log
-        self._places: dict[bytes, int] = {}
+        self.places: dict[bytes, int] = {}  # which of all tokens in the log each is
         # Acknowledged, and not seen in the log: a server answers as it applies, and says what
         # it has applied a moment later.
         self._owed: dict[bytes, None] = {}
@@ -147,7 +147,7 @@ class Promises:
             )
             raise PropertyViolated(NOTHING_LATE, what)
         self._applied[token] = index
-        self._places[token] = len(self._places)
+        self.places[token] = len(self.places)
         self._owed.pop(token, None)
 
     def forced(self, agreed: Index) -> Cut:
@@ -157,7 +157,7 @@ class Promises:
         first_void = next((place for index, place in self._read if index > agreed), at)
         applied = frozenset(self._applied)
         for token in void:
-            del self._applied[token], self._places[token]
+            del self._applied[token], self.places[token]
             self._void[token] = None
         self._read = [read for read in self._read if read[0] <= agreed]
         self._read_until = min(self._read_until, agreed)
@@ -173,10 +173,6 @@ class Promises:
         """Whether a write of this argument was applied; if it bears no token, perhaps."""
         token = token_of(argument)
         return token is None or token in self._applied
-
-    def place_of(self, token: bytes) -> int | None:
-        """Which of all tokens in the log it is; None if no node has applied it."""
-        return self._places.get(token)
 
 
 @attrs.define(eq=False)

@@ -4,7 +4,7 @@ The cluster is founded by the operator's way. Of keys and values every key is re
 in the end, and the clients' histories are judged; a user's machine has programs for clients.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from random import Random
 from textwrap import wrap
@@ -46,16 +46,14 @@ from leto_sim.server_level.applications.any_command import AnyRequests, ways
 from leto_sim.server_level.applications.roster import Applications
 from leto_sim.server_level.applications.rules import KNOWN_EVERYWHERE
 from leto_sim.server_level.audit import WRITE_BRIEFLY, Audit, check_holdings
-from leto_sim.server_level.bounds import check_at_work, rest_of, tidiness_of
+from leto_sim.server_level.bounds import check_at_work, rest_of
 from leto_sim.server_level.client_sockets import waits_us
 from leto_sim.server_level.cluster import OLDER, ServerCluster
 from leto_sim.server_level.history import History
-from leto_sim.server_level.key_comparison import changes_of, in_words
+from leto_sim.server_level.key_comparison import changes_of, in_words, key_named
 from leto_sim.server_level.nemesis import CHANGED, ServerNemesis
 from leto_sim.server_level.objects import Callers, FoldedObject, new_object
-from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.operator import ServerOperator, is_carried_out, is_heard_of
-from leto_sim.server_level.process import Process
 from leto_sim.server_level.program_clients import Clientele, ProgramClient, fate_of_answer
 from leto_sim.server_level.promises import FINAL_AFTER_US, PROGRESS, Promises
 from leto_sim.server_level.redis_client import Asking, Manners, Questions, RedisClient
@@ -64,8 +62,6 @@ from leto_sim.server_level.requests import (
     ReplicaReader,
     SessionRequests,
     Workload,
-    expiring_keys,
-    lasting_keys,
     replica_manners,
     tally_keys,
 )
@@ -397,23 +393,15 @@ class ServerLevelRun(Run):
 
     def _heal_content(self) -> None:
         """Nodes that compare what they hold find what a fault has changed on one of them."""
-        values = dict.fromkeys(self.names)
+        look = (b"HGET", CHANGED, b"field")
 
-        def look(name: str) -> None:
-            def told(reply: Reply) -> None:
-                values[name] = reply if isinstance(reply, bytes) else None
-                self.scheduler.after(_BETWEEN_LOOKS_US, partial(look, name))
-
-            if len(set(values.values())) > 1 or None in values.values():
-                self.command((b"HGET", CHANGED, b"field"), name, told)
+        def is_healed() -> bool:
+            self._run_for(_BETWEEN_LOOKS_US)
+            values = {self._answer_at(name, look) for name in self.names}
+            return len(values) == 1 and None not in values
 
         self.answer_to((b"RAFT", b"COMPARE"))
-        for name in self.names:
-            look(name)
-        self.run_until(
-            lambda: len(set(values.values())) == 1 and None not in values.values(),
-            f"{CHANGED!r}, which differs on one node, is not healed",
-        )
+        self.run_until(is_healed, f"{key_named(CHANGED)}, which differs on one node, is not healed")
 
     def _undo_orders(self) -> None:
         """Memory has no limit, every node has a vote, and may lead."""
@@ -479,7 +467,7 @@ class ServerLevelRun(Run):
         promises.settle()
         for asking in self._asking:
             if isinstance(asking, RandomRequests):
-                asking.order.check(promises.place_of)
+                asking.order.check(promises.places.get)
         self.key_history.close()
         workload = self._scenario.workload
         unknowable = tally_keys(workload) if promises.has_forced else ()
@@ -552,17 +540,14 @@ class ServerLevelRun(Run):
             self._run_for(self._let_clocks_pass() + life_us)
         for machine in self.cluster.machines:
             check_holdings(machine)
-        lasting, expiring = lasting_keys(workload), expiring_keys(workload)
-        audits = [
-            Audit(self.cluster, machine, lasting, expiring, self.key_history)
-            for machine in self.cluster.machines
-        ]
+        machines = self.cluster.machines
+        audits = [Audit(self.cluster, one, workload, self.key_history) for one in machines]
         self.run_until(lambda: all(audit.is_done for audit in audits), "the last requests fail")
         for audit in audits:
             audit.compare_with(audits[0])
 
-    def _rests(self) -> Iterable[Rest]:
-        return [rest_of(self.cluster), tidiness_of(self.cluster)]
+    def _rest(self) -> Rest:
+        return rest_of(self.cluster)
 
     def _check_memory(self, number: int) -> None:
         machines = self.cluster.machines
@@ -632,7 +617,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
 
     def propose(self, name: str, command: bytes, answered: Callable[[Answer], None]) -> None:
         clientele, promises = self.clientele, self.cluster.promises
-        process, life = self._alive(name)
+        process, life = self.nemesis.machine(name).running
         number = clientele.asked(process)
         data = self.parts.workload.encode(Propose(command), number)
         promises.asked(data)
@@ -647,7 +632,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         process.tell(ClockTicked())  # the program's turn
 
     def read(self, name: str, told: Callable[[StateMachine | NotApplied], None]) -> None:
-        clientele, (process, life) = self.clientele, self._alive(name)
+        clientele, (process, life) = self.clientele, self.nemesis.machine(name).running
         number = clientele.asked(process)
 
         def readable(answer: Readable | NotDone) -> None:
@@ -659,12 +644,6 @@ class MachineRun(WorkloadRun, ServerLevelRun):
 
         life.server.program.read(ReadPolicy.INDEX, readable)
         process.tell(ClockTicked())
-
-    def _alive(self, name: str) -> tuple[Process, ServerLife]:
-        machine = self.nemesis.machine(name)
-        assert machine.process is not None, "the caller asks a server that runs"
-        assert machine.life is not None, "a process has a life"
-        return machine.process, machine.life
 
     def _failure(self, failure: NotDone) -> NotApplied | MaybeApplied:
         if isinstance(failure, Unknown):
@@ -684,7 +663,7 @@ class ObjectRun(ServerLevelRun):
         super().__init__(changed(scenario, {"config": trailing}), parts, traced=traced)
 
     def _employ(self) -> None:
-        self.cluster.panel.safety.compare_with(FoldedObject, command_at=0, contrast=None)
+        self.cluster.panel.safety.compare_with(FoldedObject)
         self._callers = Callers(self.cluster, stream(self._scenario.seed, "callers"))
 
     def _await_progress(self) -> None:

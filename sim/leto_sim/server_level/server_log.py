@@ -9,7 +9,6 @@ from leto import wal
 from leto.kv import KeyValueMachine
 from leto.kv.outcomes import Outcomes
 from leto.kv.requests.envelope import OUTCOME
-from leto.machine import StateMachine
 from leto.raft.actions import Write
 from leto.raft.config import MIB
 from leto.raft.types import EntryId, Index, NodeId
@@ -41,13 +40,9 @@ class DurableLog:
         self._incarnation = 0
         self._lived = 0  # the latest incarnation that took part
         self._name = name
-        self._reader = wal.SegmentReader(0)
+        self.reader = wal.SegmentReader(0)
         self._segments: list[int] = []  # whose names are durable, as of so many changes
         self._as_of = 0
-
-    @property
-    def furthest_mark(self) -> wal.Position:
-        return self._reader.furthest
 
     def begin_life(self) -> None:
         if self._incarnation <= self._lived:
@@ -66,7 +61,7 @@ class DurableLog:
             frames = reader.feed(data)
             if frames and isinstance(frames[0].record, wal.SegmentHead):
                 self._turn_to(number, frames[0].record, about_to_perform)
-                self._reader = reader
+                self.reader = reader
                 for frame in frames:
                     self._perform(frame.record, about_to_perform)
 
@@ -76,16 +71,16 @@ class DurableLog:
             self._as_of = self.directory.durable_changes
             numbers = map(wal.segment_number, self.directory.durable_files)
             self._segments = sorted(number for number in numbers if number is not None)
-        return [number for number in self._segments if number > self._reader.segment]
+        return [number for number in self._segments if number > self.reader.segment]
 
     def _turn_to(
         self, number: int, head: wal.SegmentHead, about_to_perform: Callable[[Write], None]
     ) -> None:
-        if head.previous.segment == self._reader.segment:
+        if head.previous.segment == self.reader.segment:
             self._read_on(head.previous.offset, about_to_perform)
-        if self._reader.end != head.previous:
+        if self.reader.end != head.previous:
             what = f"segment {number} says that the log ended at {_place(head.previous)}"
-            raise self._violation(f"{what}, where {_place(self._reader.end)} is durable")
+            raise self._violation(f"{what}, where {_place(self.reader.end)} is durable")
         if head.previous == NOWHERE:
             self.platter = Platter(head.snapshot)  # a node is born here
         platter = self.platter
@@ -97,12 +92,12 @@ class DurableLog:
         self._incarnation = head.incarnation
 
     def _read_on(self, until: int | None, about_to_perform: Callable[[Write], None]) -> None:
-        end = self._reader.end
+        end = self.reader.end
         data = self._synced_from(end.segment, end.offset)
         if until is not None:
             data = data[: max(0, until - end.offset)]
-        self._reader.resume()
-        for frame in self._reader.feed(data):
+        self.reader.resume()
+        for frame in self.reader.feed(data):
             self._perform(frame.record, about_to_perform)
 
     def _synced_from(self, segment: int, offset: int) -> bytes:
@@ -119,7 +114,7 @@ class DurableLog:
             self.platter.keep_content(mark.last_included, content)
         self.platter.perform(record)
         if mark is not None:
-            self.named_in = self._reader.segment
+            self.named_in = self.reader.segment
             self.platter.compact(mark.before_log, mark.last_included)
 
     def _content(self, last_included: EntryId) -> bytes:
@@ -132,7 +127,7 @@ class DurableLog:
         return PropertyViolated(DURABLE_IS_FOUND, f"{self._name}: {what}", node=self._name)
 
 
-class FoldedMachine(StateMachine):
+class FoldedMachine:
     """Keys and values, as the entries of the log make them."""
 
     def __init__(self, scripts: Mapping[bytes, Request]) -> None:
@@ -169,9 +164,6 @@ class FoldedMachine(StateMachine):
 
     def snapshot(self) -> bytes:
         return b"".join(self.machine.snapshot())
-
-    def restore(self, content: bytes) -> None:
-        raise NotImplementedError
 
 
 @lru_cache(maxsize=64)

@@ -7,7 +7,7 @@ from leto.raft import Config
 from leto.server import Limits
 from leto.wal import SyncFile, WriteAt, segment_name
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.bounds import check_at_work, rest_of, tidiness_of, useless_files
+from leto_sim.server_level.bounds import check_at_work, rest_of, useless_files
 from leto_sim.world.time import SECOND
 from tests.support.sims import Servers, pass_time
 
@@ -61,7 +61,7 @@ def tidy():
     servers = Servers(limits=Limits(segment_bytes=1), config=Config(trailing_entries=0))
     servers.ask(b"SET", b"a", b"b")
     servers.ask(b"SNAPSHOT")
-    pass_time(servers.cluster, 2 * SECOND)
+    pass_time(servers.cluster, 6 * SECOND)  # until the deadlines of both replies have passed
     return servers.cluster
 
 
@@ -75,7 +75,7 @@ def useless(cluster):
 
 
 def test_a_server_at_rest_needs_what_it_has(tidy):
-    tidiness = tidiness_of(tidy)
+    tidiness = rest_of(tidy)
     tidiness.look()
 
     assert tidy.machines[0].disk.platter.snapshot is not None
@@ -87,7 +87,7 @@ def test_a_server_at_rest_needs_what_it_has(tidy):
 )
 def test_a_snapshot_without_a_name_in_the_log_is_noticed(tidy, name):
     keep(tidy.machines[0], name)
-    tidiness = tidiness_of(tidy)
+    tidiness = rest_of(tidy)
     tidiness.look()
 
     with pytest.raises(PropertyViolated, match=f"id1 holds 1 in {name}"):

@@ -77,9 +77,7 @@ def test_a_server_answers_what_it_is_asked_about_itself():
 
 def audit(alone):
     alone.cluster.clients.clear()
-    last = Audit(
-        alone.cluster, alone.machine, [b"k0", b"k1"], [b"p0"], History(alone.cluster.promises)
-    )
+    last = Audit(alone.cluster, alone.machine, Workload(keys=2), History(alone.cluster.promises))
     alone.run_until(lambda: last.is_done)
     return last
 

@@ -124,13 +124,6 @@ def read(conversation: str, prefix: bytes = KEYS) -> Sequence[Step]:
     ]
 
 
-def write(steps: Sequence[Step]) -> str:
-    """A step a line: the words of the request, and the reply; behind a star if it touches a key."""
-    lines = [[*[word.decode("latin-1") for word in one.request], _text(one.reply)] for one in steps]
-    stars = ["*" * one.touches for one in steps]
-    return "".join(f"{star}{json.dumps(line)}\n" for star, line in zip(stars, lines, strict=True))
-
-
 def _with(prefix: bytes, text: str) -> bytes:
     word = text.encode("latin-1")
     return prefix + word[len(KEYS) :] if word.startswith(KEYS) else word
@@ -150,17 +143,3 @@ def _reply(value: object, prefix: bytes) -> Reply:
             return value
         case _:
             raise TypeError(f"no reply: {value!r}")
-
-
-def _text(reply: Reply) -> object:
-    match reply:
-        case bytes():
-            return reply.decode("latin-1")
-        case Simple(text=text):
-            return {"is": text}
-        case ErrorReply(message=message):
-            return {"error": message}
-        case tuple():
-            return [_text(one) for one in reply]
-        case _:
-            return reply

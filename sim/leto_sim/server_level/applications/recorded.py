@@ -98,10 +98,8 @@ class Conversation:
         """The steps that are done; `how` says in which way they were sent, and to which node."""
         done = next((at for at, reply in enumerate(replies) if not _is_done(reply)), len(steps))
         for step, reply in zip(steps[:done], replies, strict=False):
-            said, keys = (
-                f"{in_words(step.request)!r} {how}",
-                [k for k in step.request if k in self.keys],
-            )
+            said = f"{in_words(step.request)!r} {how}"
+            keys = [word for word in step.request if word in self.keys]
             if not step.accepts(reply):
                 what = f"{said} is answered {reply!r}; Redis says {step.reply!r}"
                 for key in keys:

@@ -4,9 +4,12 @@ It may do what it likes with `bob:*`, read `open:*`, and nothing else, whatever 
 It tries most when all is calm, at every node.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from random import Random
 from typing import Final
+
+import attrs
 
 from leto.kv import KeyValueMachine
 from leto.resp import OK, RESP2, RESP3, Reply, Request, encode_reply
@@ -77,10 +80,7 @@ class RuledRequests(AnyRequests):
         if not self._is_known:
             session = Question((b"SESSION", b"REGISTER"), self._registered)
             return Question((b"AUTH", _NAME, b"pw"), self._authenticated), session
-        return [
-            Question(one.arguments, self._checked(one), is_last=one.is_last)
-            for one in super().__call__()
-        ]
+        return [attrs.evolve(one, heard=partial(_hear, one)) for one in super().__call__()]
 
     def _allows(self, form: Form) -> bool:
         return super()._allows(form) and form.name not in _LEFT_OUT
@@ -108,15 +108,6 @@ class RuledRequests(AnyRequests):
         self.answer = reply
         self._is_known = reply == OK
 
-    def _checked(self, question: Question) -> Callable[[Reply], None]:
-        def heard(reply: Reply) -> None:
-            if _SECRET in encode_reply(reply, RESP3):
-                what = f"{b' '.join(question.arguments)!r} is answered {reply!r}"
-                raise PropertyViolated(RULES_HOLD, what)
-            question.heard(reply)
-
-        return heard
-
     def come_back(self, world: World) -> None:
         """Its user comes to each node, which has some time to answer until all is judged."""
         for name in world.names if self._is_founded else ():
@@ -139,3 +130,10 @@ class RuledRequests(AnyRequests):
                 what = f"{key_named(look[1])}, which bob may not write, held {right!r}"
                 what += f", and is {held!r} in the end"
                 raise PropertyViolated(RULES_HOLD, what)
+
+
+def _hear(question: Question, reply: Reply) -> None:
+    if _SECRET in encode_reply(reply, RESP3):
+        what = f"{b' '.join(question.arguments)!r} is answered {reply!r}"
+        raise PropertyViolated(RULES_HOLD, what)
+    question.heard(reply)

@@ -4,24 +4,24 @@ A node belongs to the new group's checkers from the moment at which it orders th
 the group. Its disk follows when that write is durable. After a crash, the disk decides.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
 from typing import Final
 
 from leto.kv import command_in
 from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import Configuration
-from leto.raft.entries import Command, Entry
+from leto.raft.entries import Command
 from leto.raft.types import EntryId
 from leto.resp import Reply, Request
 from leto.server import world
 from leto.wal import ClusterJoined, Record
-from leto_sim.checkers.observed import Observed, violated
+from leto_sim.checkers.observed import violated
 from leto_sim.checkers.situations import Situation
-from leto_sim.checkers.state_machine import Determinism
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine, leader_among
 from leto_sim.server_level.groups.divisions import Moment
 from leto_sim.server_level.groups.owners import Group, Owners
-from leto_sim.server_level.key_comparison import Answers, requests_of
+from leto_sim.server_level.key_comparison import Answers
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.own_machine import OwnMachine
 from leto_sim.server_level.process import Process
@@ -41,15 +41,13 @@ class DividingCluster(ServerCluster):
         self.on_moment: Callable[[Moment, ServerMachine], None] = lambda _moment, _machine: None
         self.new_groups: dict[int, Group] = {}  # by cluster id
         self.on_disk: dict[str, Group] = {}  # by the names of machines that are in a new group
-        self._first: Group | None = None
         super().__init__(scenario, traced=traced, promises=self.owners)
         count = 1 + max(max(division.nodes, default=0) for division in scenario.divisions)
         self.further = [self.add_machine(self.addresses[0]) for _number in range(count)]
 
-    @property
+    @cached_property
     def first_group(self) -> Group:
-        self._first = self._first or Group("the first group", self.panel)
-        return self._first
+        return Group("the first group", self.panel)
 
     @property
     def groups(self) -> Sequence[Group]:
@@ -87,27 +85,12 @@ class DividingCluster(ServerCluster):
         return _Life(self, machine)
 
 
-class _Answers(Answers):
-    """Shows each answer together with its entry."""
-
-    def __init__(self, show: Callable[[EntryId, Request, Reply], None]) -> None:
-        super().__init__()
-        self._show = show
-
-    def compare(self, node: Observed, entries: Iterable[Entry], determinism: Determinism) -> None:
-        entries, given = tuple(entries), iter(self._given)
-        for entry in entries:
-            for _ in requests_of(entry.payload.data) if isinstance(entry.payload, Command) else ():
-                self._show(entry.id, *next(given))
-        super().compare(node, entries, determinism)
-
-
 class _Life(ServerLife):
     _cluster: DividingCluster
 
     def __init__(self, cluster: DividingCluster, machine: ServerMachine) -> None:
         super().__init__(cluster, machine)
-        self.answers, self.clients.may_divide = _Answers(self._answered), True
+        self.answers, self.clients.may_divide = Answers(self._answered), True
         self._enter(cluster.group_of(machine))
 
     def ended(self) -> None:

@@ -6,7 +6,7 @@ the groups' edges and in those of the clients' keys: exactly one group does it. 
 history is judged as that of one store.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from typing import Final
 
@@ -16,7 +16,6 @@ from leto.kv import KeyValueMachine
 from leto.kv.groups.slots import SLOT_COUNT, slot_of
 from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
-from leto_sim.checkers.memory import Rest
 from leto_sim.lincheck.strings import KeyCommand, Verb
 from leto_sim.parts import Parts, keys_and_values
 from leto_sim.result import PropertyViolated
@@ -24,7 +23,6 @@ from leto_sim.run import Run
 from leto_sim.server_level import run as undivided
 from leto_sim.server_level.applications.lists import ListRequests
 from leto_sim.server_level.applications.workers import jobs_in
-from leto_sim.server_level.bounds import rest_of, tidiness_of
 from leto_sim.server_level.groups import clients
 from leto_sim.server_level.groups.cluster import DividingCluster
 from leto_sim.server_level.groups.nemesis import DividingNemesis
@@ -242,8 +240,7 @@ class DividedRun(undivided.ServerLevelRun):
 
     def _check_contents(self, group: Group, owners: dict[int, Group]) -> None:
         for machine in self.cluster.machines_of(group):
-            life = machine.life
-            assert life is not None, "the group is settled"
+            _, life = machine.running
             held = _store_of(life)
             for key, _, _ in held.keyspace(0).freeze().entries():
                 if owners.get(slot_of(key), group) is not group:
@@ -251,10 +248,9 @@ class DividedRun(undivided.ServerLevelRun):
             content = b"".join(held.snapshot())
             group.panel.safety.has_content(life, life.status.last_applied, content)
 
-    def _rests(self) -> Iterable[Rest]:
-        if self._scenario.seed % _RESTING:
-            return ()
-        return [rest_of(self.cluster), tidiness_of(self.cluster)]
+    def _come_to_rest(self) -> None:
+        if not self._scenario.seed % _RESTING:
+            super()._come_to_rest()
 
 
 def _store_of(life: ServerLife) -> KeyValueMachine:

@@ -8,9 +8,10 @@ from leto.kv import KeyValueMachine
 from leto.log_words import COMMAND_LEVEL, LEVEL, internal
 from leto.resp import OK, RESP2, ErrorReply, Push, encode_reply, read_reply
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.conversations import Step, conversations, read, write
+from leto_sim.server_level.applications.conversations import Step, conversations, read
 from leto_sim.server_level.applications.recorded import Conversation, RecordedRequests
 from leto_sim.server_level.promises import Promises
+from tests.support.conversations import write
 
 NOW_MS = 1_700_000_000_000
 
