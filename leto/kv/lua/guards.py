@@ -95,7 +95,7 @@ end
 local function quick_size_of(pattern)
   if type(pattern) ~= 'string' or #pattern > 1000 then return -1 end
   local parts = 1 + select(2, gsub(pattern, '[?*+-]', '')) + select(2, gsub(pattern, '%%[b%d]', ''))
-  if parts > 12 then return -1 end
+  if parts > 12 then return keep(quick_sizes, pattern, -1, #pattern + 10) end
   if parts == 1 and #pattern <= 16 then return keep(quick_sizes, pattern, memory_bytes_max, 26) end
   local ways = QUICK_WORK / (#pattern + 1)
   for factor = 2, parts do ways = ways * factor end
@@ -106,10 +106,11 @@ end
 local function plan_for_lua(subject, pattern, is_forced)
   look_at_clock()
   local plan = plans[pattern] or keep(plans, pattern, patterns.plan_of(pattern), 10 * #pattern + 10)
-  if plan.is_linear and #pattern <= HEAD_BYTES and quick_sizes[pattern] then
-    quick_sizes[pattern] = memory_bytes_max
-  end
-  return (is_forced or not patterns.suits_c(plan, #subject)) and plan or nil
+  local work = patterns.work_in_c(plan, #subject)
+  if is_forced or not work then return plan end
+  local size = plan.is_linear and #pattern <= HEAD_BYTES and memory_bytes_max or work <= QUICK_WORK and #subject
+  if size and size > (quick_sizes[pattern] or size) then quick_sizes[pattern] = size end
+  return nil
 end
 
 local function find_text(subject, text, at)

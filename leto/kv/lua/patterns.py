@@ -152,8 +152,10 @@ local function work_of(plan, size)
   return (plan.is_anchored and 1 or size + 1) * attempt + scanning, attempt + scanning
 end
 
-local function suits_c(plan, size)
-  return plan.is_linear or #plan <= ITEMS_IN_C_MAX and work_of(plan, size) <= allowance(size)
+-- The bound for all matches; false if Lua's matcher must not be used.
+local function work_in_c(plan, size)
+  local work = work_of(plan, size)
+  return #plan <= ITEMS_IN_C_MAX and work <= allowance(size) and work
 end
 
 -- A plan is the list of a pattern's items, with `captures`, `first`, `is_anchored`, `has_references` and:
@@ -416,5 +418,5 @@ function in_lua.gsub(subject, plan, replacement, count_max)
   return concat(parts), count
 end
 
-return {plan_of = plan_of, suits_c = suits_c, allowance = allowance, in_lua = in_lua, state = state}
+return {plan_of = plan_of, work_in_c = work_in_c, allowance = allowance, in_lua = in_lua, state = state}
 """
