@@ -36,7 +36,10 @@ Sortable = TypeVar("Sortable", bound="SupportsRichComparison")
 Container = TypeVar("Container", bound=list[Any] | tuple[Any, ...])
 
 Steps: TypeAlias = Generator[None, None, Result]
-"""Ends with the result; what it yields in between means nothing."""
+"""Ends with the result; what it yields in between means nothing.
+
+Python needs microseconds to evaluate `Steps[...]`, so inner functions of frequent commands put it in quotes.
+"""
 
 
 class EarlyResult(Exception):

@@ -184,7 +184,7 @@ def _pop_many(keyspace: Keyspace, key: bytes, count: int, *, left: bool) -> Step
     if found is None or min(count, len(found)) <= ELEMENTS_AT_ONCE:
         return None
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         list_ = keyspace.open(key, List)
         popped = yield from collect(
             list_.remove(0 if left else -1) for _ in range(min(count, len(list_)))
@@ -391,7 +391,7 @@ def linsert(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | L
         return 0
     keyspace.look_at(len(found))
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         indices = yield from _find(found, pivot, 1)
         if not indices:
             return -1
@@ -413,7 +413,7 @@ def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
     keyspace.look_at(len(found))
     removed_max = min(abs(count), len(found)) or len(found)
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         indices = yield from _find(found, element, removed_max, backwards=count < 0)
         if not indices:
             return 0
@@ -469,7 +469,7 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
         compared_max=compared_max or None,
     )
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         found = (yield from indices)[skipped:]
         if "COUNT" in options:
             return tuple(found)

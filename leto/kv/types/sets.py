@@ -152,7 +152,7 @@ def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
     count = read_count(options[0], 0, errors.NOT_POSITIVE) if options else 1
     found = keyspace.find(key, Set)
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         set_ = keyspace.open(key, Set)
         chosen = yield from set_.members.sample(count, keyspace.next_chance())
         if len(chosen) == len(set_):
@@ -340,11 +340,11 @@ def store_combined(
     """Give the first key what the others' sets make."""
     _, key, *keys = arguments
 
-    def store_many() -> Steps[Reply]:
+    def store_many() -> "Steps[Reply]":
         sets, _ = yield from _read_in_steps(keyspace, tuple(keys))
         return (yield from store(sets))
 
-    def store(sets: list[Members]) -> Steps[Reply]:
+    def store(sets: list[Members]) -> "Steps[Reply]":
         stored = keyspace.new(Set)
         for members in combine(sets):
             stored.load(members)
@@ -371,7 +371,7 @@ def sintercard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply 
     limit = options.number("LIMIT", 0)
     sets, count = _read_all(keyspace, arguments[2 : 2 + key_count])
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         found = 0
         for members in _intersection(sets):
             found += len(members)

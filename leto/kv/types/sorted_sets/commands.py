@@ -385,7 +385,7 @@ def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | Lo
     count = read_count(counts[0], 0, errors.NOT_POSITIVE) if counts else 1
     value = find(keyspace, key)
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         entries = yield from pop(keyspace, key, count, highest=highest)
         pairs = yield from collect(map(_with_score, let_go(entries)))
         return PairsReply(tuple(pairs)) if counts or not pairs else pairs[0]

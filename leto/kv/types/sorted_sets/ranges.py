@@ -244,7 +244,7 @@ def remove_range(
         keyspace.remove(key)
         return len(ranks)
 
-    def remove() -> Steps[Reply]:
+    def remove() -> "Steps[Reply]":
         value = keyspace.open(key, SortedSet)
         yield from value.take(ranks.start, ranks.stop)
         keyspace.close(key, value)

@@ -188,7 +188,7 @@ def xnack(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long
     stream = keyspace.open(key, Stream)
     group = stream.groups[name]
 
-    def release_all() -> Steps[Reply]:
+    def release_all() -> "Steps[Reply]":
         count = 0
         for number, stream_id in enumerate(release.ids, 1):
             count += release.release(stream, group, stream_id)

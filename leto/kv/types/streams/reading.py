@@ -62,7 +62,7 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Lon
         shown = [(key, tuple(map(entry_reply, some))) for key, some, _ in found]
         return MapReply(tuple(shown), is_nested=True)
 
-    def answer() -> Steps[Reply]:
+    def answer() -> "Steps[Reply]":
         replies: list[tuple[Reply, Reply]] = []
         for key, some, rest in found:
             records = map(entry_reply, chain(some, rest))
