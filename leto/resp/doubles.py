@@ -14,11 +14,14 @@ DECIMAL: Final = re.compile(rb"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9
 INFINITY: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 
 _ZERO: Final = re.compile(rb"[+-]?[0.]+(?:[eE].*)?")
+_FINITE_DIGITS: Final = 300
 _INTEGER_MAX: Final = 2.0**62  # from here on, integers are written like other numbers
 
 
 def parse_double(text: bytes) -> float | None:
     """Read a number; None if it is none, or nearer to infinity or zero than doubles come."""
+    if text.isdigit() and len(text) <= _FINITE_DIGITS:  # as most scores are
+        return float(text)
     if not DECIMAL.fullmatch(text):
         return float(text) if INFINITY.fullmatch(text) else None
     number = float(text)

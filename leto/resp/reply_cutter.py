@@ -16,6 +16,10 @@ from leto.resp.reply_parser import ReplyLimits, ReplyParser
 from leto.resp.stream import LINE_BYTES_MAX, StreamParser
 
 _SCALARS: Final = b"+-:,_("
+_NULL: Final = ord("_")
+_NUMBER: Final = ord(":")
+_STRING: Final = ord("$")
+_ARRAY: Final = ord("*")
 _BULKS: Final = b"$="
 _MEMBERS: Final = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}  # for each that is announced
 
@@ -77,10 +81,40 @@ _ANY: Final = ReplyLimits(
 )
 
 
+def _read_common(data: bytes, at: int, into: list[Reply]) -> int:
+    """Read a number, a string, a null or an array of these; return where it ends, or -1 for other replies."""
+    mark, end = data[at], data.find(b"\r\n", at)
+    after = end + 2
+    if mark == _NULL:
+        into.append(None)
+        return after
+    if mark not in (_NUMBER, _STRING, _ARRAY):
+        return -1
+    number = int(data[at + 1 : end])
+    if mark == _NUMBER:
+        into.append(number)
+        return after
+    if number < 0:
+        return -1
+    if mark == _STRING:
+        into.append(data[after : after + number])
+        return after + number + 2
+    members: list[Reply] = []
+    for _ in range(number):
+        after = _read_common(data, after, members)
+        if after < 0:
+            return -1
+    into.append(tuple(members))
+    return after
+
+
 def read_reply(data: bytes) -> Reply:
     """What one whole reply says, that a node has written itself."""
     if data[:1] == b":":  # most scripts answer with a number
         return int(data[1:])
+    read: list[Reply] = []
+    if _read_common(data, 0, read) >= 0:
+        return read[0]
     parser = ReplyParser(_ANY)
     parser.feed(data)
     (reply,) = parser.take(1)

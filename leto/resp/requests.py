@@ -49,6 +49,8 @@ _HTTP: Final = frozenset({b"POST", b"HOST:"})  # the first words, as for Redis
 _UNKNOWN: Final = -1
 _WINDOWED_MIN: Final = 100  # arguments: to split a window takes longer than to read fewer singly
 
+_LOOKED_UP_BYTES: Final = 256  # to look a line up is faster than to write it
+_BULK_LINES: Final = [b"$%d\r\n" % size for size in range(_LOOKED_UP_BYTES)]
 _ENCODED_PER_STEP: Final = 5 * ELEMENTS_AT_ONCE  # they take less time than others
 
 
@@ -264,7 +266,13 @@ def encode_request_in_steps(arguments: Sequence[bytes]) -> Steps[Rope]:
 
 
 def _encode_bulks(arguments: Sequence[bytes]) -> bytes:
-    return b"".join([b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments])
+    parts: list[bytes] = []
+    for argument in arguments:
+        size = len(argument)
+        parts.append(_BULK_LINES[size] if size < _LOOKED_UP_BYTES else b"$%d\r\n" % size)
+        parts.append(argument)
+        parts.append(b"\r\n")
+    return b"".join(parts)
 
 
 def _bulks_in_parts(arguments: Sequence[bytes]) -> list[bytes]:
@@ -282,9 +290,17 @@ def encode_requests(requests: Iterable[Sequence[bytes]]) -> bytes:
     return b"".join([encode_request(arguments) for arguments in requests])
 
 
+def _has_long_argument(requests: Sequence[Sequence[bytes]]) -> bool:
+    for arguments in requests:
+        for argument in arguments:
+            if len(argument) > LONG_BYTES:
+                return True
+    return False
+
+
 def encode_long_requests(requests: Sequence[Sequence[bytes]]) -> Body:
     """Write a pipeline of requests without copying long arguments."""
-    if max([max(map(len, arguments)) for arguments in requests], default=0) <= LONG_BYTES:
+    if not _has_long_argument(requests):
         return encode_requests(requests)
     parts: list[bytes] = []
     for arguments in requests:

@@ -12,6 +12,8 @@ from typing import Final, TypeAlias
 
 from leto.kv.storage.keyspace import Keyspace
 from leto.resp import Request, RequestParser, encode_request, encode_request_in_steps
+from leto.resp.announced import WINDOW_BYTES
+from leto.resp.plain_requests import take_plain
 from leto.ropes import Body, Rope
 from leto.steps import ELEMENTS_AT_ONCE, Steps, finish
 
@@ -68,6 +70,10 @@ def _encoded(requests: Sequence[Request]) -> Steps[bytes]:
 
 def requests_in(argument: bytes) -> Iterator[Request]:
     """Undo one of the two."""
+    if len(argument) <= WINDOW_BYTES:  # as the writes of most scripts are: these need no parser
+        requests: list[Request] = []
+        if take_plain(argument, 0, _ALL, requests) == len(argument):
+            return iter(requests)
     return chain.from_iterable(parts_in(argument))
 
 
