@@ -87,7 +87,8 @@ def exists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "Set an expiry as a Unix time in ms",
 ).given(UNIX_MILLIS)
 def expire(form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    conditions = _read_conditions(arguments[3:])
+    options = arguments[3:]
+    conditions = _read_conditions(options) if options else []
     time = read_integer(arguments[2])
     due_ms = form.unix_ms(time, stamp_ms)
     if time * form.unit_ms < INTEGER_MIN or due_ms > INTEGER_MAX:
@@ -95,9 +96,9 @@ def expire(form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int
     key = arguments[1]
     if keyspace.get(key) is None:
         return 0
-    old_due_ms = keyspace.due_ms(key)
-    if not all(CONDITIONS[condition](old_due_ms, due_ms) for condition in conditions):
-        return 0
+    for condition in conditions:
+        if not CONDITIONS[condition](keyspace.due_ms(key), due_ms):
+            return 0
     keyspace.expire_at(key, due_ms)
     return 1
 

@@ -59,7 +59,7 @@ EXPIRY_OVERHEAD_BYTES: Final = 200
 
 SHARD_COUNT: Final = 2**14
 _SHARD_MASK: Final = SHARD_COUNT - 1
-_ROW_BITS: Final = 7
+_ROW_BITS: Final = 6  # a fork copies a row for each key that its scripts change
 _ROW_LENGTH: Final = 1 << _ROW_BITS
 _PLACE_MASK: Final = _ROW_LENGTH - 1
 _SWEPT_KEYS: Final = 256  # about 1 ms

@@ -7,7 +7,7 @@ one, a keyspace the times when keys expire.
 changes a run first takes a copy of that. All changes of `SortedList` go through the few methods here.
 """
 
-from bisect import bisect_right
+from bisect import bisect_right, insort
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -68,9 +68,22 @@ class SharedOrder(SortedList[Element]):
         """Take in an element."""
         if self._is_fork:
             self._leave()
-        if self._is_own is not None and self._maxes:
-            self._own(min(bisect_right(self._maxes, element), len(self._maxes) - 1))
-        super().add(element)
+        maxes = self._maxes
+        if not maxes:
+            super().add(element)
+            return
+        # As `SortedList.add`, with fewer calls.
+        number = bisect_right(maxes, element)
+        if number == len(maxes):
+            number -= 1
+            maxes[number] = element
+        if self._is_own is not None:
+            self._own(number)
+        run = self._lists[number]
+        insort(run, element)
+        self._len += 1
+        if self._index or len(run) > 2 * self._load:
+            self._expand(number)
 
     def clear(self) -> None:
         """Forget all elements."""
