@@ -53,13 +53,17 @@ _COMPILED: Final = (
     "kv/keys/commands.py",
     "kv/lua/conversion.py",
     "kv/lua/interpreter.py",
+    "kv/lua/libraries/cmsgpack.py",
     "kv/lua/sandbox.py",
     "kv/lua/scripts.py",
     "kv/lua/sources.py",
     "kv/machine.py",
     "kv/requests/effects.py",
     "kv/requests/envelope.py",
+    "kv/requests/transactions.py",
     "kv/outcomes.py",
+    "kv/types/streams/commands.py",
+    "kv/types/streams/records.py",
     "kv/types/strings.py",
 )
 # Of `leto_adapters`: what each byte passes.

@@ -71,9 +71,24 @@ from leto.log_words import CLOCK, COMMAND_LEVEL, DATABASE, GROUPS_LEVEL, LEVEL
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, read_reply
 from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, finish, pieces, whole
 
+_OF_LIBRARIES: Final = frozenset({"fcall", "fcall_ro", "function"})
 _NOT_READ: Final = "what changes the state goes through the log"
 _NOT_LOCAL: Final = ErrorReply("ERR Script attempted to access a non local key in a cluster node")
 _PUBLISHING: Final = frozenset({b"PUBLISH", b"SPUBLISH"})
+_OWN_WORDS: Final = frozenset(
+    {
+        TRANSACTION,
+        FORWARDED,
+        LEVEL,
+        CHANGE_USERS,
+        CHANGE_SETTINGS,
+        CLOCK,
+        OUTCOME,
+        COMPARE,
+        CHANGE_GROUPS,
+        RELAYED,
+    }
+)
 _REQUESTS_PER_STEP: Final = 1_000  # of a transaction
 _WORDS_PER_STEP: Final = 3_000  # of what a script has done
 _WRITES_AT_ONCE_BYTES: Final = 16 * 1024  # of a script
@@ -156,6 +171,8 @@ class KeyValueMachine(Holdings):
             return objection
         try:
             if request[0] == DATABASE:
+                if request[2] == OUTCOME:
+                    return self._repeat(request[2:])
                 if request[2].upper() not in _PUBLISHING:
                     return self._execute(int(request[1]), request[2:])
                 request = request[2:]  # channels belong to no database
@@ -184,9 +201,17 @@ class KeyValueMachine(Holdings):
         command = find_command(request[0])
         if command is not None and command.function is not None and command.accepts(len(request)):
             # As nearly all that scripts do, whatever the number of words: it has to be done at once.
-            keyspace = self._databases[number]
-            return whole(reply_of(command.function, keyspace, request, self.unix_ms))
+            return self._perform(command, number, request)
         return whole(reply_of(self._execute, number, request))
+
+    def _perform(self, command: Command, number: int, request: Request) -> Reply:
+        """Call the function of a command, and take all of its steps."""
+        assert command.function is not None, command.name
+        try:
+            reply = command.function(self._databases[number], request, self.unix_ms)
+        except CommandError as error:
+            return error.reply
+        return finish(reply.steps) if isinstance(reply, Long) else reply
 
     def _execute_known(
         self, execute: Execute, number: int, request: Request
@@ -198,6 +223,12 @@ class KeyValueMachine(Holdings):
 
     def _execute(self, number: int, request: Request) -> Reply | Long[Reply]:
         """Execute a request of a client whose database has that number."""
+        if request[0] in _OWN_WORDS:
+            return self._execute_own_word(number, request)
+        return self._execute_command(number, request)
+
+    def _execute_own_word(self, number: int, request: Request) -> Reply | Long[Reply]:
+        """Execute a request that the server has made, and that is not a command."""
         if request[0] == TRANSACTION:
             return Long(self._transact(*request[1:3]))
         if request[0] == FORWARDED:
@@ -223,9 +254,11 @@ class KeyValueMachine(Holdings):
         if request[0] == CHANGE_GROUPS:
             self._change_groups(request[1:])
             return OK
-        if request[0] == RELAYED:
-            self.publish(request[2], request[3], request[1].upper() == b"SPUBLISH")
-            return OK
+        assert request[0] == RELAYED, request[0]
+        self.publish(request[2], request[3], request[1].upper() == b"SPUBLISH")
+        return OK
+
+    def _execute_command(self, number: int, request: Request) -> Reply | Long[Reply]:
         execute: Execute = self._execute_inner
         if self.groups is not None:
             execute = partial(_execute_own, self.groups, execute)
@@ -289,9 +322,11 @@ class KeyValueMachine(Holdings):
         *,
         is_logged: bool,
     ) -> Reply | Long[Reply]:
-        is_of_library = command.name.startswith(("fcall", "function"))
-        runs = self._libraries if is_of_library else self._scripts
-        return runs.run(number, command, request, stamp_ms, execute, is_logged=is_logged)
+        if command.name in _OF_LIBRARIES:
+            return self._libraries.run(
+                number, command, request, stamp_ms, execute, is_logged=is_logged
+            )
+        return self._scripts.run(number, command, request, stamp_ms, execute, is_logged=is_logged)
 
     # Scripts are run once, on a fork of the leader's machine: see `outcomes`.
 
@@ -329,10 +364,16 @@ class KeyValueMachine(Holdings):
         if command.name == "session":
             return self._execute_session(number, request)
         if command.kind is Kind.READ and command.function is not None:
-            return reply_of(command.function, self._databases[number], request, self.unix_ms)
+            try:
+                return command.function(self._databases[number], request, self.unix_ms)
+            except CommandError as error:
+                return error.reply
         if command.kind is Kind.WRITE and not record.has_room(request):
             return errors.script_needs(record.excess)
-        reply = self._execute_whole(number, request)
+        if command.function is None:
+            reply = self._execute_whole(number, request)
+        else:
+            reply = self._perform(command, number, request)
         if command.kind is Kind.WRITE and not isinstance(reply, ErrorReply):
             record.add(number, request)
         return reply
@@ -349,7 +390,7 @@ class KeyValueMachine(Holdings):
 
     def _repeat(self, request: Request) -> Reply | Long[Reply]:
         """Do what a script has done at the leader; if a session has sent it, once."""
-        _, has_read, reply, writes, *session = request
+        has_read, reply, writes, session = request[1], request[2], request[3], request[4:]
         if session:
             return outcome_in_session(
                 self._table(), session, lambda: finish(self._redo(writes)), reply
@@ -358,7 +399,8 @@ class KeyValueMachine(Holdings):
             self._databases.scripts_have_read = True
         if len(writes) > _WRITES_AT_ONCE_BYTES:
             return Long(self._redo_and_answer(writes, reply))
-        finish(self._redo(writes))
+        for write in requests_in(writes):
+            self._redo_one(write)
         return read_reply(reply)
 
     def _redo_and_answer(self, writes: bytes, reply: bytes) -> Steps[Reply]:
@@ -369,22 +411,25 @@ class KeyValueMachine(Holdings):
     def _redo(self, writes: bytes) -> Steps[None]:
         words = 0  # since the last step
         for request in requests_in(writes):
-            number, inner = (
-                (int(request[1]), request[2:]) if request[0] == DATABASE else (0, request)
-            )
-            if number >= DATABASE_COUNT:
-                self._execute_whole(number, inner)  # sources of scripts, which make no events
-                continue
-            self._execute_inner(number, inner)
-            words += len(inner)
+            self._redo_one(request)
+            words += len(request)
             if words >= _WORDS_PER_STEP:
                 words = 0
                 yield
 
+    def _redo_one(self, request: Request) -> None:
+        number = 0
+        if request[0] == DATABASE:
+            number, request = int(request[1]), request[2:]
+        if number >= DATABASE_COUNT:
+            self._execute_whole(number, request)  # sources of scripts, which make no events
+        else:
+            self._execute_inner(number, request)
+
     def _as_user(self, name: bytes, execute: Execute) -> Execute:
         """Execute what a user may do, and refuse the rest."""
 
-        def execute_allowed(number: int, request: Request) -> Reply | Long[Reply]:
+        def execute_allowed(number: int, request: Request) -> "Reply | Long[Reply]":
             return execute(number, (AS_USER, name, *request) if runs_script(request) else request)
 
         return AsUser(self.users[name] or User(), execute_allowed)

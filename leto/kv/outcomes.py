@@ -33,7 +33,7 @@ from leto.kv.requests.effects import runs_script
 from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, OUTCOME, command_in
 from leto.kv.requests.sessions import place_of
 from leto.kv.requests.transactions import TRANSACTION, requests_in
-from leto.kv.storage.databases import NO_ROOM
+from leto.kv.storage.databases import NO_ROOM, bytes_of
 from leto.log_words import DATABASE, internal
 from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
 from leto.steps import Long, Steps
@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from leto.kv.machine import KeyValueMachine
+
+_OUTCOME: Final = internal(OUTCOME)
 
 OUTCOMES_LEVEL: Final = 3
 """The command level of the nodes that know outcomes; before, each node runs the scripts of the log."""
@@ -77,7 +79,8 @@ class Outcomes:
         """Do requests of the entry; return what the entry is to hold of them."""
         decided: list[Request] = []
         for request in requests:
-            decided += ((yield from self._decide(request)),)
+            one = yield from self._decide(request)
+            decided.append(one)
         return decided
 
     def digest(self) -> bytes:
@@ -118,7 +121,7 @@ class Outcomes:
             return (yield from self._run(request, is_jit=True))
         has_read = self._fork.take_script_reads()
         outcome = _outcome(reply, record.close(), session, has_read=has_read)
-        size_bytes = sum(map(len, outcome))
+        size_bytes = bytes_of(outcome)
         if size_bytes > self._bytes_left and not record.excess:
             record.exceed(NO_ROOM)  # for its reply, perhaps
         if record.excess:
@@ -152,10 +155,8 @@ class Outcomes:
 def _outcome(
     reply: Reply, writes: Iterable[Request] = (), session: Request = (), *, has_read: bool = False
 ) -> Request:
-    read = b"%d" % has_read
-    return internal(
-        OUTCOME, read, encode_reply(reply, RESP3), encode_requests(list(writes)), *session
-    )
+    read = b"1" if has_read else b"0"
+    return _OUTCOME + (read, encode_reply(reply, RESP3), encode_requests(writes)) + session  # noqa: RUF005 - faster
 
 
 def _session_of(request: Request) -> Request:

@@ -133,6 +133,17 @@ def to_lua(lua: Tables, reply: Reply, *, is_new: bool) -> Value:
             return lua.make([to_lua(lua, one, is_new=is_new) for one in reply])
 
 
+def flat_bytes(members: tuple[Reply, ...]) -> int:
+    """How many bytes the strings of an array have; -1 if it has more than strings, numbers and nulls."""
+    size_bytes = 0
+    for member in members:
+        if isinstance(member, bytes):
+            size_bytes += len(member)
+        elif member is not None and not isinstance(member, int):
+            return -1
+    return size_bytes
+
+
 def to_reply(lua: Tables, value: Value, depth: int = 0) -> Reply:
     """The reply that a script returns."""
     match value:

@@ -27,6 +27,7 @@ from leto.kv.lua.conversion import (
     DEPTH_MAX,
     SAMPLED_BYTES,
     AlikeStrings,
+    flat_bytes,
     measure,
     text_of,
     to_array,
@@ -41,8 +42,9 @@ from leto.kv.lua.libraries import LIBRARIES, Function, Library, LibraryError, Lu
 from leto.kv.lua.patterns import PATTERNS
 from leto.kv.lua.prelude import PRELUDE
 from leto.kv.lua.registration import Registration
-from leto.resp import RESP3, ErrorReply, Reply, Request
-from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Long, Steps, whole
+from leto.kv.storage.databases import bytes_of
+from leto.resp import OK, RESP3, ErrorReply, Reply, Request
+from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Long, Steps, finish
 
 if TYPE_CHECKING:
     from lupa.lua51 import LuaRuntime
@@ -55,6 +57,7 @@ _READ_BYTES_MAX: Final = 64 * 1024 * 1024  # of the reply to one of its commands
 # many times.
 _COPIED_BYTES_MAX: Final = 256 * 1024 * 1024
 _RESERVE_BYTES: Final = 1024 * 1024
+_SMALL_BYTES: Final = _RESERVE_BYTES // 16  # the reserve has room for strings of this size
 _KEPT_BYTES_MAX: Final = 4 * 1024 * 1024  # with more of them left, a Lua is not used again
 _KEPT_SCRIPTS_MAX: Final = 500
 
@@ -86,6 +89,10 @@ _PAUSE: Final = 1
 _OVER: Final = 2
 _WAIT: Final = 3
 _MORE: Final = 4
+_ARRAY: Final = 5  # its members follow
+_STATUS: Final = 6  # the value is its text
+
+_OK: Final = (b"OK", _STATUS)
 
 
 class Caller(Protocol):
@@ -262,7 +269,7 @@ class Interpreter:
         """
         self._begin(name, "@user_script", seed, caller)
         function = self._function(code, is_library=False)
-        return self._run(partial(self._run_script, function), keys, arguments)
+        return self._run(self._run_script, (function,), keys, arguments)
 
     def run_function(
         self,
@@ -277,13 +284,13 @@ class Interpreter:
         self._begin(text_of(name), "@user_function", seed, caller)
         self.registration = Registration(self)
         function = self._function(code, is_library=True)
-        return self._run(partial(self._run_function, function, name), keys, arguments)
+        return self._run(self._run_function, (function, name), keys, arguments)
 
     def run_library(self, code: bytes) -> Ran | Long[Ran]:
         """Let a library register its functions: see `registration`."""
         self._begin("", "@user_function", 0, _NO_CALLER)
         self.registration = Registration(self)
-        return self._settle(partial(self._run_library, self._function(code, is_library=True)))
+        return self._settle(self._run_library, (self._function(code, is_library=True),))
 
     # --- a run ---------------------------------------------------------------------------
 
@@ -306,23 +313,29 @@ class Interpreter:
         return function
 
     def _run(
-        self, perform: Callable[..., Value], keys: Request, arguments: Request
+        self,
+        perform: Callable[..., Value],
+        first: tuple[Value, ...],
+        keys: Request,
+        arguments: Request,
     ) -> Ran | Long[Ran]:
         values = keys + arguments
-        if not self._has_room(values):
+        if not self._has_room_for(bytes_of(values), len(values) or 1):
             return _TOO_MUCH_MEMORY
         if len(values) > _VALUES_AT_ONCE:
             table = self._unlimited(self.make, values)
-            return self._excess or self._settle(partial(perform, len(keys), table))
-        return self._settle(partial(perform, len(keys), *values))
+            return self._excess or self._settle(perform, (*first, len(keys), table))
+        return self._settle(perform, (*first, len(keys), *values))
 
-    def _settle(self, perform: Callable[[], Value]) -> Ran | Long[Ran]:
+    def _settle(
+        self, perform: Callable[..., Value], values: tuple[Value, ...] = ()
+    ) -> Ran | Long[Ran]:
         """Let Lua perform something; return what came of it."""
         if self._clock is not None:
             self._looked_us = self._clock()
         try:
-            told = perform()
-            if told == _PAUSED:
+            told = perform(*values)
+            if isinstance(told, int) and told == _PAUSED:
                 return Long(self._rest())
             ran = self._excess or self._read(told)
         except (self._lupa.LuaMemoryError, LibraryError):  # the second one: of `items`
@@ -351,19 +364,19 @@ class Interpreter:
 
     def _read(self, told: Value) -> Ran:
         """What the prelude tells of a script that has ended."""
-        if told == _PLAIN:
+        if not isinstance(told, tuple):
+            assert told == _PLAIN, told
             return ()  # nothing comes behind it
-        assert isinstance(told, tuple), told
-        kind, *values = told
+        kind: int = told[0]
         self._copied_bytes = 0
         if kind == _PLAIN:
-            return to_array(self, values)
+            return to_array(self, list(told[1:]))
         if kind == _DONE:
-            (value,) = values
+            value = told[1]
             if type(value) is int:
                 return to_integer(value)
             return value if isinstance(value, bytes) else self._unlimited(to_reply, self, value)
-        text, line = values
+        _, text, line = told
         if text == b"ERR not enough memory":
             return _TOO_MUCH_MEMORY
         place = f" script: {self._name}, on {self._source_name}:{line}."
@@ -403,6 +416,8 @@ class Interpreter:
             b"OVER": _OVER,
             b"WAIT": _WAIT,
             b"MORE": _MORE,
+            b"ARRAY": _ARRAY,
+            b"STATUS": _STATUS,
         }
 
     def _call(self, *arguments: Value) -> Value:
@@ -417,10 +432,35 @@ class Interpreter:
             if isinstance(reply, Long) and self._caller.may_pause:
                 self._command = reply.steps
                 return None, _WAIT
-            reply = whole(reply)
+            if isinstance(reply, Long):
+                reply = finish(reply.steps)
         except BaseException as bug:  # noqa: BLE001 - it is raised again behind Lua
             return self._fail(bug)
-        return self._answer(reply)
+        return self._answer(reply) if self.is_logged else self._answer_shortly(reply)
+
+    def _answer_shortly(self, reply: Reply) -> Value:
+        """Like `_answer`, but the prelude makes the table of a small reply: lupa needs longer for that."""
+        steps = self._other_steps + self._caller.call_steps
+        if self._lua_steps + steps >= self._next_pause or self._sees_resp3:
+            return self._answer(reply)
+        value: Value
+        if reply is None:
+            value = False
+        elif isinstance(reply, int):
+            value = reply
+        elif reply is OK:
+            value = _OK
+        elif isinstance(reply, tuple) and len(reply) < _VALUES_AT_ONCE:
+            if not 0 <= flat_bytes(reply) <= _SMALL_BYTES:
+                return self._answer(reply)
+            self._look_for_alike(reply)
+            if self._excess is not None:
+                return self._exceed(self._excess)
+            value = (None, _ARRAY, *[False if member is None else member for member in reply])
+        else:
+            return self._answer(reply)
+        self._other_steps = steps
+        return value
 
     def _go_on_with_command(self) -> Value:
         """Take the next step of a command; return as `_call` does."""
@@ -478,14 +518,20 @@ class Interpreter:
             return reply
         if reply is None:
             return to_lua(self, reply, is_new=self._sees_resp3)  # takes no memory
-        value = self._unlimited(partial(to_lua, is_new=self._sees_resp3), self, reply)
+        value = self._unlimited(self._to_lua, reply)
         if not self._has_room(b""):
             self._excess = _TOO_MUCH_MEMORY
         return value
 
+    def _to_lua(self, reply: Reply) -> Value:
+        return to_lua(self, reply, is_new=self._sees_resp3)
+
     def _has_room(self, reply: Reply) -> bool:
         """Whether Lua has memory for at least the strings and places of a reply."""
         size_bytes, count = (len(reply), 1) if isinstance(reply, bytes) else measure(reply)
+        return self._has_room_for(size_bytes, count)
+
+    def _has_room_for(self, size_bytes: int, count: int) -> bool:
         needed = self._used_bytes() + size_bytes + _VALUE_BYTES * count
         return size_bytes <= _READ_BYTES_MAX and needed <= self._bytes_max
 
@@ -605,7 +651,7 @@ class Interpreter:
     ) -> Value:
         """Make a table; an empty one if the script has exceeded what it may use."""
         self._look_for_alike(values)
-        if not isinstance(values, (list, tuple)) and isinstance(values, Mapping):  # slow to test
+        if isinstance(values, dict):
             self._look_for_alike(values.values())
         made: Value = self._lua.table_from(values if self._excess is None else ())
         return made

@@ -111,7 +111,7 @@ _G.debug = false  -- lupa looks for this name at each call, and would have to ma
 -- Lua cannot leave a function of C, or a metamethod, and come back. A metamethod has no name here.
 local function may_pause()
   if running() ~= worker then return false end
-  for level = 3, 20 do
+  for level = 3, 21 do
     local place = getinfo(level, 'Snf')
     if place.func == work then return true end
     if place.what == 'C' or place.namewhat == '' then return false end
@@ -339,6 +339,28 @@ function redis.pcall(...)
   return reply
 end
 
+-- Faster ways for scripts whose steps need not be those of earlier releases.
+if add_guards then
+  local ARRAY, STATUS = python.ARRAY, python.STATUS
+
+  local function received(reply, order, ...)
+    if order == ARRAY then return {...} end
+    if order == STATUS then return {ok = reply} end
+    if order then reply = obey(order, reply) end
+    return reply
+  end
+
+  function redis.call(...)
+    local reply = received(sent(call, ...))
+    if type(reply) == 'table' and reply.err then error(reply, 0) end
+    return reply
+  end
+
+  function redis.pcall(...)
+    return (received(sent(call, ...)))
+  end
+end
+
 local function reply(field, text, ...)
   if type(text) ~= 'string' or select('#', ...) > 0 then
     return {err = 'ERR wrong number or type of arguments'}
@@ -509,6 +531,7 @@ end
 local function divided(key_count, ...)
   local all = ...
   if type(all) ~= 'table' then all = {...} end
+  if add_guards and #all <= many then return {unpack(all, 1, key_count)}, {unpack(all, key_count + 1)} end
   local keys, arguments = {}, {}
   for place = 1, key_count do keys[place] = all[place] end
   for place = key_count + 1, #all do arguments[place - key_count] = all[place] end

@@ -79,15 +79,22 @@ class Scripts:
         """
         if command.name == "script":
             return self._script(arguments)
-        return self._eval(number, arguments, stamp_ms, execute, is_logged=is_logged)
+        return self._eval(number, command, arguments, stamp_ms, execute, is_logged=is_logged)
 
     def _eval(
-        self, number: int, arguments: Request, stamp_ms: int, execute: Execute, *, is_logged: bool
+        self,
+        number: int,
+        command: Command,
+        arguments: Request,
+        stamp_ms: int,
+        execute: Execute,
+        *,
+        is_logged: bool,
     ) -> Reply | Long[Reply]:
         """EVAL | EVALSHA | EVAL_RO | EVALSHA_RO script keys [key ...] [argument ...]."""
-        name, script = arguments[0].upper(), arguments[1]
+        name, script = command.name, arguments[1]
         key_count = count_keys(arguments, errors.NOT_AN_INTEGER)
-        is_digest = name.startswith(b"EVALSHA")
+        is_digest = name.startswith("evalsha")
         digest = script.lower() if is_digest else _digest(script)
         source = self._sources.get(digest) if is_digest else script
         if source is None:
@@ -95,7 +102,7 @@ class Scripts:
         compiled, flags = _prepare(source)
         is_read = not is_logged and self._databases.script_record is None
         may_write = not is_read and (flags is None or b"no-writes" not in flags)
-        if name.endswith(b"_RO"):
+        if name.endswith("_ro"):
             may_write = False
         elif not is_read:
             self._sources.keep_for(_KEPT_MS, digest, source)

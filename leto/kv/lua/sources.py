@@ -35,10 +35,12 @@ class Sources:
     def keep_for(self, duration_ms: int, name: bytes, source: bytes) -> None:
         """Keep one for about so long from now, unless it is kept for longer."""
         keyspace = self._databases[self._number]
-        due_ms, until_ms = keyspace.due_ms(name), b"%d" % (keyspace.stamp_ms + duration_ms)
+        if self.is_kept_for(duration_ms, name):
+            return
+        until_ms = b"%d" % (keyspace.stamp_ms + duration_ms)
         if self.get(name) is None:
             self._do((b"SET", name, source, b"PXAT", until_ms))
-        elif due_ms is not None and due_ms - keyspace.stamp_ms <= duration_ms // 2:
+        else:
             self._do((b"PEXPIREAT", name, until_ms))
 
     def is_kept_for(self, duration_ms: int, name: bytes) -> bool:

@@ -44,6 +44,14 @@ def let_go(databases: FrozenDatabases) -> None:
         keys.let_go()
 
 
+def bytes_of(request: Request) -> int:
+    """How many bytes the words of a request have."""
+    size_bytes = 0
+    for word in request:  # compiled, this is several times as fast as `sum`
+        size_bytes += len(word)
+    return size_bytes
+
+
 class ScriptRecord:
     """What a script on a fork has done: plain commands that change the same again."""
 
@@ -66,7 +74,7 @@ class ScriptRecord:
 
     def has_room(self, request: Request) -> bool:
         """Whether a command fits in the entry. If not, the script has needed too much."""
-        if sum(map(len, request)) > self._bytes_left:
+        if bytes_of(request) > self._bytes_left:
             self.exceed(NO_ROOM)
         return not self.excess
 
@@ -81,7 +89,7 @@ class ScriptRecord:
             if self._deleted:
                 self._add_deleted()
             self._requests.append(in_database(number, request))
-        self._bytes_left -= sum(map(len, request))
+        self._bytes_left -= bytes_of(request)
         if self._bytes_left < 0:
             self.exceed(NO_ROOM)
 

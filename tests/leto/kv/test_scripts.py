@@ -272,6 +272,23 @@ def test_a_machine_keeps_its_lua():
     assert leader.machine._sandbox._kept is kept
 
 
+@pytest.mark.parametrize("count", [0, 1, 99, 100, 101])
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_script_sees_short_and_long_replies_alike(leader, protocol, count):
+    script = """
+        redis.setresp(ARGV[1] + 0)
+        for place = 2, #ARGV do redis.call('RPUSH', 'list', ARGV[place]) end
+        local missing = redis.pcall('MGET', 'none', 'list')
+        return {redis.call('SET', 'a', 1).ok, redis.call('LRANGE', 'list', 0, -1),
+                tostring(redis.call('GET', 'none')), tostring(missing[1]), select('#', redis.pcall('KEYS', '*'))}"""
+    members = tuple([b"%d" % number for number in range(count)])
+
+    answer = leader.eval(script, str(protocol), *members)
+
+    null = b"false" if protocol == 2 else b"nil"
+    assert (b"OK", members, null, null, 1) == answer
+
+
 def test_a_script_can_be_read_again(leader):
     digest = leader.do("SCRIPT", "LOAD", "return 1")
 

@@ -89,40 +89,42 @@ def _packing(lua: Tables) -> Library:
     return {b"pack": pack}
 
 
-def _unpacking(lua: Tables) -> Library:
-    def decode(data: bytes, at: int) -> tuple[Value, int]:
-        lua.spend()
-        if at >= len(data):
+def _decode(lua: Tables, data: bytes, at: int) -> tuple[Value, int]:
+    """Read the value that starts at a place; also return where the next value starts."""
+    lua.spend()
+    if at >= len(data):
+        raise ValueError("Missing bytes in input.")
+    mark, at = data[at], at + 1
+    if 0xA0 <= mark < 0xC0 and (end := at + mark - 0xA0) <= len(data):
+        return data[at:end], end  # a short string, as most values are
+    if mark in _CONSTANTS:
+        return _CONSTANTS[mark], at
+    if mark < 0x80 or mark >= 0xE0:
+        return mark if mark < 0x80 else mark - 256, at
+    if mark in _NUMBERS:
+        (number,) = struct.unpack_from(_NUMBERS[mark], data, at)
+        if isinstance(number, int) and number > INTEGER_MAX:
+            number = too_large(lua, number) - 2**64  # as Redis reads it
+        return number, at + struct.calcsize(_NUMBERS[mark])
+    size, at = _read_size(mark, data, at)
+    if 0xA0 <= mark < 0xDC:
+        if at + size > len(data):
             raise ValueError("Missing bytes in input.")
-        mark, at = data[at], at + 1
-        if 0xA0 <= mark < 0xC0 and (end := at + mark - 0xA0) <= len(data):
-            return data[at:end], end  # a short string, as most values are
-        if mark in _CONSTANTS:
-            return _CONSTANTS[mark], at
-        if mark < 0x80 or mark >= 0xE0:
-            return mark if mark < 0x80 else mark - 256, at
-        if mark in _NUMBERS:
-            (number,) = struct.unpack_from(_NUMBERS[mark], data, at)
-            if isinstance(number, int) and number > INTEGER_MAX:
-                number = too_large(lua, number) - 2**64  # as Redis reads it
-            return number, at + struct.calcsize(_NUMBERS[mark])
-        size, at = _read_size(mark, data, at)
-        if 0xA0 <= mark < 0xDC:
-            if at + size > len(data):
-                raise ValueError("Missing bytes in input.")
-            return data[at : at + size], at + size
-        is_map = mark < 0x90 or mark >= 0xDE
-        parts: list[Value] = []
-        for _ in range(size * 2 if is_map else size):
-            part, at = decode(data, at)
-            parts.append(part)
-        if not is_map:
-            return lua.make(parts), at
-        for key in parts[::2]:
-            if key is None or key != key:  # noqa: PLR0124 - NaN
-                raise LibraryError(f"ERR table index is {'nil' if key is None else 'NaN'}")
-        return lua.make(dict(zip(parts[::2], parts[1::2], strict=True))), at
+        return data[at : at + size], at + size
+    is_map = mark < 0x90 or mark >= 0xDE
+    parts: list[Value] = []
+    for _ in range(size * 2 if is_map else size):
+        part, at = _decode(lua, data, at)
+        parts.append(part)
+    if not is_map:
+        return lua.make(parts), at
+    for key in parts[::2]:
+        if key is None or key != key:  # noqa: PLR0124 - NaN
+            raise LibraryError(f"ERR table index is {'nil' if key is None else 'NaN'}")
+    return lua.make(dict(zip(parts[::2], parts[1::2], strict=True))), at
 
+
+def _unpacking(lua: Tables) -> Library:
     def unpack(
         data: Value, limit: Value = _UNLIMITED, offset: Value = 0
     ) -> tuple[int, list[Value]]:
@@ -138,7 +140,7 @@ def _unpacking(lua: Tables) -> Library:
             limit = limit or _UNLIMITED
         values: list[Value] = []
         while offset < len(data) and len(values) < limit:
-            value, offset = decode(data, offset)
+            value, offset = _decode(lua, data, offset)
             values.append(value)
         return offset if offset < len(data) else -1, values
 
