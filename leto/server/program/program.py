@@ -96,7 +96,8 @@ class Program:
         Raises:
             TypeError: the command is not bytes.
         """
-        body = encode_requests([(command,)])  # now, so that an error is raised here
+        # Now, so that the caller gets the error; `%b` names the wrong type.
+        body = encode_requests([(b"%b" % (command,),)])
         self.asked.append(lambda _node: self._propose(command, body, answered))
 
     def read(self, policy: ReadPolicy, readable: Callable[[Readable | NotDone], None]) -> None:
