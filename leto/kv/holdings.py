@@ -214,6 +214,11 @@ class Holdings:
         """Say which awaited keys have changed since the last call."""
         return self._databases.take_changed()
 
+    @property
+    def is_restoring(self) -> bool:
+        """Whether the machine holds only a part of a snapshot."""
+        return self._restoring is not None
+
     def type_of(self, number: int, key: bytes) -> Simple:
         """What TYPE says of a key."""
         return keys.type_of(self._databases[number].get(key))

@@ -32,7 +32,14 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.groups.groups import Groups
 from leto.server.host.timers import Alarm, Timers
 from leto.server.log.batches import FOR_EVER, Batches
-from leto.server.log.errors import UNKNOWN, may_be_asked_again
+from leto.server.log.errors import (
+    DISK_FULL,
+    DISK_FULL_HERE,
+    DISKS_FULL,
+    NO_READ,
+    UNKNOWN,
+    may_be_asked_again,
+)
 from leto.server.log.slots import BlockedSlot, NoClient, WriteSlot
 
 UNBLOCKED: Final = ErrorReply("UNBLOCKED client unblocked via CLIENT UNBLOCK")
@@ -300,8 +307,19 @@ class Waiting:
         due_ms = [(key, self._machine.due_ms_of(waiter.number, key)) for key in keys]
         waiter.due_ms = {key: due for key, due in due_ms if due is not None}
         slot = Attempt(waiter, in_database(waiter.number, waiter.blocking.attempt(keys)))
-        slot.then = lambda found: self._tried(waiter, found)
+        slot.then = partial(self._attempted, waiter, slot.requests[0])
         self._propose(slot)
+
+    def _attempted(self, waiter: Waiter, request: Request, found: Reply) -> Reply:
+        """A full disk refuses no read: such an attempt is made again, without the log."""
+        if waiter.blocking.only_reads and found in (DISK_FULL, DISKS_FULL, DISK_FULL_HERE):
+            self._when_recent(partial(self._read, waiter, request))
+            return found
+        return self._tried(waiter, found)
+
+    def _read(self, waiter: Waiter, request: Request) -> None:
+        machine = self._machine
+        self._tried(waiter, NO_READ if machine.is_restoring else machine.read(request, 0))
 
     def _tried(self, waiter: Waiter, found: Reply) -> Reply:
         """An attempt has taken an element, found nothing, or failed."""

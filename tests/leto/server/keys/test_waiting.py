@@ -7,7 +7,7 @@ from leto.resp import OK, ErrorReply
 from leto.server import Limits, WriteMode
 from leto.server.keys.waiting import LEADS_NO_MORE, UNBLOCKED, Waiting
 from leto.server.log import errors
-from leto.server.world import InputEnded
+from leto.server.world import DiskRoomMeasured, InputEnded
 
 
 @pytest.fixture
@@ -64,6 +64,18 @@ def test_clients_of_several_keys_are_served_from_the_one_that_was_filled_first(c
 
     taken = [(b"a", (b"1",)), (b"a", (b"2", b"3")), (b"b", (b"4", b"5"))]
     assert taken == [client.received()[0] for client in waiting]
+
+
+def test_a_stream_is_read_while_the_disk_takes_no_entry(world):
+    machine = world.founded()
+    client = world.client(machine)
+    assert b"1-1" == client.ask("XADD s 1-1 f v")
+    machine.tell(DiskRoomMeasured(0))
+
+    client.send("XREAD BLOCK 100 STREAMS s 0", "XREAD BLOCK 100 STREAMS s 1-1")
+    world.run(200)
+
+    assert [((b"s", ((b"1-1", (b"f", b"v")),)),), None] == client.received()
 
 
 def test_all_who_read_a_stream_get_its_new_entries(clients):
