@@ -58,6 +58,7 @@ from leto.server.keys.long_writes import LongWrites
 from leto.server.keys.through_leader import ThroughLeader
 from leto.server.keys.waiting import Waiting
 from leto.server.log import errors
+from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.log import Log
 from leto.server.log.slots import NoClient, ReadSlot, Slot, Then, WriteSlot
 from leto.server.settings import ReadMode
@@ -95,17 +96,19 @@ _NOT_INSIDE: Final = ErrorReply("ERR Command not allowed inside a transaction")
 class _Doubt(Slot):
     """Takes the place of a request that will be served again: a slot without a reply."""
 
-    __slots__ = ("_client",)
+    __slots__ = ("_client", "_deadlines")
 
-    def __init__(self, client: ClientConnection, since: Micros) -> None:
+    def __init__(self, client: ClientConnection, since: Micros, deadlines: ReplyDeadlines) -> None:
         super().__init__(client, [], since)
         self._client = client
+        self._deadlines = deadlines
 
     def end(self) -> None:
         """Serve the request again, unless the client has disconnected."""
         if self.encoded is None:
             self.fill(())
             self._client.go_on_serving()
+            self._deadlines.count_from(self.since, self._client)
 
     def refuse(self, _error: ErrorReply) -> None:
         """The wait took too long: serve the request by the rules that this node has."""
@@ -270,7 +273,7 @@ class Router(Commands):
     def _serve_when_recent(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Serve these requests once this node knows the newest users and settings."""
         connection.doubted = requests[0]
-        doubt = _Doubt(connection, self._turn.now)
+        doubt = _Doubt(connection, self._turn.now, self._deadlines)
         connection.owe(doubt)
         self._deadlines.owe(doubt)
         connection.stop_serving()

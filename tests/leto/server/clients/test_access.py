@@ -244,6 +244,19 @@ def test_what_is_refused_is_refused_once_and_what_stands_behind_it_is_done(world
     assert 1 == str(monitor.received()).count('"SET"')
 
 
+def test_the_wait_for_newer_rules_counts_towards_the_time_of_the_answer(world):
+    leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
+    client = world.client(follower)
+    follower.holds_disk = True
+    assert OK == world.client(leader).ask("SET a b")
+
+    client.send("AUTH bob wrong", "GET a")
+    world.run(4_100)
+
+    wrong, late = client.received()
+    assert ["WRONGPASS", "CLUSTERDOWN"] == [one.message.split()[0] for one in (wrong, late)]
+
+
 def test_without_a_leader_a_node_refuses_by_the_rules_that_it_has(world):
     leader, follower, other = world.cluster()
     leader.kill()
