@@ -117,7 +117,10 @@ class Transactions:
             connection.reply(_ABORTED)
             return
         objection = self._objections.to_growth()
-        if objection is not None and any(may_grow(request) for _, request in queue.commands):
+        if objection is not None and any(
+            self._router.kind_of(connection, command, request) is Kind.WRITE and may_grow(request)
+            for command, request in queue.commands
+        ):
             connection.reply(errors.aborted(objection))
             return
         commands = checked_again(connection, queue.commands)

@@ -170,3 +170,14 @@ def test_a_client_that_leaves_while_its_long_exec_is_written_is_forgotten(world,
     client.hang_up()
 
     assert PONG == world.client(machine).ask("PING")
+
+
+def test_a_transaction_that_only_reads_is_done_when_memory_is_full(world):
+    client = world.client(world.founded())
+    assert 1 == client.ask("RPUSH list 7")
+    assert OK == client.ask("CONFIG SET maxmemory 1")
+
+    client.send("MULTI", "SORT list", "EXEC")
+    world.run(100)
+
+    assert ((b"7",),) == client.received()[-1]
