@@ -287,7 +287,9 @@ class Proposer:
         """The core has refused the entry, so nothing of it was done."""
         # The next leader may take the batch.
         is_passing = refusal in _PASSING and self._objections.forwards
-        code = RefusalCode.GROWTH if refusal in _FULL else RefusalCode.LATER
+        code = RefusalCode.LATER
+        if refusal in _FULL:  # after GROWTH, the sender at once repeats the writes that do not grow
+            code = RefusalCode.GROWTH if draft.may_grow else RefusalCode.FINAL
         self._give_back(draft, errors.of_refusal(refusal), code, is_passing=is_passing)
 
     def _give_back(

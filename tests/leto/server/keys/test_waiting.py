@@ -66,11 +66,12 @@ def test_clients_of_several_keys_are_served_from_the_one_that_was_filled_first(c
     assert taken == [client.received()[0] for client in waiting]
 
 
-def test_a_stream_is_read_while_the_disk_takes_no_entry(world):
-    machine = world.founded()
-    client = world.client(machine)
+@pytest.mark.parametrize("asked", [0, 1], ids=["leader", "follower"])
+def test_a_stream_is_read_while_the_leaders_disk_takes_no_entry(asked, world):
+    machines = world.cluster(writes=WriteMode.FORWARD)
+    client = world.client(machines[asked])
     assert b"1-1" == client.ask("XADD s 1-1 f v")
-    machine.tell(DiskRoomMeasured(0))
+    machines[0].tell(DiskRoomMeasured(0))
 
     client.send("XREAD BLOCK 100 STREAMS s 0", "XREAD BLOCK 100 STREAMS s 1-1")
     world.run(200)

@@ -4,7 +4,7 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import WriteMode
-from leto.server.world import Transmit
+from leto.server.world import DiskRoomMeasured, Transmit
 from leto.wire import ForwardedBatch, FrameReader, decode
 
 UNKNOWN = ErrorReply("UNKNOWN the write may still be applied")
@@ -155,3 +155,12 @@ def test_a_batch_that_the_leader_has_taken_is_done_though_it_is_withdrawn(world,
     world.run(3_000)
 
     assert 2 == client.ask("INCR n")
+
+
+def test_a_deletion_is_not_repeated_while_the_leader_has_no_room_at_all(world):
+    leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
+    client = world.client(follower)
+    assert OK == client.ask("SET a b")
+    leader.tell(DiskRoomMeasured(0))
+
+    assert client.ask("DEL a", within_ms=100).message.startswith("MISCONF the leader's disk")
