@@ -14,7 +14,7 @@ import attrs
 from leto.raft.actions import RoleName
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry, Payload, SnapshotMark
-from leto.raft.status import Status
+from leto.raft.status import FollowerStatus, Status
 from leto.raft.traces import NameOf
 from leto.raft.types import Index, Micros, NodeId, Term
 from leto_sim.result import Evidence, RunResult, TraceLine, Violation
@@ -134,11 +134,7 @@ def describe_node(machine: "MachineNow", name_of: NameOf) -> Sequence[str]:
         f"durable index  {status.durable_index}, {status.writes_outstanding} writes outstanding",
         f"snapshot       {_snapshot(status.snapshot)}",
         f"configuration  from {status.configuration_index}: {_configuration(status.configuration)}",
-        *(
-            f"  {name_of(follower.node_id):<12} {follower.mode.value},"
-            f" match {follower.match_index}, next {follower.next_index}"
-            for follower in status.followers
-        ),
+        *(f"  {_follower(follower, name_of)}" for follower in status.followers),
         f"log            after {memory.before_log}, {len(memory.entries)} entries",
         *(
             f"  {entry.id!s:<12} {_fate(entry, status):<11} {_payload(entry.payload)}"
@@ -160,15 +156,21 @@ def describe_standstill(machines: Iterable["MachineNow"], name_of: NameOf) -> st
 
 def _waits_for(status: Status, name_of: NameOf) -> str:
     last = status.last_log.index
-    mute = [member.name for member in status.configuration.members if not member.is_voter]
-    told = f"leads term {status.current_term}, and has applied all {last} entries"
-    if status.commit_index < last:
-        others = [f"{name_of(one.node_id)} has {one.match_index}" for one in status.followers]
-        told = f"leads term {status.current_term}, and waits for others to store entry {last}"
-        told += f" ({', '.join(others)}, itself {status.durable_index})"
-    elif status.last_applied < last:
-        told = f"leads term {status.current_term}, and has applied {status.last_applied} of {last}"
-    return told + (f"; {', '.join(mute)} without a vote" if mute else "")
+    done = f"stored {status.durable_index}, committed {status.commit_index}"
+    told = [
+        f"leads term {status.current_term}, and has {done} and applied {status.last_applied} of {last}",
+        f"members since entry {status.configuration_index}: {_configuration(status.configuration)}",
+    ]
+    if behind := [_follower(one, name_of) for one in status.followers if one.match_index < last]:
+        told += (*behind, f"the leader's snapshot: {_snapshot(status.snapshot)}")
+    return "; ".join(told)
+
+
+def _follower(one: FollowerStatus, name_of: NameOf) -> str:
+    place = (
+        f"{name_of(one.node_id)} {one.mode.value}, match {one.match_index}, next {one.next_index}"
+    )
+    return f"{place}, {one.appends_in_flight} messages and {one.bytes_in_flight} bytes in flight"
 
 
 def _name(node_id: NodeId | None, name_of: NameOf) -> str:

@@ -75,6 +75,7 @@ class Requests:
     _nodes: "Mapping[NodeId, Observed]"
     _may_be_old: Collection[ReadPolicy]
     open_requests: dict[RequestId, Open] = attrs.Factory(dict)
+    refusals: dict[NodeId, str] = attrs.Factory(dict)  # the last one of each node, for reports
     _proposed: dict[bytes, EntryId | None] = attrs.Factory(dict)  # and where it was applied
     _refused: set[bytes] = attrs.Factory(set)
     _count: int = 0  # of requests: the time that counts here
@@ -107,6 +108,8 @@ class Requests:
         request, outcome = self.open_requests.pop(answer.request_id, None), answer.outcome
         if request is None or request.node_id != node.node_id:
             raise violated(ONE_ANSWER, node, f"gives {answer}, which no client waits for")
+        if type(outcome) is Refused:
+            self.refusals[node.node_id] = f"{type(request.event).__name__}: {outcome.refusal.name}"
         if type(outcome) is Committed:
             self._check_committed(node, request, outcome.id)
         elif type(outcome) is Refused and request.data is not None:

@@ -23,7 +23,7 @@ from leto.raft.configuration import (
     MemberRole,
     RemoveMember,
 )
-from leto.raft.events import ChangeRequested, ConfigurationForced
+from leto.raft.events import ChangeRequested, ConfigurationForced, ReadRequested
 from leto.raft.leases import LEASE_MAX_US
 from leto.raft.types import Micros, NodeId
 from leto_sim.checkers.situations import Situation
@@ -34,6 +34,7 @@ from leto_sim.node_level.faults import Reshape
 from leto_sim.result import PropertyViolated
 
 IMPOSSIBLE_REFUSED: Final = "what cannot be is refused"
+AS_ORDERED: Final = "a learner gets a vote only when the operator orders it"
 VOTERS_MIN: Final = 3  # there are again after a quorum was lost
 _ROUNDS_AFTER_REMOVAL: Final = 10  # a removed node runs on, and might disturb (§4.2.3)
 
@@ -52,6 +53,7 @@ class NodeOperator(Operator[Host]):
         self._asked: Changes = ()  # not answered yet
         self._orders_open = 0  # to go on without a quorum
         self._moves = 0
+        self._learners: list[Member] = []  # to which the last changes give no vote
         cluster.on_refusal = self._replace_corrupt
         cluster.scheduler.after(self._round_us, self._make_round)
 
@@ -121,6 +123,9 @@ class NodeOperator(Operator[Host]):
             changes.append(self._new_member(role))
         if changes:
             self._queue.append(tuple(changes))
+            named = {one.node_id for one in changes if isinstance(one, ChangeRole)}
+            others = [one for one in settled.members if one.node_id not in named]
+            self._learners = [one for one in others if one.role is MemberRole.LEARNER]
 
     def blunder(self, impossible: Impossible) -> None:
         """Ask the leader for invalid changes of members, and check that the leader refuses each."""
@@ -199,15 +204,20 @@ class NodeOperator(Operator[Host]):
         is_left = leader.status.is_ready and not committed.is_joint
         if is_left and all(_shows(committed, change) for change in changes):
             self._queue.popleft()
-            self._finish(changes)
+            self._finish(changes, committed)
         elif not self._asked:
             request_id, self._asked = self._cluster.new_request_id(), changes
             leader.request(ChangeRequested(request_id, changes), {request_id: self._answered})
+            read_id = self._cluster.new_request_id()  # a change is brief: few clients would meet it
+            leader.request(ReadRequested(read_id), {read_id: lambda _: None})
 
     def _answered(self, _: Outcome | None) -> None:
         self._asked = ()
 
-    def _finish(self, changes: Changes) -> None:
+    def _finish(self, changes: Changes, committed: Configuration) -> None:
+        while self._learners:
+            if committed.is_voter((learner := self._learners.pop()).node_id):
+                raise PropertyViolated(AS_ORDERED, f"{learner.name} has a vote after {changes}")
         self._replacements = min(self._replacements, len(self._queue))
         for change in changes:
             if isinstance(change, RemoveMember):
@@ -229,7 +239,7 @@ class NodeOperator(Operator[Host]):
 
     def _give_up(self, node_id: NodeId) -> None:
         self._queue.clear()  # it is about members that may be gone
-        self._replacements = 0
+        self._replacements, self._learners = 0, []
         host = self._cluster.host_of(node_id)
         assert host is not None, "every node has a host"
         self._cluster.retire(host)

@@ -311,7 +311,8 @@ class MachineWork:
         self._later(partial(self._keep_snapshot, order.last_included, content), self._snapshot_us)
 
     def read_chunk(self, order: act.ReadSnapshotChunk) -> None:
-        self._later(partial(self._read_chunk, order))
+        is_slow = order.transfer % 2 and not order.offset  # the file is not in the cache
+        self._later(partial(self._read_chunk, order), self._snapshot_us if is_slow else 0)
 
     def read_entries(self, order: act.ReadEntries) -> None:
         self._later(partial(self._read_entries, order))

@@ -14,6 +14,7 @@ from leto_sim import clients
 from leto_sim.checkers.memory import Rest, check_at_work, rest_of
 from leto_sim.checkers.stability import Stability, has_converged
 from leto_sim.clients import OpenRequest
+from leto_sim.faults import LEADER, Reshape
 from leto_sim.habits import Habits
 from leto_sim.levels import Level
 from leto_sim.node_level.cluster import Cluster
@@ -163,6 +164,16 @@ class NodeLevelRun(WorkloadRun):
         proposed = ledger.last.index if leader is None else leader.status.last_log.index
         self.run_until(lambda: ledger.last.index > proposed, "nothing is committed")
 
+    def _work_on(self) -> None:
+        """Where members have changed, each leader now removes itself, while other members move."""
+        faults, operator = [one.fault for one in self.cluster.scenario.plan], self.operator
+        has_changed = any(isinstance(one, Reshape) for one in faults)
+        for number in range(len(self.cluster.alive) * has_changed):
+            self.run_until(
+                lambda: operator.is_idle and bool(operator.settled), "members do not settle"
+            )
+            self.nemesis.perform(Reshape(0, 0, (LEADER,), (), (), moving=(number,)))
+
     def _prove_healthy(self) -> None:
         self.cluster.network.weather = CALM
         scenario = self.cluster.scenario
@@ -179,7 +190,10 @@ class NodeLevelRun(WorkloadRun):
         )
 
     def _hold_ups(self) -> Iterable[str]:
-        return map(str, [*self.cluster.panel.requests.open_requests.values()][:1])
+        requests, leader = self.cluster.panel.requests, self.cluster.leader
+        yield from map(str, [*requests.open_requests.values()][:1])
+        if leader is not None and leader.node_id in requests.refusals:
+            yield f"the leader has last refused {requests.refusals[leader.node_id]}"
 
     def _rest(self) -> Rest:
         return rest_of(lambda: self.cluster.alive)
