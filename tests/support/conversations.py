@@ -1,14 +1,14 @@
 """Has conversations with a redis-server by chance, and keeps those that show most of Leto.
 
-`python -m tests.support.conversations` writes what simulated clients will hold nodes against. Redis 7.0
-answers; where Leto follows a later one, and answers otherwise, the conversation is left out.
+`python -m tests.support.conversations` writes what simulated clients will hold nodes against. Redis 8
+answers (`make servers`). A conversation is left out if Leto answers otherwise.
 """
 
 import json
-import subprocess
 import sys
 import time
 from bisect import insort
+from itertools import count
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -16,26 +16,26 @@ from tempfile import TemporaryDirectory
 import attrs
 
 import leto.kv
-from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, has_to_wait, level_of
+from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, has_to_wait
 from leto.kv.commands.key_places import keys_with_access
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL
 from leto.log_words import COMMAND_LEVEL, LEVEL, internal
 from leto.resp import RESP2, ErrorReply, Simple, encode_reply, read_reply
 from leto_sim.server_level.applications import conversations
 from leto_sim.server_level.applications.conversations import ANY, KEYS, Step
 from leto_sim.server_level.applications.grammar import Words, forms
-from tests.support.redis_agreement import connected, execute
+from tests.support.redis_agreement import Redis, execute, serving
+from tests.support.redis_source import program_of
 
-DRAWN = 2000
+DRAWN = 2400
 SHOWN_LEAST = 4  # new ones
 ASKED_FOR_CHANCE = 200  # times: it may well take the same one of 25 again
 # Of what a conversation is about; keys of any type are used besides.
 SUBJECTS = (
     *("string bitmap", "string", "hash", "list", "set", "sorted-set", "stream", "geo"),
     *("bitmap", "set sorted-set", "list set sorted-set", "hyperloglog", "scripting"),
+    *("hash", "hash", "hash string"),  # fields expire in many ways
 )
-# Redis 7.0 knows these commands, but not all of today's options.
-GROUPS = {command.name: command.group for command in COMMANDS if command.since < "7.1"}
+GROUPS = {command.name: command.group for command in COMMANDS}
 # Chance answers these, or another database, or a node of its own.
 LEFT_OUT = frozenset(
     [
@@ -79,6 +79,7 @@ FILLING = {
 }
 READING = """redis.call('XGROUP', 'CREATE', KEYS[1], 'g1', 0)
 return redis.call('XREADGROUP', 'GROUP', 'g1', 'ann', 'COUNT', 5, 'STREAMS', KEYS[1], '>')"""
+FIELDS = (b"FIELDS", b"4", b"f", b"g", b"h", b"n")  # all that the grammar knows
 FILLED = 0.5  # the share of conversations
 FEW = 0.6  # the same, of those with few kinds of commands
 TIDYING = (
@@ -109,6 +110,8 @@ class LastingWords(Words):
         self._drawn |= {
             "seconds": lambda: rng.choice((b"100000000", b"200000000", b"300000000", b"0")),
             "ms": lambda: rng.choice((b"100000000000", b"200000000000", b"300000000000")),
+            "second": lambda: rng.choice((b"20000000000", b"20000000009", b"1")),
+            "instant": lambda: rng.choice((b"20000000000000", b"20000000009000", b"1")),
             "timeout": lambda: b"0.01",
             "script": lambda: rng.choice(SCRIPTS),
         }
@@ -118,6 +121,8 @@ class LastingWords(Words):
         for at, word in enumerate(words[:-1]):
             if word in {b"BLOCK", b"IDLE"}:
                 words[at + 1] = b"0" if form.name == "xpending" else b"1"
+        if form.name == "restore":
+            words[2:3] = [self._rng.choice((b"0", b"100000000000"))]
         if form.name in {"xclaim", "xautoclaim"}:
             words[4:5] = [b"0"]
         return tuple(words)
@@ -135,14 +140,13 @@ def draw(rng, dumps):
         for _ in range(rng.randint(15, 40))
     ]
     if rng.random() < FILLED and subject[0] in FILLING:
-        name, count, call = FILLING[subject[0]]
-        script = f"for i = 1, {count} do redis.call({call}) end {READING * (name == 'stream1')}"
+        name, size, call = FILLING[subject[0]]
+        script = f"for i = 1, {size} do redis.call({call}) end {READING * (name == 'stream1')}"
         requests.insert(0, (b"EVAL", script.encode(), b"1", KEYS + name.encode()))
-    return [
-        one
-        for one in requests
-        if has_own_keys(one) and not one[-1].endswith(b"*") and level_of(one) < NEWEST_OPTIONS_LEVEL
-    ]
+    if rng.random() < FILLED and subject[0] == "hash":
+        fields = b"FIELDS 3 f 1 g 2.5 n 7".split()
+        requests.insert(0, (b"HSETEX", KEYS + b"hash2", b"EX", b"100000000", *fields))
+    return [one for one in requests if has_own_keys(one) and not one[-1].endswith(b"*")]
 
 
 def shape(request, reply):
@@ -192,7 +196,8 @@ def _content(redis, key):
         case "set":
             return sorted(redis.call(b"SMEMBERS", key))
         case "hash":
-            return sorted(zip(*[iter(redis.call(b"HGETALL", key))] * 2, strict=True))
+            pairs = sorted(zip(*[iter(redis.call(b"HGETALL", key))] * 2, strict=True))
+            return pairs, redis.call(b"HPEXPIRETIME", key, *FIELDS)
         case "list":
             return redis.call(b"LRANGE", key, b"0", b"-1")
         case "zset":
@@ -215,15 +220,26 @@ def ask_all(redis, requests, rng):
         touches = held(redis, keys) != before and not is_tidied
         if touches or reply not in NOTHING or rng.random() < NOTHING_KEPT:
             steps.append(Step(request, reply, touches))
-        for (due, _), key in zip(before, keys, strict=True):
-            if touches and key in request and due > 0:
-                steps.append(Step((b"TTL", key), redis.call(b"TTL", key)))
+        is_write = not Step(request, reply).is_read and (touches or reply not in NOTHING)
+        for was, key in zip(before, keys, strict=True):
+            if is_write and key in request and not isinstance(reply, ErrorReply):
+                steps += [Step(look, redis.call(*look)) for look in _looks_after(redis, key, *was)]
     looks = [(b"EXISTS", *keys)]
     for key in keys:
         if (kind := redis.call(b"TYPE", key).text) in LOOKS:
             look, *words = LOOKS[kind]
             looks += [(look, key, *words), (b"TTL", key)]
     return steps + [Step(look, redis.call(*look)) for look in looks]
+
+
+def _looks_after(redis, key, due, content):
+    """What shows the effects of a write that its reply does not show."""
+    if due > 0:
+        yield b"TTL", key
+    if isinstance(content, tuple) and any(isinstance(one, int) and one > 0 for one in content[-1]):
+        yield b"HTTL", key, *FIELDS
+    if content is None and not redis.call(b"EXISTS", key):
+        yield b"TYPE", key
 
 
 def settle(redis, steps):
@@ -253,7 +269,9 @@ class Machine:
         self._machine.apply(internal(LEVEL, b"%d" % COMMAND_LEVEL), 0)
 
     def has_expiring(self, keys):
-        return any(self._machine.due_ms_of(0, key) is not None for key in keys)
+        times = [self.answer((b"HTTL", key, *FIELDS)) for key in keys]
+        of_fields = any(isinstance(one, tuple) and max(one) > 0 for one in times)
+        return of_fields or any(self._machine.due_ms_of(0, key) is not None for key in keys)
 
     def answer(self, request):
         reply = execute(self._machine, request, self._now_ms())
@@ -276,9 +294,10 @@ def lines_of(steps):
         return line if file.startswith(folder) else None
 
     began_ms = int(time.time() * 1000)
-    at_once = Machine(lambda: began_ms)
-    if not all(step.accepts(at_once.answer(step.request)) for step in steps):
-        return None  # it depends on how fast it is said
+    for pause_ms in (0, 100_000):
+        paced = Machine(count(began_ms, pause_ms).__next__)
+        if not all(step.accepts(paced.answer(step.request)) for step in steps):
+            return None  # the answers depend on how fast the requests come
     machine = Machine()
     is_filled = steps[0].request[1].startswith(b"for ")
     sys.settrace(trace)
@@ -334,30 +353,18 @@ def _text(reply):
 
 def main():
     rng, drawn = Random(1), []
-    with TemporaryDirectory() as folder:
-        path = Path(folder) / "socket"
-        words = (
-            "--port",
-            "0",
-            "--unixsocket",
-            str(path),
-            "--save",
-            "",
-            "--appendonly",
-            "no",
-            "--hz",
-            "500",
-        )
-        with subprocess.Popen(["redis-server", *words], stdout=subprocess.DEVNULL) as server:
-            redis = connected(path, server, RESP2)
-            dumps = list(dumped(redis))
-            for _ in range(DRAWN):
-                steps = settle(redis, ask_all(redis, draw(rng, dumps), rng))
-                told = conversations.read(write(steps), b"0:1:")  # as clients will ask
-                if found := lines_of(told):
-                    drawn.append((steps, found))
-            redis.close()
-            server.terminate()
+    with (
+        TemporaryDirectory() as folder,
+        serving(program_of("redis-server=8"), Path(folder)) as path,
+    ):
+        redis = Redis(path, RESP2)
+        dumps = list(dumped(redis))
+        for _ in range(DRAWN):
+            steps = settle(redis, ask_all(redis, draw(rng, dumps), rng))
+            told = conversations.read(write(steps), b"0:1:")  # as clients will ask
+            if found := lines_of(told):
+                drawn.append((steps, found))
+        redis.close()
     chosen = list(choose(drawn))
     kept = f"{len(chosen)} are kept, {sum(map(len, chosen))} steps"
     sys.stdout.write(f"{len(drawn)} of {DRAWN} agree, {kept}\n")

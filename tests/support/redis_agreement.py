@@ -26,13 +26,17 @@ from leto.resp import (
     encode_reply,
     encode_request,
 )
-from leto_sim.server_level.applications.conversations import NEWER_FIELDS
 from tests.support.redis_source import program_of
 
 CLOCK_SLACK_MS = 2_000  # between reading the clock and Redis's reading it, on a busy machine
 UNORDERED = frozenset(
     b"KEYS HGETALL HKEYS HVALS HRANDFIELD SMEMBERS SRANDMEMBER SPOP SINTER SUNION SDIFF"
     b" ZRANDMEMBER".split()
+)
+# XINFO of Redis 7.0 does not have these fields.
+NEWER_FIELDS = frozenset(
+    b"idmp-duration idmp-maxsize pids-tracked iids-tracked iids-added iids-duplicates"
+    b" nacked-count".split()
 )
 TIMED = frozenset(b"TTL PTTL EXPIRETIME PEXPIRETIME HTTL HPTTL HEXPIRETIME HPEXPIRETIME".split())
 

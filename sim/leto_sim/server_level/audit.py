@@ -12,7 +12,7 @@ from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.workers import WOKEN
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.history import History
-from leto_sim.server_level.key_comparison import restored
+from leto_sim.server_level.key_comparison import contrast_machines, restored
 from leto_sim.server_level.promises import Fate
 from leto_sim.server_level.redis_client import Manners, Question, fate_of
 from leto_sim.server_level.requests import Workload, ask_key, expiring_keys, lasting_keys
@@ -47,7 +47,11 @@ def check_holdings(machine: ServerMachine) -> None:
     new = restored(b"".join(held.snapshot()))
     ours, right = [(one.key_count, one.expiring_count, one.memory_bytes) for one in (held, new)]
     if ours != right and not held.has_unfreed:
-        what = f"counts keys, expiring ones and bytes {ours}, and a new one {right}"
+        what = (
+            f"counts keys, expiring ones and bytes {ours}, but {right} after a snapshot and restore"
+        )
+        if contrast := contrast_machines(held, new):
+            what += f"; it holds {contrast[0]}, but then {contrast[1]}"
         raise PropertyViolated(COUNTED, what, node=machine.name)
 
 

@@ -83,12 +83,16 @@ def contrast_keys(ours: bytes, theirs: bytes, fold: object = None) -> tuple[str,
         other = fold.machine if isinstance(fold, FoldedMachine) else restored(theirs)
     except SnapshotUnreadable:
         return contrast_bytes(ours, theirs)
+    return contrast_machines(one, other) or contrast_bytes(ours, theirs)
+
+
+def contrast_machines(one: KeyValueMachine, other: KeyValueMachine) -> tuple[str, str] | None:
     for number, key in dict.fromkeys((*_keys(one), *_keys(other))):
         held = [_describe(machine, number, key) for machine in (one, other)]
         if held[0] != held[1]:
             ours, theirs = [in_words((one,)) for one in held]
             return f"{shown(ours, theirs)} in {key_named(key, number)}", shown(theirs, ours)
-    return contrast_bytes(ours, theirs)
+    return None
 
 
 def key_named(key: bytes, number: int = 0) -> str:

@@ -43,6 +43,7 @@ from leto_sim.run import Run, WorkloadRun
 from leto_sim.scenario import changed
 from leto_sim.screen import Asked
 from leto_sim.server_level.applications.any_command import AnyRequests, ways
+from leto_sim.server_level.applications.lifetimes import LIVES_MS
 from leto_sim.server_level.applications.roster import Applications
 from leto_sim.server_level.applications.rules import KNOWN_EVERYWHERE
 from leto_sim.server_level.audit import WRITE_BRIEFLY, Audit, check_holdings
@@ -74,9 +75,10 @@ from leto_sim.simulated_cluster import Answer, MaybeApplied, NotApplied
 from leto_sim.trace import KEY
 from leto_sim.workloads import Propose, check_order
 from leto_sim.world.randomness import stream
-from leto_sim.world.time import MS, SECOND
+from leto_sim.world.time import MS, SECOND, duration, noticing_standstill
 
 READY_TO_LEAD: Final = "a node that can take writes is elected before one that cannot"
+LOADED_STAYS: Final = "a script that was loaded stays until it is flushed"
 
 _NO_CLIENTS: Final = Workload(clients=0)
 _STAYS: Final = Manners(follows=False)
@@ -98,7 +100,7 @@ _ODD_ONE_OUT: Final = 3  # so many nodes tell which of them is wrong
 _BACK_US: Final = 5 * SECOND  # until nodes have dialled each other again
 _TRAILING: Final = 10  # entries behind a snapshot
 _TRAILING_MAX: Final = 20  # so many are written, so that a node needs a snapshot
-_RULE: Final = (b"ACL", b"SETUSER", b"zoe", b"reset")
+_RULE: Final = (b"ACL", b"SETUSER", b"zoe", b"reset", b"on", b">pw")
 _USERS: Final = (b"ACL", b"LIST")
 _SLOW_ENTRIES: Final = 16  # a slow node applies so many in an election timeout
 _CHANGES_SHOWN: Final = 2
@@ -183,13 +185,17 @@ class ServerLevelRun(Run):
             super().compare_contents()
 
     def _past(self, fault: PropertyViolated) -> Iterator[str]:
-        """Also the last changes of the keys that the violation is about."""
+        """Also the last changes of the violation's keys, and of users, settings and databases."""
         yield from super()._past(fault)
         panel = self.cluster.panel
         for key, number in KEY.findall(fault.explanation):
             entries = filter(None, map(panel.safety.entry_at, range(panel.commits + 1)))
             for change in [*changes_of(key.encode(), int(number), entries)][-_CHANGES_SHOWN:]:
                 yield from wrap(change, subsequent_indent="  ")
+        lives = filter(None, [machine.life for machine in self.cluster.machines])
+        orders = sorted(order for life in lives for order in life.clients.last_orders.values())
+        for at_us, words in {order[1][0]: order for order in orders}.values():
+            yield f"the last {words[0].decode()}, at {duration(at_us)}: {in_words(words)[:100]!r}"
 
     def _hold_ups(self) -> Iterator[str]:
         for life in filter(None, [machine.life for machine in self.cluster.machines]):
@@ -291,13 +297,9 @@ class ServerLevelRun(Run):
 
     def _cut_off(self, name: str) -> bool:
         """Cut a follower off from the leader, if the others can go on."""
-        leader = self.nemesis.pick(LEADER)
-        if (
-            leader is None
-            or leader == name
-            or len(self.names) < _ODD_ONE_OUT
-            or not self.cluster.is_whole
-        ):
+        leader, running = self.nemesis.pick(LEADER), [m for m in self.cluster.machines if m.life]
+        has_spare = self.cluster.is_whole and len(running) == len(self.names) >= _ODD_ONE_OUT
+        if leader is None or leader == name or not has_spare:
             return False
         self.nemesis.cut(leader, name)
         return True
@@ -308,7 +310,7 @@ class ServerLevelRun(Run):
         shifts = [self._applications.begin_shift(self, [name]) for _ in range(2)]
         self.pause()
         self._write_at(name)
-        if self._cut_off(name):
+        if was_away := self._cut_off(name):
             for shift in shifts:
                 shift.supply()
             self._run_for(self._scenario.limits.reply_within_us + SECOND)  # no write waits there
@@ -320,6 +322,10 @@ class ServerLevelRun(Run):
             self.pause()
             nemesis.mend_links()
         self._applications.end_shifts(self)
+        self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
+        if was_away and (told := self._answer_at(name, (b"AUTH", b"zoe", b"pw"))) != OK:
+            what = f"{name} answers {told!r} to a user that was made while the node was cut off"
+            raise PropertyViolated(KNOWN_EVERYWHERE, what, node=name)
         self._write_at(name)
         self.answer_to((*_RULE, b">new"))
         self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
@@ -449,12 +455,27 @@ class ServerLevelRun(Run):
         is_quick = limits.batch_commands_max > 1 and limits.batch_bytes_max >= MIB
         for life in filter(None, [one.life for one in self.cluster.machines if is_quick]):
             life.clients.prompt_us = SECOND + 3 * self._scenario.config.election_timeout_max_us
-        self._applications.judge(self)
-        self._kill_clients()
+        with noticing_standstill(self.scheduler):
+            self._applications.judge(self)
+            self._kill_clients()
+            if not self._scenario.workload.is_alone:  # or a late SCRIPT FLUSH may come
+                self._look_after_years()
         self._judge_at_rest()
         if self._scenario.joins_all:  # empty machines start, and must wait for the one with data
             self.servers.lose_quorum(self.cluster.machines)
             self._run_for(_BACK_US)
+
+    def _look_after_years(self) -> None:
+        """After ten years, all keys and fields with an expiry are gone, but no loaded script."""
+        self.answer_to((b"EVAL", b"return 1", b"0"))
+        digest = self.answer_to((b"SCRIPT", b"LOAD", b"return 1"))
+        self._run_for(self._let_clocks_pass(years=10))  # longer than keys of conversations live
+        for machine in self.cluster.machines:
+            check_holdings(machine)
+        if isinstance(digest, bytes) and self.answer_to((b"SCRIPT", b"EXISTS", digest)) != (1,):
+            raise PropertyViolated(
+                LOADED_STAYS, "a script is gone ten years after EVAL and SCRIPT LOAD"
+            )
 
     def _kill_clients(self) -> None:
         for process in self.cluster.clients.values():
@@ -521,15 +542,16 @@ class ServerLevelRun(Run):
         """Where most clocks were set back, or others joined a node that was ahead of them."""
         return self.cluster.latest_unix_ms > self.cluster.latest_time_ms()
 
-    def _let_clocks_pass(self) -> Micros:
+    def _let_clocks_pass(self, years: int = 1) -> Micros:
         """Keys live on then, as with Redis: until clocks pass them. How long the log needs for it."""
         for machine in self.cluster.machines:
-            machine.clock.unix_offset_ms += _YEAR_MS
+            machine.clock.unix_offset_ms += years * _YEAR_MS
         return _CLOCKS_AGREE_MS * MS
 
     def _audit(self) -> None:
         workload = self._scenario.workload
-        life_us = (workload.life_ms_max + _EXPIRY_SLACK_MS) * MS * 11 // 10
+        life_ms = max(workload.life_ms_max, max(LIVES_MS) if workload.expiries else 0)
+        life_us = (life_ms + _EXPIRY_SLACK_MS) * MS * 11 // 10
         faults = [planned.fault for planned in self._scenario.plan]
         is_set_back = any(isinstance(fault, JumpClock) and fault.by_ms < 0 for fault in faults)
         wait_us = self._let_clocks_pass() if is_set_back or self._has_log_gone_back else 0
@@ -538,9 +560,9 @@ class ServerLevelRun(Run):
         self._run_for(wait_us + life_us)
         if self._has_log_gone_back:  # only now
             self._run_for(self._let_clocks_pass() + life_us)
-        for machine in self.cluster.machines:
-            check_holdings(machine)
         machines = self.cluster.machines
+        for machine in machines:
+            check_holdings(machine)
         audits = [Audit(self.cluster, one, workload, self.key_history) for one in machines]
         self.run_until(lambda: all(audit.is_done for audit in audits), "the last requests fail")
         for audit in audits:

@@ -11,6 +11,7 @@ from heapq import heappop, heappush
 from itertools import count
 from random import Random
 from threading import current_thread, main_thread
+from traceback import walk_stack
 from types import FrameType
 from typing import Final, Generic, TypeAlias, TypeVar, TypeVarTuple
 
@@ -28,6 +29,7 @@ TRUE_RATE = 1_000_000
 NEVER: Micros = 1 << 62  # when a clock that stands still shows something later
 
 TIME_GOES_ON: Final = "time goes on"
+_CALLS_SHOWN: Final = 5
 LOOK_EVERY_SECONDS: Final = 10.0  # of the processor's time: an event takes less than a thousandth
 
 _CLOCK_OFFSETS_US = 10**12
@@ -188,6 +190,12 @@ class _Standstill(BaseException):
     """Raised wherever the run happens to be; nothing in it may catch this."""
 
 
+def _described(call: FrameType) -> str:
+    """With the variables that may be keys or values."""
+    held = [f"{name}={one[:40]!r}" for name, one in call.f_locals.items() if isinstance(one, bytes)]
+    return f"{call.f_code.co_qualname}({', '.join(held)})"
+
+
 @contextmanager
 def noticing_standstill(
     scheduler: Scheduler, every_seconds: float = LOOK_EVERY_SECONDS
@@ -198,17 +206,16 @@ def noticing_standstill(
         return
     seen = -1
 
-    def look(_number: int, _frame: FrameType | None) -> None:
+    def look(_number: int, frame: FrameType | None) -> None:
         nonlocal seen
         if scheduler.now == seen:
-            raise _Standstill
+            calls = [*walk_stack(frame)][:_CALLS_SHOWN]
+            raise _Standstill(" in ".join(_described(call) for call, _ in calls))
         seen = scheduler.now
 
     try:
         with alarm(signal.ITIMER_VIRTUAL, signal.SIGVTALRM, look, every_seconds, every_seconds):
             yield
     except _Standstill as standstill:
-        raise PropertyViolated(
-            TIME_GOES_ON,
-            f"what happens at {duration(seen)} has no end: it took {every_seconds:g} s to compute",
-        ) from standstill
+        what = f"what happens at {duration(seen)} has no end: after {every_seconds:g} s, it is in"
+        raise PropertyViolated(TIME_GOES_ON, f"{what} {standstill}") from standstill

@@ -71,7 +71,10 @@ def ways() -> Sequence[str]:
 
 
 class AnyRequests(Asking):
-    """`orders`: it is an operator; `at_once`: it sends so many pipelines, and as many times; 0: one, and for ever."""
+    """A client of all commands; with `orders`, an operator.
+
+    With `at_once`, the client sends that many pipelines together, that many times, and stops.
+    """
 
     _enveloped = 0.1  # the share of requests with nodes' own words in front
     _prefixes: Sequence[bytes] = (b"",)  # of the keys that it uses

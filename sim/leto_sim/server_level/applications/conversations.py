@@ -4,7 +4,7 @@
 """
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from importlib.resources import files
 from typing import Final
@@ -18,11 +18,8 @@ KEYS: Final = b"@"
 """What the names of all keys begin with: each client has a word of its own in its place."""
 
 _SETS: Final = frozenset(b"SMEMBERS SINTER SUNION SDIFF SPOP".split())
-_TIMES: Final = frozenset(b"TTL PTTL EXPIRETIME PEXPIRETIME".split())
-# Redis 7.0 answered the conversations: XINFO did not have these fields, which are numbers, yet.
-NEWER_FIELDS: Final = frozenset(
-    b"idmp-duration idmp-maxsize pids-tracked iids-tracked iids-added iids-duplicates"
-    b" nacked-count".split()
+_TIMES: Final = frozenset(
+    b"TTL PTTL EXPIRETIME PEXPIRETIME HTTL HPTTL HEXPIRETIME HPEXPIRETIME".split()
 )
 _TIMES_DIFFER: Final = 0.1  # by such a part at most: clocks jump by days, and keys live for years
 _NUMBER_IN_SCRIPTS_MAX: Final = 1 << 53
@@ -61,14 +58,11 @@ class Step:
 
     def accepts(self, told: Reply) -> bool:
         """Whether redis-server might have answered so, in either version of the protocol."""
-        if self.name in _TIMES and isinstance(self.reply, int) and isinstance(told, int):
-            return abs(self.reply - told) <= abs(self.reply) * _TIMES_DIFFER
         ours, right = list(flat(told)), list(flat(self.reply))
-        if self.name == b"XINFO":
-            ours = list(_without_newer_fields(ours))
         if self.name in _SETS:
             ours, right = sorted(ours, key=repr), sorted(right, key=repr)
-        return len(ours) == len(right) and all(map(_is_alike, right, ours))
+        is_alike = _is_near if self.name in _TIMES else _is_alike
+        return len(ours) == len(right) and all(map(is_alike, right, ours))
 
 
 def flat(reply: Reply) -> Iterator[Reply]:
@@ -83,13 +77,10 @@ def flat(reply: Reply) -> Iterator[Reply]:
             yield reply
 
 
-def _without_newer_fields(flat: Iterable[Reply]) -> Iterator[Reply]:
-    words = iter(flat)
-    for word in words:
-        if word in NEWER_FIELDS:
-            next(words)  # its value
-        else:
-            yield word
+def _is_near(right: Reply, told: Reply) -> bool:
+    if isinstance(right, int) and isinstance(told, int):
+        return abs(right - told) <= abs(right) * _TIMES_DIFFER
+    return _is_alike(right, told)
 
 
 def _is_alike(right: Reply, told: Reply) -> bool:

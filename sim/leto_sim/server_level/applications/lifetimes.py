@@ -19,7 +19,7 @@ from leto_sim.world.time import MS, duration
 
 EXPIRES_IN_TIME: Final = "a key lives for as long as its client has said"
 
-_LIVES_MS: Final = (5, 20, 50, 300, 2_000)
+LIVES_MS: Final = (5, 20, 50, 300, 2_000)
 _IN_A_SCRIPT: Final = b"return redis.call('EXISTS', KEYS[1])"
 _LOOKS: Final = ((b"EXISTS",), (b"GET",), (b"KEYS",), (b"EVAL_RO", _IN_A_SCRIPT, b"1"))
 _KEPT_MAX: Final = 8  # of the latest keys
@@ -72,7 +72,7 @@ class LifetimeRequests(Asking):
 
     def _write(self, asked_us: Micros) -> Question:
         self._all.count += 1
-        name, life_ms = b"life:%d" % self._all.count, self._rng.choice(_LIVES_MS)
+        name, life_ms = b"life:%d" % self._all.count, self._rng.choice(LIVES_MS)
 
         def written(reply: Reply) -> None:
             if reply == OK:

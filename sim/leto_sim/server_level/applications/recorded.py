@@ -23,6 +23,9 @@ AS_REDIS: Final = "clients are answered as redis-server answers them"
 TOLD_IN_TIME: Final = "a client with a cache is told before it shows an old value"
 UNCHANGED: Final = "a transaction is done only if what its client watches is as it was"
 
+FLUSHED: Final = b"4"
+"""A database with a single client. Other databases keep what a bug may leave, for the last checks."""
+
 _STEPS_MAX: Final = 12  # at once
 _WHOLE: Final = 200  # steps: more than a conversation has
 _WAYS: Final = 5  # to say something: the last two are the plain one
@@ -33,6 +36,7 @@ _DELETED: Final = 0.5
 _TRACKED: Final = 0.5
 _TRACKING: Final = ((), (), (b"BCAST",))
 _LIFE_MS: Final = b"30"  # of what is to expire
+_EXPIRING: Final = ((b"PEXPIRE",), (b"SET", b"other", b"PX"))
 _SET_BACK_MS: Final = 3_000  # more is left of it only if the log's time was set back
 _NOT_DONE: Final = ErrorReply("BUSY something that is watched has changed")
 _NOTHING: Final = ((b"MULTI",), (b"PERSIST", b"nothing"), (b"EXEC",))
@@ -57,7 +61,8 @@ class Conversation:
     done: int = 0  # steps
     begun: int = 0
     has_library: bool = False
-    lost: int = 0  # so many times nobody knew what had been done, or would be soon
+    may_be_flushed: bool = False  # at any time from now on
+    lost: int = 0  # how often the outcome of a step was unknown
     _looks: Sequence[Request] = ()
     _last_writes: dict[bytes, str] = attrs.Factory(dict)  # by key, for messages
 
@@ -69,12 +74,12 @@ class Conversation:
         now_ms = self._now_ms()
         if now_ms + _SET_BACK_MS < self._until_ms:
             self.lose_track()
-        return now_ms > self._until_ms
+        return now_ms >= self._until_ms
 
     @property
     def is_void(self) -> bool:
-        """What was done may be gone, with a quorum."""
-        return self._promises.has_forced
+        """What was done may be gone, with a quorum or by a late FLUSHDB."""
+        return self._promises.has_forced or self.may_be_flushed
 
     def begin(self, until_ms: int = 0) -> None:
         """The next one, about the same keys: by then they have expired."""
@@ -188,7 +193,7 @@ class RecordedRequests(Asking):
 
     def _introduce(self) -> Sequence[Question]:
         conversation = self._conversation
-        self._is_tracked = self._rng.random() < _TRACKED
+        self._is_tracked = self._rng.random() < _TRACKED or conversation.database == FLUSHED
         hello = (b"HELLO", b"3" if self._is_tracked else b"2")
         requests: list[Request] = [hello, (b"SELECT", conversation.database)]
         if self._is_tracked:
@@ -269,19 +274,27 @@ class RecordedRequests(Asking):
         kept = self._kept[request]
         if not Step(request, kept).accepts(reply):
             what = f"{self._name} still has {kept!r} for {b' '.join(request)!r}"
-            raise PropertyViolated(TOLD_IN_TIME, f"{what}, which is {reply!r} by now")
+            what += f", which is {reply!r} by now; no invalidation has come"
+            raise PropertyViolated(TOLD_IN_TIME, what)
 
     def _clear_away(self) -> Sequence[Question]:
         keys = self._conversation.keys
         self._conversation.looks_at = len(self._conversation.steps)  # never again
         if self._rng.random() < _DELETED:
+            if self._conversation.database == FLUSHED:
+                return self._ask([(b"FLUSHDB",)], self._flushed)
             return self._ask([(b"UNLINK", *keys)], self._cleared)
-        ends = [(b"PEXPIRE", key, _LIFE_MS) for key in keys]
+        name, *words = self._rng.choice(_EXPIRING)
+        ends = [(name, key, *words, _LIFE_MS) for key in keys]
         times = [(b"PEXPIRETIME", key) for key in keys]
         return self._ask([(b"UNWATCH",), *ends, (b"WATCH", *keys), *times], self._cleared)
 
+    def _flushed(self, replies: Sequence[Reply]) -> None:
+        self._conversation.may_be_flushed = fate_of(replies[0]) is Fate.UNKNOWN
+        self._cleared(replies)
+
     def _cleared(self, replies: Sequence[Reply]) -> None:
-        """A reply to UNLINK; or at last the times at which keys expire, if they are there."""
+        """A reply to UNLINK or FLUSHDB; or at last the times at which keys expire, if they are there."""
         if any(fate_of(reply) is Fate.UNKNOWN for reply in replies):
             self._conversation.lose_track()
             return

@@ -7,12 +7,13 @@ from typing import Final
 
 import attrs
 
+from leto.resp import Reply
 from leto.server import WriteMode
 from leto_sim.server_level.applications.any_command import AT_ONCE, AnyRequests
 from leto_sim.server_level.applications.consumers import ConsumerRequests, Deliveries
 from leto_sim.server_level.applications.lifetimes import LifetimeRequests, Lifetimes
 from leto_sim.server_level.applications.lists import ListRequests, Lists
-from leto_sim.server_level.applications.recorded import Conversation, RecordedRequests
+from leto_sim.server_level.applications.recorded import FLUSHED, Conversation, RecordedRequests
 from leto_sim.server_level.applications.rules import RuledRequests
 from leto_sim.server_level.applications.secrets import GuestRequests, Owner
 from leto_sim.server_level.applications.workers import Shift, World, jobs_in
@@ -29,10 +30,12 @@ _RESTLESS: Final = Manners(
 _EAGER: Final = attrs.evolve(_RESTLESS, think_us=8 * MS, retry_us=20 * MS)
 _BUSY: Final = attrs.evolve(_RESTLESS, think_us=4 * MS, idle_us=30 * MS, retry_us=20 * MS)
 _DATABASES: Final = (b"0", b"1", b"9")  # of conversations, which are had at the same time
-_PER_SEED: Final = 10  # of them, nearly: the next seed goes on with others
-_DATABASES_AT_LAST: Final = (b"2", b"3", b"4")
+_PER_SEED: Final = 45  # the next seed begins this many conversations later
+_IN_THE_STORM: Final = 15  # the conversations after the storm begin this many later
+_DATABASES_AT_LAST: Final = (b"2", b"3", FLUSHED)
 _THOROUGH: Final = 4  # one seed of so many goes on for long after the storm, which takes time
-_CONVERSATIONS_AT_LAST: Final = {True: 10, False: 2}  # in each of them
+_CONVERSATIONS_AT_LAST: Final = {True: 6, False: 2}  # in each of them
+_CONVERSATIONS_ALONE: Final = 45  # in their place, with a single node, where they take less time
 _SHIFTS: Final = {True: 12, False: 3}  # of workers, at the same time
 _WATCHING_READS: Final = 0.9
 _AT_LEISURE: Final = attrs.evolve(_RESTLESS, think_us=SECOND // 5)
@@ -47,15 +50,15 @@ class Applications:
         self._deliveries = Deliveries(clocks)
         self._lists = Lists()
         self._lifetimes = Lifetimes(lambda: cluster.scheduler.now, lambda: cluster.panel.elections)
-        self._conversations = self._conversations_in(_DATABASES, _PER_SEED)
+        self._conversations = self._conversations_in(_DATABASES, 0)
         self._ruled: list[RuledRequests] = []
         self._shifts: list[Shift] = []
         self._shifts_begun = 0
         self._answered: dict[bytes, None] = {}  # jobs that nodes have told clients of
         self._is_thorough = cluster.scenario.seed % _THOROUGH == _THOROUGH - 1
 
-    def _conversations_in(self, databases: Sequence[bytes], per_seed: int) -> list[Conversation]:
-        """One in each database; so many of a seed are others than the next seed's."""
+    def _conversations_in(self, databases: Sequence[bytes], first: int) -> list[Conversation]:
+        """One in each database, from this place on among the seed's conversations."""
         cluster = self._cluster
 
         def everywhere_ms() -> int:
@@ -64,7 +67,7 @@ class Applications:
 
         return [
             Conversation(
-                cluster.scenario.seed * per_seed + at,
+                cluster.scenario.seed * _PER_SEED + first + at,
                 len(databases),
                 database,
                 cluster.promises,
@@ -144,18 +147,37 @@ class Applications:
             return
         if workload.anything and cluster.scenario.keeps_time:
             self._watch_expiry(world)
+        for ruled in self._ruled:  # the storm may have been too short to make its user
+            ruled.is_over = False
+            cluster.run_client("bob", cluster.addresses, ruled, self._finding_leader(_EAGER))
+            world.run_until(ruled.is_founded, "a user is not made")
+            ruled.is_over = True
+        # Where memory is full, requests take other ways through a node.
+        world.answer_to((b"CONFIG", b"SET", b"maxmemory", b"%d" % (cluster.scenario.seed % 2)))
         for name in world.names if workload.anything else ():
             asking = AnyRequests(cluster, self._rng_of(f"any-{name}"), at_once=AT_ONCE)
             world.employ(f"any-{name}", name, asking)
-        for _ in range(_SHIFTS[self._is_thorough] if workload.queues else 0):
-            self.begin_shift(world, world.names).supply()
         for ruled in self._ruled:
             ruled.come_back(world)
+        world.pause()
+        world.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
+        self._wake_in_vain(world)
+        for _ in range(_SHIFTS[self._is_thorough] if workload.queues else 0):
+            self.begin_shift(world, world.names).supply()
         self._converse(world)
         self.end_shifts(world)
         for ruled in self._ruled:
             ruled.judge(world)
         self._lists.judge()
+
+    def _wake_in_vain(self, world: World) -> None:
+        """Entries wake a reader that waits for later ones. Its timeout must end nevertheless."""
+        told = list[Reply]()
+        wait = (b"XREAD", b"BLOCK", b"750", b"STREAMS", b"busy", b"%d" % 2**60)
+        world.command(wait, self._rng_of("reader").choice(world.names), told.append)
+        while not told:
+            world.answer_to((b"XADD", b"busy", b"*", b"field", b"value"))
+            world.pause()
 
     def _watch_expiry(self, world: World) -> None:
         """Keys expire while hardly any write lets the log's time pass, and leaders change."""
@@ -177,10 +199,9 @@ class Applications:
         cluster = self._cluster
         if not self._workload.recorded:
             return
-        at_last = _CONVERSATIONS_AT_LAST[self._is_thorough]
-        conversations = self._conversations_in(
-            _DATABASES_AT_LAST, at_last * len(_DATABASES_AT_LAST)
-        )
+        is_alone = len(world.names) == 1
+        at_last = _CONVERSATIONS_ALONE if is_alone else _CONVERSATIONS_AT_LAST[self._is_thorough]
+        conversations = self._conversations_in(_DATABASES_AT_LAST, _IN_THE_STORM)
         clients: list[RecordedRequests] = []
         for at, conversation in enumerate(conversations):
             name = f"y{at}"

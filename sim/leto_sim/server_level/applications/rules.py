@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from leto.kv import KeyValueMachine
-from leto.resp import OK, RESP2, RESP3, Reply, Request, encode_reply
+from leto.resp import OK, RESP2, RESP3, ErrorReply, Reply, Request, encode_reply
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.any_command import AT_ONCE, BY_NAME, AnyRequests, can_be
 from leto_sim.server_level.applications.grammar import LIBRARY, Form
@@ -47,6 +47,11 @@ def _others(text: bytes) -> Iterator[Request]:
 
 _OTHERS: Final = tuple(_others(_WRITES))
 _LOOKS: Final = tuple(_others(_READS))
+_FOUNDING: Final[Sequence[Sequence[Request]]] = (
+    [tuple(_USER.split())],
+    [(b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY)],
+    [(b"MULTI",), (b"DEL", *[request[1] for request in _OTHERS]), *_OTHERS, (b"EXEC",)],
+)
 _HARD: Final = 0.4  # the share of commands with keys anywhere, and of those
 _DEPENDING: Final = frozenset({"bitfield", "set"})  # whose words say what they do to a key
 # With RESET it would be another user, who may do everything; the others need it.
@@ -65,17 +70,20 @@ class RuledRequests(AnyRequests):
             for form in self._forms
             if "movablekeys" in BY_NAME[form.name].flags or form.name in _DEPENDING
         ]
-        self._is_founded = at_once > 0  # there is the user, and what is kept from it
+        self._founding = [] if at_once else list(_FOUNDING)  # what is still to be written
         self._is_known = False  # on this connection
         self.answer: Reply = None  # to AUTH
         self._visitors: dict[str, RuledRequests] = {}  # the same at each node, in the end
+
+    def is_founded(self) -> bool:
+        return not self._founding
 
     def connected(self, address: str) -> None:
         super().connected(address)
         self._is_known = False
 
     def __call__(self) -> Sequence[Question]:
-        if not self._is_founded:
+        if self._founding:
             return self._found()
         if not self._is_known:
             session = Question((b"SESSION", b"REGISTER"), self._registered)
@@ -94,15 +102,14 @@ class RuledRequests(AnyRequests):
         return super()._form(way)
 
     def _found(self) -> Sequence[Question]:
-        clean = (b"DEL", *[request[1] for request in _OTHERS])
-        told: list[Reply] = []
+        """One write at a time: a node with little room refuses a second one."""
 
         def heard(reply: Reply) -> None:
-            self._is_founded = told == [OK] and isinstance(reply, tuple)
+            if not isinstance(reply, ErrorReply) and self._founding[:1] == [requests]:
+                del self._founding[0]
 
-        load = (b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY)
-        between = map(Question, (load, (b"MULTI",), clean, *_OTHERS))
-        return Question(tuple(_USER.split()), told.append), *between, Question((b"EXEC",), heard)
+        *first, last = requests = self._founding[0]
+        return *map(Question, first), Question(last, heard)
 
     def _authenticated(self, reply: Reply) -> None:
         self.answer = reply
@@ -110,13 +117,11 @@ class RuledRequests(AnyRequests):
 
     def come_back(self, world: World) -> None:
         """Its user comes to each node, which has some time to answer until all is judged."""
-        for name in world.names if self._is_founded else ():
+        for name in world.names:
             self._visitors[name] = RuledRequests(self._cluster, self._rng, at_once=AT_ONCE)
             world.employ(f"bob-{name}", name, self._visitors[name])
 
     def judge(self, world: World) -> None:
-        if not self._is_founded:
-            return
         for name, visitor in self._visitors.items():
             if visitor.answer != OK:
                 what = f"{name} answers {visitor.answer!r}"

@@ -1,7 +1,7 @@
-"""A simulated owner who lends a key to another user and takes it back, and clients of that user.
+"""A simulated owner lends a key and a channel to another user, and takes them back.
 
-They never see what the owner writes once the key is theirs no more, nor does a node take an old password
-that has taken a newer one.
+The clients of that user never see what the owner writes or publishes afterwards. A node that has accepted
+a new password never accepts an older one.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-from leto.resp import ErrorReply, Reply, Request
+from leto.resp import ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.conversations import flat
 from leto_sim.server_level.promises import Fate
@@ -23,8 +23,9 @@ NOTHING_OLD: Final = "a node that has taken a new password takes no older one"
 _OLD_PASSWORDS: Final = 2
 _HANGS_UP: Final = 0.05
 _TRANSACTIONS: Final = 0.3
+_TELLS: Final = (b"SET", b"PUBLISH")
 _KEYS_PER_PASSWORD: Final = 8  # a new password ends the connections of guests
-_LOOKS: Final = ((b"GET",), (b"EVAL", b"return redis.call('GET',KEYS[1])", b"1"))
+_LOOKS: Final = ((b"GET",), (b"EVAL", b"return redis.call('GET',KEYS[1])", b"1"), (b"SUBSCRIBE",))
 
 
 class Owner(Asking):
@@ -52,10 +53,12 @@ class Owner(Asking):
         self._count += 1
         is_new = not self.password or self.key % _KEYS_PER_PASSWORD == 0
         login = (b"reset", b"on", b"+@all", b">pw%d" % (self.password + 1)) if is_new else ()
-        rules = (b"guest%d" % self.user, *login, b"resetkeys", b"~lent:%d" % (self.key + 1))
+        signs = (b"~", b"&") if self.key % 2 else (b"~",)  # every other time, no channel is left
+        lent = [sign + b"lent:%d" % (self.key + 1) for sign in signs]
+        rules = (b"guest%d" % self.user, *login, b"resetkeys", b"resetchannels", *lent)
         secret = b"secret-%d" % self._count
         lend = Question((b"ACL", b"SETUSER", *rules), partial(self._heard, secret, is_new=is_new))
-        return lend, Question((b"SET", b"lent:%d" % self.key, secret))
+        return lend, *[Question((name, b"lent:%d" % self.key, secret)) for name in _TELLS]
 
     def _heard(self, secret: bytes, reply: Reply, *, is_new: bool) -> None:
         if fate_of(reply) is Fate.UNKNOWN:  # another user follows, with other keys
@@ -87,12 +90,17 @@ class GuestRequests(Asking):
             place = owner.user, owner.node_at(self._address)
             newest = owner.taken.get(place, 0)
             told = partial(self._authenticated, place, password, newest)
-            return [Question((b"AUTH", b"guest%d" % owner.user, b"pw%d" % password), told)]
+            login = (b"AUTH", b"guest%d" % owner.user, b"pw%d" % password)
+            return Question((b"HELLO", b"3")), Question(login, told)
         look = (*rng.choice(_LOOKS), b"lent:%d" % owner.key)
-        words = [(b"MULTI",), look, (b"EXEC",)] if rng.random() < _TRANSACTIONS else [look]
+        is_queued = look[0] != b"SUBSCRIBE" and rng.random() < _TRANSACTIONS
+        words = [(b"MULTI",), look, (b"EXEC",)] if is_queued else [look]
         if rng.random() < _HANGS_UP:  # to come back with another password
             return [Question((b"PING",), is_last=True)]
         return [Question(one, partial(self._look, look)) for one in words]
+
+    def told(self, news: Reply) -> None:
+        self._look((b"SUBSCRIBE",), news.members if isinstance(news, Push) else news)
 
     def _authenticated(
         self, place: tuple[int, object], password: int, newest: int, reply: Reply

@@ -31,11 +31,12 @@ def test_leto_answers_as_redis_has(machine):
             assert step.accepts(read_reply(encode_reply(reply, RESP2))), step
 
 
-def test_fields_that_newer_servers_add_are_no_difference():
-    step = Step((b"XINFO", b"STREAM", b"s"), (b"length", 1, b"groups", 2))
+def test_times_of_fields_may_differ_a_little():
+    step = Step((b"HTTL", b"h", b"FIELDS", b"2", b"f", b"g"), (1000, -1))
 
-    assert step.accepts((b"length", 1, b"pids-tracked", 0, b"groups", 2))
-    assert not step.accepts((b"length", 1, b"pids-tracked", 2, b"groups", 0))
+    assert step.accepts((990, -1))
+    assert not step.accepts((-1, -1))
+    assert not step.accepts((1000, -2))
 
 
 @pytest.fixture
