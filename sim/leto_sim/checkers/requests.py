@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import attrs
 
-from leto.raft.actions import Answer, Committed, Readable, Refused, Send
+from leto.raft.actions import Answer, Committed, Outcome, Readable, Refused, Send
 from leto.raft.entries import Command, Entry
 from leto.raft.events import (
     ChangeRequested,
@@ -75,7 +75,8 @@ class Requests:
     _nodes: "Mapping[NodeId, Observed]"
     _may_be_old: Collection[ReadPolicy]
     open_requests: dict[RequestId, Open] = attrs.Factory(dict)
-    refusals: dict[NodeId, str] = attrs.Factory(dict)  # the last one of each node, for reports
+    # The last answer of each node to each kind of request, for reports.
+    last_answers: dict[tuple[NodeId, type[Requested]], Outcome] = attrs.Factory(dict)
     _proposed: dict[bytes, EntryId | None] = attrs.Factory(dict)  # and where it was applied
     _refused: set[bytes] = attrs.Factory(set)
     _count: int = 0  # of requests: the time that counts here
@@ -108,8 +109,7 @@ class Requests:
         request, outcome = self.open_requests.pop(answer.request_id, None), answer.outcome
         if request is None or request.node_id != node.node_id:
             raise violated(ONE_ANSWER, node, f"gives {answer}, which no client waits for")
-        if type(outcome) is Refused:
-            self.refusals[node.node_id] = f"{type(request.event).__name__}: {outcome.refusal.name}"
+        self.last_answers[node.node_id, type(request.event)] = outcome
         if type(outcome) is Committed:
             self._check_committed(node, request, outcome.id)
         elif type(outcome) is Refused and request.data is not None:

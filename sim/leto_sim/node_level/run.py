@@ -192,8 +192,9 @@ class NodeLevelRun(WorkloadRun):
     def _hold_ups(self) -> Iterable[str]:
         requests, leader = self.cluster.panel.requests, self.cluster.leader
         yield from map(str, [*requests.open_requests.values()][:1])
-        if leader is not None and leader.node_id in requests.refusals:
-            yield f"the leader has last refused {requests.refusals[leader.node_id]}"
+        for (node_id, kind), last in requests.last_answers.items():
+            if leader and node_id == leader.node_id and isinstance(last, Refused):
+                yield f"{node_id} has refused its last {kind.__name__}: {last.refusal.name}"
 
     def _rest(self) -> Rest:
         return rest_of(lambda: self.cluster.alive)

@@ -139,7 +139,7 @@ class ClientSockets:
             if request:
                 self._check_reply(client, request, reply)
             if reply == OK and request and request[0] in _FAR_REACHING:
-                self.last_orders[request[0]] = now, request
+                self.last_orders[request[0]] = self.checkers.now(), request
             if reply == OK and request and request[0] in {b"JOIN", b"LEAVE"}:
                 self._told_ok.append(request)
 

@@ -170,7 +170,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         machine = self.machine(name)
         machine.starts_to_fail = 0
         if machine.lane:
-            machine.lane.cannot_read = False
+            machine.lane.cannot_read, machine.lane.at_saving = False, None
         self.run_clock(name, TRUE_RATE)
         self.slow_down(name, 0)
         self.resume(name)

@@ -169,7 +169,8 @@ class AnyRequests(Asking):
                 self._words.known["dump"] = reply
             elif self.orders and isinstance(reply, tuple):  # to CONFIG GET
                 names = [name for name in reply[::2] if isinstance(name, bytes)]
-                self._words.parameters = [name for name in names if name not in _CLOSES_OTHERS]
+                usable = [name for name in names if name not in _CLOSES_OTHERS]
+                self._words.parameters = usable or self._words.parameters
 
         is_last = form.name == "sync"
         if is_last:
