@@ -30,7 +30,6 @@ JOINED_FOR_GOOD: Final = "a node that is said to have joined is in a committed c
 _LISTENING: Final = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"})
 _LEAVING: Final = frozenset({b"QUIT", b"SYNC"})  # what comes behind SYNC is not a reply
 _ENDING: Final = frozenset({b"EXEC", b"DISCARD", b"RESET"})  # a transaction
-_FAR_REACHING: Final = frozenset({b"ACL", b"CONFIG", b"FLUSHALL", b"FLUSHDB", b"SWAPDB"})
 _FULL: Final = pattern("(^|: )(MISCONF|OOM command) ")
 _RECOVERY_WAITS_US: Final = 10 * SECOND
 _BETWEEN_LOOKS_US: Final = SECOND // 4
@@ -93,13 +92,12 @@ class ClientSockets:
     _node: Observed
     _limits: Limits
     checkers: Checkers
-    _answered: Callable[[Reply], None] = lambda _: None
+    _answered: Callable[[Request, Reply], None] = lambda _request, _reply: None
     _parts_with_all: bool = False  # Sentinel's clients look for the master once they are closed
     _is_judged: bool = True  # or clients may ask for anything, such as to wait for an hour
     prompt_us: float = inf  # commands on keys take no longer than this, once all nodes are healthy
     may_divide: bool = False
     refusal: tuple[Request, str] | None = None  # the last answer, if it was one; for messages
-    last_orders: dict[bytes, tuple[Micros, Request]] = attrs.Factory(dict)  # by name; for messages
     _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
     _look_at: Micros = 0
     _told_ok: list[Request] = attrs.Factory(list)  # in this event
@@ -134,12 +132,10 @@ class ClientSockets:
             if is_news(reply) or not client.owed:
                 continue  # the client itself complains of a reply too many
             request = client.owed.popleft()
-            self._answered(reply)
+            self._answered(request, reply)
             self.refusal = (request, reply.message) if isinstance(reply, ErrorReply) else None
             if request:
                 self._check_reply(client, request, reply)
-            if reply == OK and request and request[0] in _FAR_REACHING:
-                self.last_orders[request[0]] = self.checkers.now(), request
             if reply == OK and request and request[0] in {b"JOIN", b"LEAVE"}:
                 self._told_ok.append(request)
 

@@ -2,13 +2,14 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
 from leto.log_words import COMMAND_LEVEL
 from leto.raft.actions import RoleName
 from leto.raft.types import Micros, NodeId
+from leto.resp import OK, Reply, Request
 from leto.server import Server, Settings, WriteMode
 from leto.server.log.machine import LoggedMachine
 from leto.server.program import ObjectMachine
@@ -32,11 +33,9 @@ from leto_sim.view.recording import Recording
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 
-if TYPE_CHECKING:
-    from leto.resp import Reply
-
 CLIENT_PORT: Final = 5379
 OLDER: Final = "id2"  # if one is of an earlier release
+_FAR_REACHING: Final = frozenset({b"ACL", b"CONFIG", b"FLUSHALL", b"FLUSHDB", b"SWAPDB"})
 
 
 @attrs.define(eq=False)
@@ -137,6 +136,7 @@ class ServerCluster:
         self.disk_timing = scenario.disk
         self.on_stop: Callable[[ServerMachine, Stop], None] = lambda _machine, _stop: None
         self.on_answer: Callable[[Reply], None] = lambda _: None  # that a node sends a client
+        self.last_orders: dict[Request, tuple[int, Request]] = {}  # with their events, for reports
         self.clients: dict[str, Process] = {}
         self.diary = Diary(self.journal)
         self.latest_unix_ms = 0  # that the log has known: it may go back
@@ -157,6 +157,11 @@ class ServerCluster:
                 self.scheduler.after(scenario.older_at_us, self.start, machine)
             else:
                 self.start(machine)
+
+    def answered(self, request: Request, reply: Reply) -> None:
+        self.on_answer(reply)
+        if reply == OK and request and request[0] in _FAR_REACHING:
+            self.last_orders[request[:3]] = self.journal.events + 1, request
 
     def record(self, recording: Recording) -> None:
         self.diary.frame_recorder = FrameRecorder(recording, self.journal, self._names)

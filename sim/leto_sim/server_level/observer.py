@@ -65,7 +65,7 @@ class ServerLife:
             self,
             scenario.limits,
             checkers,
-            answered=lambda reply: cluster.on_answer(reply),  # noqa: PLW0108 - it is set later
+            answered=cluster.answered,
             parts_with_all=scenario.writes is WriteMode.READONLY,
             is_judged=scenario.workload.clients > 0,  # not what a test or its programs ask
         )

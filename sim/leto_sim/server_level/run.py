@@ -75,7 +75,7 @@ from leto_sim.simulated_cluster import Answer, MaybeApplied, NotApplied
 from leto_sim.trace import KEY
 from leto_sim.workloads import Propose, check_order
 from leto_sim.world.randomness import stream
-from leto_sim.world.time import MS, SECOND, duration, noticing_standstill
+from leto_sim.world.time import MS, SECOND, noticing_standstill
 
 READY_TO_LEAD: Final = "a node that can take writes is elected before one that cannot"
 LOADED_STAYS: Final = "a script that was loaded stays until it is flushed"
@@ -104,6 +104,7 @@ _RULE: Final = (b"ACL", b"SETUSER", b"zoe", b"reset", b"on", b">pw")
 _USERS: Final = (b"ACL", b"LIST")
 _SLOW_ENTRIES: Final = 16  # a slow node applies so many in an election timeout
 _CHANGES_SHOWN: Final = 2
+_ORDERS_SHOWN: Final = 3
 _YEAR_MS: Final = 365 * 86_400_000
 _COUNTERS_ABANDON: Final = 0.02  # hang up so often: then they have something to repeat
 
@@ -192,10 +193,8 @@ class ServerLevelRun(Run):
             entries = filter(None, map(panel.safety.entry_at, range(panel.commits + 1)))
             for change in [*changes_of(key.encode(), int(number), entries)][-_CHANGES_SHOWN:]:
                 yield from wrap(change, subsequent_indent="  ")
-        lives = filter(None, [machine.life for machine in self.cluster.machines])
-        orders = sorted(order for life in lives for order in life.clients.last_orders.values())
-        for at_us, words in {order[1][0]: order for order in orders}.values():
-            yield f"the last {words[0].decode()}, at {duration(at_us)}: {in_words(words)[:100]!r}"
+        for event, words in sorted(self.cluster.last_orders.values())[-_ORDERS_SHOWN:]:
+            yield f"{in_words(words)[:100]!r} was done at event {event}"
 
     def _hold_ups(self) -> Iterator[str]:
         for life in filter(None, [machine.life for machine in self.cluster.machines]):
