@@ -28,6 +28,7 @@ from leto_sim.server_level.groups.cluster import DividingCluster
 from leto_sim.server_level.groups.nemesis import DividingNemesis
 from leto_sim.server_level.groups.owners import ONE_OWNER, Group
 from leto_sim.server_level.groups.scenario import draw_divided_scenario
+from leto_sim.server_level.network import StreamWeather
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.operator import is_carried_out
 from leto_sim.server_level.promises import ACKNOWLEDGED_SURVIVES
@@ -86,6 +87,7 @@ class DividedRun(undivided.ServerLevelRun):
 
     def _storm(self) -> None:
         scheduler, journal, scenario = self.scheduler, self.journal, self._scenario
+        self.cluster.network.weather = StreamWeather()  # on the worst lines, no leader lasts
         self.run_until(self._have_all_joined, "the nodes do not join")
         for machine in self.cluster.further:
             words = ("RAFT", "ROLE", machine.name, "LEARNER")
@@ -94,6 +96,7 @@ class DividedRun(undivided.ServerLevelRun):
                 self._run_for(scenario.config.heartbeat_interval_us)
         probes = [word for key in self._probes for word in (key, _KEPT)]
         self._answers(self.cluster.first_group, [(b"MSET", *probes)])
+        self.cluster.network.weather = scenario.weather
         self._begin_clients()
         self.nemesis.begin()
         end_us = scheduler.now + scenario.duration_us
