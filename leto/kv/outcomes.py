@@ -114,6 +114,7 @@ class Outcomes:
         record, session = self._fork.script_record, _session_of(request)
         record.open(self._bytes_left, may_pause=not session)
         record.is_jit = is_jit
+        self._fork.take_script_reads()  # of earlier outcomes, which the fork has followed
         begun = self._fork.begin(request, self._stamp_ms)
         reply = (yield from begun.steps) if isinstance(begun, Long) else begun
         if record.excess == TOO_MANY_ALIKE.what and not is_jit:  # see `leto.kv.lua.jit`

@@ -209,3 +209,14 @@ def test_a_fork_is_freed_without_a_search_for_garbage(cluster):
         gc.enable()
 
     assert 0 == garbage_count
+
+
+def test_an_outcome_has_not_read_what_an_earlier_script_of_its_entry_has_read(cluster):
+    reading = (b"EVAL_RO", b"return redis.call('get', 'a')", b"0")
+    too_large = script("redis.call('set', 'c', ARGV[1])", b"x" * ROOM_BYTES)
+    writing = script("return redis.call('incr', 'b')")
+    outcomes = Outcomes(cluster.leader, cluster.stamp_ms, ROOM_BYTES)
+
+    decided = finish(outcomes.decide([reading, too_large, writing]))
+
+    assert [b"1", b"0", b"0"] == [outcome[3] for outcome in decided]
