@@ -98,7 +98,7 @@ def _trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
     def row(line: TraceLine) -> str:
         states = dict(line.lanes)
         cells = "".join(f"{states.get(name, ''):<{width}}" for name in names)
-        return f"{line.event:>6}{line.time_us / 1e3:>10.3f}  {cells}{line.text}"
+        return f"{line.event:>6} {line.time_us / 1e3:>9.3f}  {cells}{line.text}"
 
     rows: list[str] = []
     for line in last:
@@ -159,7 +159,7 @@ def _waits_for(status: Status, name_of: NameOf) -> str:
     done = f"stored {status.durable_index}, committed {status.commit_index}"
     told = [
         f"leads term {status.current_term}, and has {done} and applied {status.last_applied} of {last}",
-        f"members since entry {status.configuration_index}: {_configuration(status.configuration)}",
+        f"members: {_configuration(status.configuration)}",
     ]
     if behind := [_follower(one, name_of) for one in status.followers if one.match_index < last]:
         told += (*behind, f"the leader's snapshot: {_snapshot(status.snapshot)}")

@@ -159,7 +159,7 @@ class FoldedMachine:
             return
         [again] = finish(Outcomes(self.machine, stamp_ms, MIB).decide([script]))
         if again != outcome:
-            told = " and ".join(shown(b" ".join(one[4:])) for one in (outcome, again))
+            told = " and ".join(shown(b" ".join(one[3:])) for one in (outcome, again))
             raise PropertyViolated(RUN_AGAIN, f"{shown(b' '.join(script))} comes to {told}")
 
     def snapshot(self) -> bytes:

@@ -210,7 +210,7 @@ def noticing_standstill(
         nonlocal seen
         if scheduler.now == seen:
             calls = [*walk_stack(frame)][:_CALLS_SHOWN]
-            raise _Standstill(" in ".join(_described(call) for call, _ in calls))
+            raise _Standstill(", called by ".join(_described(call) for call, _ in calls))
         seen = scheduler.now
 
     try:

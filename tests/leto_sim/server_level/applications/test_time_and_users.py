@@ -53,7 +53,7 @@ def loan():
 def test_a_guest_does_not_see_what_the_owner_has_taken_back(loan):
     guest = GuestRequests(loan, Random(1))
     guest.connected("10.0.0.1:5379")
-    guest()[0].heard(OK)
+    guest()[-1].heard(OK)
 
     with pytest.raises(PropertyViolated, match="does not see"):
         guest()[0].heard(b"secret-9")
@@ -65,7 +65,7 @@ def test_a_node_that_has_taken_a_new_password_takes_no_older_one(loan):
         for seed in range(20):
             guest = GuestRequests(loan, Random(seed))
             guest.connected("10.0.0.1:5379")
-            (asked,) = guest()
+            _hello, asked = guest()
             taken.add(asked.arguments[2])
             asked.heard(OK)
     assert {b"pw1", b"pw2"} == taken
