@@ -84,7 +84,7 @@ def test_a_service_on_three_hosts_ends_with_its_node_and_without_a_majority(star
     assert [1, 2, 3] == seats
 
     send(nodes[0], encode_request([b"LEAVE", f"n{nodes[2]}".encode()]))
-    hosts[2].wait(60)  # its node has ended, and nobody has asked the service for anything
+    hosts[2].wait(60)  # its node has ended, though the service got no request
 
     hosts[1].kill()
     send(ports[0], b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
