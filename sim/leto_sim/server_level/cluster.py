@@ -238,6 +238,10 @@ class ServerCluster:
 
     def add_machine(self, join: str) -> ServerMachine:
         machine = self._new_machine(join)
+        if self.scenario.joins_all:  # the operator adds it to the one file with the settings
+            join = f"{self.machines[0].join},{machine.client_address}"
+            for one in self.machines:
+                one.join = join
         self.start(machine)
         return machine
 
