@@ -42,6 +42,9 @@ thorough: export HYPOTHESIS_PROFILE := thorough
 thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug, many seeds
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
 	$(BIN)/python -m pytest --numprocesses auto --dist loadgroup -m "thorough or not thorough" --timeout 3600
+	$(MAKE) compiled ON_COMPILED="tests/examples/test_counters.py \
+		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire \
+		$(addprefix tests/leto/server/,clients groups host keys log)"
 	$(BIN)/leto-sim mutants --time-each 2m --jobs 2
 	$(BIN)/leto-sim campaign --seeds 1..10000 --enforce-sometimes
 	$(BIN)/leto-sim campaign --seeds 1..1000 --level server
@@ -82,11 +85,13 @@ mypy:
 imports:
 	$(BIN)/lint-imports
 
-# What meets most of the compiled modules in a minute; the examples are those of the manual, in one loop.
-ON_COMPILED := tests/released tests/scripts/test_scripts.py \
-	tests/examples/test_counters.py tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
-	tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire tests/leto/server/test_server.py \
-	tests/leto/server/clients tests/leto/server/groups tests/leto/server/host tests/leto/server/keys tests/leto/server/log
+# What meets most of the compiled modules in half a minute; the examples are those of the manual, in one loop.
+ON_COMPILED ?= tests/released tests/scripts/test_scripts.py \
+	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
+	tests/leto/resp/test_requests.py tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
+	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \
+	tests/leto/server/keys/test_routing.py tests/leto/server/keys/test_forwarding.py \
+	tests/leto/server/keys/test_transactions.py tests/leto/server/keys/test_waiting.py
 # tcc takes seconds where gcc takes minutes; gcc links, since tcc would ask for a stack that runs code.
 TCC := $(wildcard /usr/lib/*/tcc/libtcc1.a)
 QUICKLY := $(if $(TCC),CC=tcc LDSHARED="gcc -shared -z noexecstack -u __va_arg $(TCC)")

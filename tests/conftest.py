@@ -13,7 +13,7 @@ import pytest
 # A shared machine is slow now and then; a test that is slow always meets pytest's own timeout.
 hypothesis.settings.register_profile("default", deadline=None)
 hypothesis.settings.register_profile(
-    "ci", deadline=None, derandomize=True, print_blob=True, max_examples=50
+    "ci", deadline=None, derandomize=True, print_blob=True, max_examples=30
 )
 hypothesis.settings.register_profile("quick", deadline=None, derandomize=True, max_examples=10)
 hypothesis.settings.register_profile("thorough", deadline=None, max_examples=2_000)

@@ -1,10 +1,12 @@
 """A living leader whose links are reset stays the leader, and serves nearly as much."""
 
 import attrs
+import pytest
 
 from benchmarks.link_resets import FRACTION_MIN, Course, LinkResets, measure
 
 
+@pytest.mark.thorough
 def test_a_living_leader_whose_links_are_reset_stays_the_leader():
     found = measure(minutes=0.4, every_ms=300, seed=1)
 

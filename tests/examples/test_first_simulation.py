@@ -49,6 +49,7 @@ def test_the_example_says_what_the_tutorial_shows(capsys):
     assert output == "\n".join(shown)
 
 
+@pytest.mark.thorough
 def test_the_bug_is_found_in_a_cluster_too_and_is_mended():
     seeds = range(5)
 

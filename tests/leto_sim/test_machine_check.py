@@ -92,6 +92,7 @@ def test_what_shows_itself_only_sometimes_is_told_too():
         check_machine(OnceInAWhile, SMALL, seeds=())
 
 
+@pytest.mark.thorough
 def test_what_only_a_long_run_shows_is_found_in_a_cluster():
     with pytest.raises(MachineBroken, match="ForgetsInTheThousands, in a cluster") as broken:
         check_machine(ForgetsInTheThousands, SMALL, seeds=range(30), events=5_000, examples=5)
@@ -100,6 +101,7 @@ def test_what_only_a_long_run_shows_is_found_in_a_cluster():
     assert f"seeds=[{seed}], events=5000, level='node')" in str(broken.value)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("level", ["node", "server"])
 def test_the_clusters_are_of_that_level_and_have_invariants(level):
     with pytest.raises(MachineBroken, match="few commits") as broken:

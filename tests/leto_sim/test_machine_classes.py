@@ -56,6 +56,7 @@ def test_a_class_is_tried_with_calls_of_all_its_commands():
     assert (1, ()) == (report.runs, report.skipped)
 
 
+@pytest.mark.thorough
 def test_what_depends_on_the_process_is_found():
     with pytest.raises(MachineBroken, match="another hash seed"):
         check_machine(Disordered, seeds=(), examples=50)

@@ -150,6 +150,7 @@ ENDED = """
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "end,seconds,exit_code,told",
     [

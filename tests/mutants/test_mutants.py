@@ -17,8 +17,7 @@ SOON = {  # a few seconds each, one for each sort of loss
     "commit_index_falls",
     "follower_reads_by_itself",
     "leader_counts_itself_before_durable",
-    "log_not_synced",
-    "replies_out_of_order",
+    "resetchannels_keeps_subscriber",
     "step_down_forgets_the_vote",
     "truncates_without_contradiction",
 }

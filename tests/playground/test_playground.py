@@ -104,6 +104,7 @@ def test_each_server_answers_and_the_value_survives_the_leader(visitor):
     visitor.type(leader, "get greeting", '"<b>hello</b>"')
 
 
+@pytest.mark.thorough
 def test_a_link_repeats_the_visit(visitor, address):
     visitor.page.get_by_role("button", name="Copy link").click()
     visitor.page.wait_for_function("location.hash.length > 10")

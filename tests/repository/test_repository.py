@@ -90,11 +90,10 @@ def test_what_ties_to_a_place_is_recognised(line):
     assert TIED_TO_A_PLACE.search(line)
 
 
-@pytest.mark.parametrize("module", MODULES, ids=relative)
-def test_module_says_what_it_is_responsible_for(module):
-    docstring = ast.get_docstring(ast.parse(module.read_text()))
+def test_every_module_says_what_it_is_responsible_for():
+    docstring = re.compile(r'r?"""\S')
 
-    assert docstring
+    assert [] == [relative(one) for one in MODULES if not docstring.match(one.read_text())]
 
 
 def test_names_of_modules_in_docstrings_and_pages_are_those_of_today():

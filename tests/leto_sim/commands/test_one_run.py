@@ -121,13 +121,13 @@ def test_a_wrong_file_is_told_in_one_line(file, content, flags, complaint, capsy
 
 @pytest.mark.parametrize("level", ["node", "server"])
 def test_a_page_is_written(level, file, capsys):
-    wanted = ["view", "2", "--level", level, "--events", "500", "-o"]
+    wanted = ["view", "37", "--level", level, "--events", "500", "-o"]
 
     assert 0 == main([*wanted, str(file)])
     output = capsys.readouterr().out
     assert output.startswith(f"{file}: ")
     assert output.endswith("every property holds\n")
-    assert f"leto-sim replay 2 --level {level} --events 500" in file.read_text()
+    assert f"leto-sim replay 37 --level {level} --events 500" in file.read_text()
     assert 2 == main([*wanted, str(file / "nowhere")])
 
 

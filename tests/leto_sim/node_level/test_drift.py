@@ -1,11 +1,13 @@
 """Leases hold with the drift that they tolerate, and the measurement sees where they do not."""
 
 import attrs
+import pytest
 
 from leto_sim.commands import drift
 from leto_sim.commands.drift import Measured, drift_scenario, measure
 
 
+@pytest.mark.thorough
 def test_runs_in_which_a_lease_breaks_are_counted(monkeypatch):
     def brief(seed, drift):
         # One cut is enough for a clock that is far too slow, and none for a good one.

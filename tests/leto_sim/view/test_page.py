@@ -236,6 +236,7 @@ def test_darkness_cuts_and_resets_change_the_picture(page, tmp_path):
     assert len(pictures[0]) > 10_000
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("width, height", [(1920, 1080), (800, 900), (390, 844)])
 def test_nothing_sticks_out_of_a_window_wide_or_narrow(page, width, height):
     page.set_viewport_size({"width": width, "height": height})

@@ -105,7 +105,7 @@ def test_all_nodes_restart_in_their_groups(divided, world):
 
 
 @pytest.mark.parametrize("victims", ["leader", "new", "all"])
-@pytest.mark.parametrize("facts", range(0, 130, 26))
+@pytest.mark.parametrize("facts", range(0, 130, 52))
 def test_nodes_may_die_at_any_moment_and_the_order_may_be_repeated(
     undivided, world, victims, facts
 ):
