@@ -1,5 +1,6 @@
 """Users, their rules and what these refuse, as redis-server 7.0 has them."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -36,12 +37,23 @@ def names_alone(reply):
     return [name for name, _ in reply.pairs] if isinstance(reply, MapReply) else reply
 
 
-@given(st.lists(st.tuples(st.booleans(), COMMANDS_OF_CLIENTS), min_size=20, max_size=30))
-@MANY_COMMANDS
-def test_users_are_served_and_refused_as_redis_does(redis, commands):
+def forget_users(redis):
     for command in ["FLUSHALL", "ACL DELUSER u", "ACL SETUSER default on nopass"]:
         redis.call(*command.encode().split())
     redis.call(b"CONFIG", b"SET", b"requirepass", b"")
+
+
+@pytest.fixture(autouse=True)
+def without_password_afterwards(redis):
+    """Other tests use this redis-server, too."""
+    yield
+    forget_users(redis)
+
+
+@given(st.lists(st.tuples(st.booleans(), COMMANDS_OF_CLIENTS), min_size=20, max_size=30))
+@MANY_COMMANDS
+def test_users_are_served_and_refused_as_redis_does(redis, commands):
+    forget_users(redis)
     world = World()
     machine = world.founded()
     theirs, ours = [Redis(redis.path), Redis(redis.path)], [world.client(machine) for _ in "ab"]
