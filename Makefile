@@ -40,6 +40,7 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 
 thorough: export HYPOTHESIS_PROFILE := thorough
 thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug, many seeds
+	if command -v npm >/dev/null; then $(MAKE) playground/node_modules; fi
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
 	$(BIN)/python -m pytest --numprocesses auto --dist loadgroup -m "thorough or not thorough" --timeout 3600
 	$(MAKE) compiled ON_COMPILED="tests/examples/test_counters.py \

@@ -116,6 +116,7 @@ def test_every_name_is_in_the_program_of_the_reference(tmp_path, address):
     assert "sold 5" == said[5]
 
 
+@pytest.mark.thorough
 def test_a_cluster_has_the_same_things(cluster_of_three, tmp_path):
     addresses = ",".join(f"127.0.0.1:{node.port}" for node in cluster_of_three)
     asynchronous, threaded = [

@@ -67,6 +67,7 @@ def test_the_tests_of_the_service_pass(folder, test):
     subprocess.run([sys.executable, "-m", "pytest", "-q", test], cwd=folder, check=True)
 
 
+@pytest.mark.thorough
 def test_a_service_on_three_hosts_ends_with_its_node_and_without_a_majority(start):
     nodes, ports = free_ports(3), free_ports(3)
     every = ",".join(f"127.0.0.1:{port}" for port in nodes)

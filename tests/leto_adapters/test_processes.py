@@ -110,6 +110,7 @@ def test_files_of_others_are_left_alone(node):
     assert "mine" == (directory / "notes.txt").read_text()
 
 
+@pytest.mark.thorough
 def test_joiner_says_that_it_tries_again_and_gets_in_once_its_target_runs(node, new_node):
     joiner = new_node("id2", "-join", f"127.0.0.1:{node.port}")
 

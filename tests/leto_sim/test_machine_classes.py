@@ -62,6 +62,7 @@ def test_what_depends_on_the_process_is_found():
         check_machine(Disordered, seeds=(), examples=50)
 
 
+@pytest.mark.thorough
 def test_two_versions_are_tried_together():
     check_machine(Till2, earlier=Till, seeds=[1], events=300, examples=10)
     with pytest.raises(MachineBroken, match="with its earlier version") as broken:

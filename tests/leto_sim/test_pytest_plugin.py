@@ -208,6 +208,7 @@ PASSING = """
 """
 
 
+@pytest.mark.thorough
 def test_a_green_test_says_what_it_went_through_and_warns_if_nothing_was_restored(project):
     done = project(PASSING, "-rP")
 

@@ -24,6 +24,7 @@ def test_an_honest_machine_survives_whatever_the_seed(seed):
     assert seed == result.seed
 
 
+@pytest.mark.thorough
 def test_invariants_and_faults_of_users_reach_keys_and_values():
     struck = []
 

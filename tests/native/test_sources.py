@@ -16,10 +16,10 @@ from native.sources import write_sources
 
 pytestmark = pytest.mark.xdist_group("sources")  # one worker writes them, once
 
-# In seed 11, clients send any command, and the long phases of other clients are left out.
+# In seed 42, clients send any command, and the long phases of other clients are left out.
 _RUN = (
     "from leto_sim.levels import level_named, run_seed;"
-    " print(run_seed(level_named('server'), 11, nodes=3, events_max=300).digest)"
+    " print(run_seed(level_named('server'), 42, nodes=3, events_max=300).digest)"
 )
 
 
@@ -45,7 +45,7 @@ def test_all_modules_on_the_way_of_a_command_are_compiled(sources, command):
 
 
 def test_a_seed_leads_to_the_same_run(folder):
-    expected = run_seed(level_named("server"), 11, nodes=3, events_max=300).digest
+    expected = run_seed(level_named("server"), 42, nodes=3, events_max=300).digest
 
     simulator = str(Path(leto_sim.__file__).parents[1])
     run = subprocess.run(

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-pytestmark = pytest.mark.xdist_group("playground")
+# The browser needs half a minute to load Python and Leto.
+pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("playground")]
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_MS = 60_000
@@ -104,7 +105,6 @@ def test_each_server_answers_and_the_value_survives_the_leader(visitor):
     visitor.type(leader, "get greeting", '"<b>hello</b>"')
 
 
-@pytest.mark.thorough
 def test_a_link_repeats_the_visit(visitor, address):
     visitor.page.get_by_role("button", name="Copy link").click()
     visitor.page.wait_for_function("location.hash.length > 10")

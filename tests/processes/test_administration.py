@@ -42,6 +42,7 @@ def test_leadership_roles_and_priorities_are_changed(nodes, redis_cli):
     assert wait_until(third.is_ready, within_s=60)
 
 
+@pytest.mark.thorough
 def test_a_member_is_given_another_address(nodes, new_node):
     first, _, third = nodes
     assert 0 == third.stop()

@@ -102,6 +102,7 @@ def test_a_cluster_that_fills_its_disks_goes_on_when_its_clients_delete_somethin
     assert all(node.exit_code is None for node in others)
 
 
+@pytest.mark.thorough
 def test_a_follower_whose_disk_is_full_to_the_brim_comes_back(new_node, small_disk):
     leader = new_node("id1")
     start(leader)

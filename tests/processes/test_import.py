@@ -200,6 +200,7 @@ def test_an_export_names_what_older_servers_cannot_load(new_node, monkeypatch, c
     assert expected in capsys.readouterr().err
 
 
+@pytest.mark.thorough
 def test_an_import_waits_for_a_leader(cluster_of_three, monkeypatch, capsys, tmp_path):
     first, second, third = cluster_of_three
     path = tmp_path / "dump.rdb"

@@ -64,6 +64,7 @@ def test_the_call_at_which_a_kill_does_harm_is_named_and_repeated(run, pytester)
     assert "RPOP jobs" in (pytester.path / "leto-runs/test_it.py-test_done_once.html").read_text()
 
 
+@pytest.mark.thorough
 def test_a_careful_program_survives_every_kill(run):
     test = DONE_ONCE.format(nodes=1, kill=("leader", "program"), program="careful")
 
