@@ -89,7 +89,8 @@ imports:
 # What meets most of the compiled modules in half a minute; the examples are those of the manual, in one loop.
 ON_COMPILED ?= tests/released tests/scripts/test_scripts.py \
 	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
-	tests/leto/resp/test_requests.py tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
+	tests/leto/kv/test_lua_numbers.py tests/leto/resp/test_requests.py \
+	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
 	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \
 	tests/leto/server/keys/test_routing.py tests/leto/server/keys/test_forwarding.py \
 	tests/leto/server/keys/test_transactions.py tests/leto/server/keys/test_waiting.py

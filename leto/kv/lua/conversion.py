@@ -10,7 +10,6 @@ from zlib import crc32
 
 from leto.kv.lua.libraries import Tables, Value
 from leto.resp import (
-    INTEGER_MAX,
     INTEGER_MIN,
     BigNumber,
     Double,
@@ -192,7 +191,8 @@ def to_array(lua: Tables, members: list[Value], depth: int = 0) -> Reply:
 
 def to_integer(number: float) -> int:
     """As C makes an integer of a double: cut, and the least one if it is out of range."""
-    if number != number or not INTEGER_MIN <= number <= INTEGER_MAX:  # noqa: PLR0124 - NaN
+    # Compiled code would round INTEGER_MAX up to a float. NaN is in no range.
+    if not -(2.0**63) <= number < 2.0**63:
         return INTEGER_MIN
     return int(number)
 
