@@ -626,7 +626,7 @@ class Router(Commands):
             self._waiting.begin(connection, request)
 
     def _is_local(self, connection: ClientConnection) -> bool:
-        return self._reads_locally or connection.reads_locally
+        return self._reads_locally or (connection.reads_locally and not connection.is_ahead)
 
     def _owe_write(
         self, connection: ClientConnection, slot: WriteSlot, body: Body, *, may_grow: bool

@@ -66,6 +66,7 @@ class ThroughLeader:
         """Pass a request on to the leader, after the earlier ones of this connection."""
         late = errors.UNKNOWN if is_write else errors.NO_READ
         slot = OrderSlot(connection, request, self._turn.now, late)
+        connection.is_ahead = True
         connection.owe(slot)
         self._deadlines.owe(slot)
         kind = _WRITE if is_write else _READ

@@ -70,3 +70,11 @@ def test_a_lost_leader_leaves_no_client_without_an_answer(world, machines):
     leader.is_frozen = False
     world.run(5_000)
     assert [b"old"] == ask(world, client, "GET a")
+
+
+def test_after_readonly_a_client_reads_nothing_older_than_it_has_seen(world, machines):
+    leader, follower = machines
+    assert OK == world.client(leader).ask("SET a new")
+
+    assert [OK, b"old"] == ask(world, world.client(follower), "READONLY", "GET a")
+    assert [b"new", OK, b"new"] == ask(world, world.client(follower), "GET a", "READONLY", "GET a")
