@@ -263,7 +263,7 @@ class ServerOperator(Operator[ServerMachine]):
         """With one file for all settings, the others are away while empty machines start."""
         super()._give_up_all(machines)
         cluster = self._cluster
-        for machine in cluster.machines if cluster.scenario.joins_all else ():
+        for machine in cluster.machines if machines and cluster.scenario.joins_all else ():
             if not machine.is_gone:
                 cluster.kill(machine)
                 away_us = int(self._rng.random() * _AWAY_MAX_US)
