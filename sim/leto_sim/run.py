@@ -299,6 +299,14 @@ class Run(ABC):
     def _break_off(self) -> None:  # noqa: B027 - most levels have nothing to do
         """A property is violated, maybe in the middle of an event."""
 
+    def _await_catching_up(self) -> None:
+        """Every node runs, and has applied what is committed now."""
+        last = self._world.panel.ledger.last.index
+        self.run_until(
+            lambda: all(node.is_running and node.last_applied >= last for node in self.view.nodes),
+            "the nodes do not catch up",
+        )
+
     def _await_agreement(self) -> None:
         """Every node runs, and has applied the whole log."""
         self.run_until(

@@ -176,6 +176,7 @@ class NodeLevelRun(WorkloadRun):
 
     def _prove_healthy(self) -> None:
         self.cluster.network.weather = CALM
+        self._await_catching_up()  # a new member may have the whole log to apply
         scenario = self.cluster.scenario
         # Each of all entries that clients may ask for at once, synced and applied on its own; twice
         # that and more, since these times are means, and some are far longer.

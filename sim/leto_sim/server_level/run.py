@@ -618,11 +618,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
             self.clientele.has_proposed and self.cluster.is_whole
         ):
             return
-        last = self.cluster.panel.ledger.last.index  # without a majority, a right host would stop
-        self.run_until(
-            lambda: all(node.is_running and node.last_applied >= last for node in self.view.nodes),
-            "the nodes do not catch up",
-        )
+        self._await_catching_up()  # without a majority, a right host would stop
         machine = self.nemesis.machine(self.nemesis.pick(LEADER) or rng.choice(self.names))
         life, machine.may_stop = machine.life, True
         if life is not None and life.own_machine is not None:
