@@ -39,6 +39,7 @@ _RUNS_ON_US: Final = 1_000 * MS  # a server that was removed, if it has not ende
 _ELSEWHERE_SHARE: Final = 0.5  # of the machines whose disk is lost
 _IS_REMOVED: Final = "move its data directory away"
 _IS_TOO_OLD: Final = "upgrade it first"
+_IS_TAKEN: Final = "belongs to a member with other data"
 _IS_DAMAGED: Final = "the data directory is damaged"
 _MANNERS: Final = Manners(think_us=50 * MS, retry_us=100 * MS)
 
@@ -219,6 +220,9 @@ class ServerOperator(Operator[ServerMachine]):
         was_removed = machine in self._cluster.removed
         is_leaving = was_removed or (self._leaving is not None and self._leaving.machine is machine)
         if is_leaving and machine.is_stranger and "LEAVE" in stop.message:
+            self._have_leave(machine, self._admit_stranger)
+        elif self._cluster.scenario.joins_all and machine.lost_id and _IS_TAKEN in stop.message:
+            # The empty machine has joined automatically, just before the operator wiped it again.
             self._have_leave(machine, self._admit_stranger)
         elif machine.is_damaged and _IS_DAMAGED in stop.message:
             if not is_leaving:
