@@ -85,9 +85,8 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
 
 def _yields(state: State, role: Follower) -> bool:
     """Let others campaign first, if this node has to apply its log and has not waited for that yet."""
-    since = role.yields_since
-    has_yielded = since is not None and (role.heard_at is None or role.heard_at <= since)
-    if has_yielded or not state.has_to_apply or state.configuration.voters == (state.node_id,):
+    is_alone = state.configuration.voters == (state.node_id,)
+    if _has_yielded(role) or not state.has_to_apply or is_alone:
         return False
     role.yields_since = state.now
     role.deadline = state.now + state.election_timeout()
@@ -96,9 +95,14 @@ def _yields(state: State, role: Follower) -> bool:
 
 def on_log_applied(state: State, role: Follower) -> None:
     """Nothing is left to apply: campaign, if this node has let others go first in vain."""
-    since = role.yields_since
-    if since is not None and (role.heard_at is None or role.heard_at <= since):
+    if _has_yielded(role):
         role.deadline = min(role.deadline, state.now)
+
+
+def _has_yielded(role: Follower) -> bool:
+    """Whether the node has let others go first, and has heard no leader in that turn or later."""
+    since = role.yields_since
+    return since is not None and (role.heard_at is None or role.heard_at < since)
 
 
 def on_peer_gone(state: State, event: PeerGone) -> None:

@@ -124,7 +124,7 @@ class ClientConnection(Requester, Endpoint):
         self.library: dict[str, bytes] = {}  # CLIENT SETINFO: lib-name, lib-ver
         self.database = 0
         self.reads_locally = False
-        self.is_ahead = False  # the leader has served it, so this node's data may be too old for it
+        self.is_ahead = False  # of this node's data, since the leader has served the client
         self.persona = Persona.PLAIN
         self.queue: Queue | None = None  # since MULTI; see `transactions`
         self.watched: dict[tuple[int, bytes], bytes] = {}  # tokens, by database and key

@@ -368,6 +368,17 @@ def test_it_campaigns_as_soon_as_its_log_is_applied_if_no_other_has(restarted):
     assert put_off_at == restarted.now
 
 
+def test_a_voter_that_hears_its_leader_in_the_moment_of_yielding_does_not_campaign(restarted):
+    restarted.tick()
+    put_off_at = restarted.now
+    restarted.receive(2, append(prev=EntryId(1, 3), term=1, commit=3))
+
+    restarted.apply()
+
+    assert put_off_at == restarted.now
+    assert restarted.deadline >= put_off_at + restarted.config.election_timeout_min_us
+
+
 def test_it_comes_last_when_its_leader_has_died(restarted, make):
     ready = make.host(log=entries(1, 1, 1))
     for host in (ready, restarted):
