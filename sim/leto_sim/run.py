@@ -53,6 +53,7 @@ PROGRESS: Final = "progress after the storm"
 SAME_CONTENT: Final = "state machines agree in the end"
 _NODE_ID: Final = re.compile(r"\b\d{12,20}\b")  # no other number is as long
 _NODE_NAME: Final = re.compile(r"\bid\d+\b")
+_CATCHING_UP_EVENTS: Final = 10_000
 _EVENTS_BETWEEN_LOOKS: Final = 20
 _BETWEEN_MEMORY_CHECKS_US: Final = 200 * MS
 _LONGER_EACH_TIME_US: Final = 7 * MS  # between glances at nodes that have nothing to do
@@ -299,13 +300,14 @@ class Run(ABC):
     def _break_off(self) -> None:  # noqa: B027 - most levels have nothing to do
         """A property is violated, maybe in the middle of an event."""
 
-    def _await_catching_up(self) -> None:
-        """Every node runs, and has applied what is committed now."""
-        last = self._world.panel.ledger.last.index
-        self.run_until(
-            lambda: all(node.is_running and node.last_applied >= last for node in self.view.nodes),
-            "the nodes do not catch up",
-        )
+    def _catch_up(self) -> bool:
+        """Whether all nodes soon apply what is committed now: clients may outrun a snapshot."""
+        last, until = self._world.panel.ledger.last.index, self.journal.events + _CATCHING_UP_EVENTS
+        while not all(node.is_running and node.last_applied >= last for node in self.view.nodes):
+            if self.journal.events > until:
+                return False
+            self._run_for(10 * MS)
+        return True
 
     def _await_agreement(self) -> None:
         """Every node runs, and has applied the whole log."""

@@ -176,7 +176,8 @@ class NodeLevelRun(WorkloadRun):
 
     def _prove_healthy(self) -> None:
         self.cluster.network.weather = CALM
-        self._await_catching_up()  # a new member may have the whole log to apply
+        if not self._catch_up():  # a new member may have the whole log to apply
+            return
         scenario = self.cluster.scenario
         # Each of all entries that clients may ask for at once, synced and applied on its own; twice
         # that and more, since these times are means, and some are far longer.

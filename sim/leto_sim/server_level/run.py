@@ -618,7 +618,8 @@ class MachineRun(WorkloadRun, ServerLevelRun):
             self.clientele.has_proposed and self.cluster.is_whole
         ):
             return
-        self._await_catching_up()  # without a majority, a right host would stop
+        if not self._catch_up():  # without a majority, a right host would stop
+            return
         machine = self.nemesis.machine(self.nemesis.pick(LEADER) or rng.choice(self.names))
         life, machine.may_stop = machine.life, True
         if life is not None and life.own_machine is not None:
