@@ -109,7 +109,7 @@ def role(terminals, port):
     return terminals.run(f"redis-cli -p {port} role; true").split("\n")[0]
 
 
-def test_the_readme_shows_a_failover_and_a_simulation(terminals):
+def test_the_readme_shows_a_failover(terminals):
     screen = terminals.start(f"{sys.executable} -m leto_adapters.demo")  # as `make demo` does
     assert comes(lambda: "cluster is ready" in screen.read_text())
     [leader] = re.findall(r"leader, process (\d+)", screen.read_text())
@@ -124,6 +124,9 @@ def test_the_readme_shows_a_failover_and_a_simulation(terminals):
             terminals.run(line[2:].replace("4711", leader))
             assert comes(lambda: "master" in {role(terminals, p) for p in (6379, 7379)})
 
+
+@pytest.mark.thorough
+def test_the_readme_shows_a_simulation(terminals):
     for command in re.findall(r"^\$ (leto-sim run \S.*?)  ", README, re.MULTILINE):
         assert "every property holds" in terminals.run(
             command.replace("--level", "--events 100 --level")

@@ -41,6 +41,7 @@ def test_a_quotation_stands_in_its_file(source, code):
     assert any(indent(code, " " * depth) in text for depth in range(0, 20, 4))
 
 
+@pytest.mark.thorough
 def test_the_example_says_what_the_tutorial_shows(capsys):
     tickets.main()
 
@@ -59,6 +60,7 @@ def test_the_bug_is_found_in_a_cluster_too_and_is_mended():
     tickets.run(tickets.BetterOffice, failing[0]).raise_if_violated()
 
 
+@pytest.mark.thorough
 def test_the_shortest_list_of_commands_is_three_long():
     with pytest.raises(MachineBroken) as broken:
         check_machine(tickets.TicketOffice, tickets.COMMANDS, seeds=())

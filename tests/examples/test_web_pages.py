@@ -62,6 +62,7 @@ def send(port, data):
         time.sleep(0.5)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("test", ["test_booking.py", "test_orders.py"])
 def test_the_tests_of_the_service_pass(folder, test):
     subprocess.run([sys.executable, "-m", "pytest", "-q", test], cwd=folder, check=True)

@@ -81,6 +81,7 @@ def test_nodes_serve_stop_and_find_their_data_again(start):
     assert 0 == again.end(signal.SIGTERM)
 
 
+@pytest.mark.thorough
 def test_killed_leader_is_reported_with_the_line_that_starts_it_again(start):
     demo = start()
     assert demo.shows("The cluster is ready."), demo.screen

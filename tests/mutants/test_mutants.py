@@ -17,7 +17,6 @@ SOON = {  # a few seconds each, one for each sort of loss
     "commit_index_falls",
     "follower_reads_by_itself",
     "leader_counts_itself_before_durable",
-    "resetchannels_keeps_subscriber",
     "step_down_forgets_the_vote",
     "truncates_without_contradiction",
 }

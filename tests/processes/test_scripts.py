@@ -28,6 +28,7 @@ pcall(function() for i = 1, 400 do kept[i] = string.rep(i .. ',', 200000):sub(2)
 kept = nil return redis.call('RPUSH', KEYS[1], count)"""
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seconds", [1, pytest.param(60, marks=pytest.mark.thorough)])
 def test_nodes_of_different_machines_hold_the_same(new_node, monkeypatch, seconds):
     first = new_node(f"first{seconds}", *FORWARD)

@@ -195,6 +195,7 @@ def test_an_error_names_the_line_that_it_names_without_guards(text):
     assert leader(level=2)("EVAL", text, "0") == leader()("EVAL", text, "0")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "body",
     [

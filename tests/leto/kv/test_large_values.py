@@ -62,6 +62,7 @@ def test_what_only_a_snapshot_has_shown_is_freed_little_by_little():
     assert 10 < sum(1 for _ in machine.free_in_steps())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("build", ["ZADD k 1 %d", "SADD k %d", "HSET k %d v", "RPUSH k %d"])
 def test_pythons_garbage_collector_does_not_look_into_large_values(build):
     machine = KeyValueMachine()

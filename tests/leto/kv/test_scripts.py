@@ -55,6 +55,7 @@ LARGE = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("count", [10, 64, 100, 500])
 @pytest.mark.parametrize("kind", LARGE)
 def test_a_script_that_reads_much_gets_its_answer_or_an_error(leader, kind, count):
