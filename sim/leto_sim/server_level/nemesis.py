@@ -109,11 +109,13 @@ class ServerNemesis(Nemesis[ServerMachine]):
     def end(self) -> None:
         """Disks are fast, too: with the slowest ones every term might end by one that hangs."""
         super().end()
-        self.cluster.network.weather = StreamWeather()
-        self.cluster.disk_timing = DiskTiming()
+        self.set_speeds(StreamWeather(), DiskTiming())
+
+    def set_speeds(self, weather: StreamWeather, disk: DiskTiming) -> None:
+        self.cluster.network.weather, self.cluster.disk_timing = weather, disk
         for machine in self.machines:
             if machine.lane:
-                machine.lane.timing = self.cluster.disk_timing
+                machine.lane.timing = disk
 
     @property
     def machines(self) -> Sequence[ServerMachine]:

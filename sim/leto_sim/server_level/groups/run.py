@@ -23,6 +23,7 @@ from leto_sim.run import Run
 from leto_sim.server_level import run as undivided
 from leto_sim.server_level.applications.lists import ListRequests
 from leto_sim.server_level.applications.workers import jobs_in
+from leto_sim.server_level.disk import DiskTiming
 from leto_sim.server_level.groups import clients
 from leto_sim.server_level.groups.cluster import DividingCluster
 from leto_sim.server_level.groups.nemesis import DividingNemesis
@@ -87,7 +88,8 @@ class DividedRun(undivided.ServerLevelRun):
 
     def _storm(self) -> None:
         scheduler, journal, scenario = self.scheduler, self.journal, self._scenario
-        self.cluster.network.weather = StreamWeather()  # on the worst lines, no leader lasts
+        # With the worst lines and disks, no leader lasts, or no change is answered in time.
+        self.nemesis.set_speeds(StreamWeather(), DiskTiming())
         self.run_until(self._have_all_joined, "the nodes do not join")
         for machine in self.cluster.further:
             words = ("RAFT", "ROLE", machine.name, "LEARNER")
@@ -96,7 +98,7 @@ class DividedRun(undivided.ServerLevelRun):
                 self._run_for(scenario.config.heartbeat_interval_us)
         probes = [word for key in self._probes for word in (key, _KEPT)]
         self._answers(self.cluster.first_group, [(b"MSET", *probes)])
-        self.cluster.network.weather = scenario.weather
+        self.nemesis.set_speeds(scenario.weather, scenario.disk)
         self._begin_clients()
         self.nemesis.begin()
         end_us = scheduler.now + scenario.duration_us
