@@ -47,6 +47,7 @@ class Lifetimes:
 
     now: Callable[[], Micros]
     elections: Callable[[], int] = int
+    stall_us: Micros = 0  # a new leader's time may be late by this, if the node was stalled
     count: int = 0
     keys: deque[_Key] = attrs.Factory(lambda: deque(maxlen=_KEPT_MAX))
 
@@ -86,11 +87,13 @@ class LifetimeRequests(Asking):
             return
         slack_us = key.life_us // _SLEWED + _SLACK_US
         early_us = key.asked_us + key.life_us - self._all.now()
+        elections = self._all.elections() - key.elections
         late_us = asked_us - key.end_us
+        slack_us += self._all.stall_us if reply and elections else 0
         if (late_us if reply else early_us) > slack_us:
             when = (
                 f"there {duration(late_us)} late" if reply else f"gone {duration(early_us)} early"
             )
             what = f"{key.name!r}, which was to live for {duration(key.life_us)}, is {when}"
-            since = f"leaders elected since the SET: {self._all.elections() - key.elections}"
+            since = f"leaders elected since the SET: {elections}"
             raise PropertyViolated(EXPIRES_IN_TIME, f"{what} for {b' '.join(look)!r}; {since}")

@@ -37,6 +37,7 @@ _THOROUGH: Final = 4  # one seed of so many goes on for long after the storm, wh
 _CONVERSATIONS_AT_LAST: Final = {True: 6, False: 2}  # in each of them
 _CONVERSATIONS_ALONE: Final = 45  # in their place, with a single node, where they take less time
 _SHIFTS: Final = {True: 12, False: 3}  # of workers, at the same time
+_STALL_US: Final = 10 * SECOND  # while faults strike; a larger error of time is corrected at once
 _WATCHING_READS: Final = 0.9
 _AT_LEISURE: Final = attrs.evolve(_RESTLESS, think_us=SECOND // 5)
 _PATIENT: Final = attrs.evolve(_RESTLESS, patience_us=3 * SECOND, abandon_chance=0.05)
@@ -50,6 +51,7 @@ class Applications:
         self._deliveries = Deliveries(clocks)
         self._lists = Lists()
         self._lifetimes = Lifetimes(lambda: cluster.scheduler.now, lambda: cluster.panel.elections)
+        self._lifetimes.stall_us = _STALL_US
         self._conversations = self._conversations_in(_DATABASES, 0)
         self._ruled: list[RuledRequests] = []
         self._shifts: list[Shift] = []
@@ -181,6 +183,7 @@ class Applications:
 
     def _watch_expiry(self, world: World) -> None:
         """Keys expire while hardly any write lets the log's time pass, and leaders change."""
+        self._lifetimes.stall_us = 0
         client = LifetimeRequests(self._lifetimes, self._rng_of("expiry"), reads=_WATCHING_READS)
         for name in world.names:
             world.employ(f"expiry-{name}", name, client)
