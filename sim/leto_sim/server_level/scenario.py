@@ -110,6 +110,7 @@ _LINK_TIMES: Final = (
 )
 _ANY_BYTES: Final = 500  # of a piece, since clients that send anything keep some of everything
 _SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)
+_TOO_FEW_FOR_AN_OLDER: Final = 2  # that node gets priority 0, and the others must be a quorum
 _SHARE_OF_TRANSFERS: Final = 0.2
 _HALF: Final = 0.5
 
@@ -263,6 +264,8 @@ def draw_server_scenario(
         clocks = (*right, HostClock(zero=last.zero) if scenario.joins_all else last)
         timely = [one for one in scenario.plan if not isinstance(one.fault, _SETTING_CLOCKS)]
         scenario = attrs.evolve(scenario, clocks=clocks, plan=tuple(timely))
+    if size == _TOO_FEW_FOR_AN_OLDER:
+        scenario = attrs.evolve(scenario, older_level=0)
     if scenario.older_level:  # an order to a new cluster makes it begin with the newest
         later = [planned for planned in scenario.plan if planned.at_us > ALL_HAVE_JOINED_US]
         scenario = attrs.evolve(scenario, plan=tuple(later))
