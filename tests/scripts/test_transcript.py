@@ -28,7 +28,7 @@ pytestmark = [
         shutil.which("redis-cli") is None and "CI" not in os.environ,
         reason="redis-cli is not installed (Debian: apt-get install redis-tools)",
     ),
-    pytest.mark.xdist_group("the seed's ports"),
+    pytest.mark.xdist_group("the default ports"),  # the tests of the first pages need them, too
 ]
 
 SEED_PORTS = (5379, 6379, 7379, 15379, 16379, 17379)
