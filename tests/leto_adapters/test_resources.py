@@ -1,10 +1,12 @@
 """How much memory a process may have, by its control groups."""
 
 import resource
+import subprocess
+import sys
 
 import pytest
 
-from leto_adapters.resources import limit_files, memory_bytes, raise_file_limit
+from leto_adapters.resources import limit_files, raise_file_limit
 
 
 @pytest.mark.parametrize(
@@ -44,7 +46,15 @@ def test_as_many_files_may_be_open_as_the_system_allows(most_allowed, expected, 
     assert [expected, 65_536] == limits
 
 
-def test_a_limit_of_addresses_leaves_less_for_memory(monkeypatch):
-    monkeypatch.setattr(resource, "getrlimit", lambda _: (1 << 30, 1 << 30))
+def test_a_limit_of_addresses_leaves_less_for_memory():
+    # In a new process: earlier tests may have reserved more addresses than the limit in this one.
+    program = (
+        "import resource\n"
+        "from leto_adapters.resources import memory_bytes\n"
+        "resource.setrlimit(resource.RLIMIT_AS, (1 << 30, 1 << 30))\n"
+        "print(memory_bytes())"
+    )
 
-    assert 0 < memory_bytes() < 1 << 30
+    printed = subprocess.check_output([sys.executable, "-c", program])
+
+    assert 0 < int(printed) < 1 << 30
