@@ -16,9 +16,9 @@ from benchmarks.report import parser, run, table
 from leto.raft.types import Micros
 from leto_sim.result import RunResult
 from leto_sim.server_level.cluster import ServerCluster
+from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.redis_client import Manners
 from leto_sim.server_level.requests import Workload
-from leto_sim.server_level.run import ServerLevelRun
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
@@ -108,7 +108,7 @@ def course(
         workload=Workload(keys=50, expiring=0.0),
         manners=Manners(think_us=500_000, leave_chance=0.2),
     )
-    world = ServerLevelRun(scenario)
+    world = KeyValueRun(scenario)
     for at_us in resets:
         world.cluster.scheduler.at(at_us, reset_links_of_leader, world.cluster)
     result = world.run()

@@ -17,7 +17,7 @@ from leto_sim.scenario import AnyScenario
 
 LEVELS: Final[Mapping[str, str]] = {
     "node": "leto_sim.node_level.run",
-    "server": "leto_sim.server_level.groups.run",
+    "server": "leto_sim.server_level.level",
 }
 """Each level's name, and the module whose `LEVEL` it is."""
 

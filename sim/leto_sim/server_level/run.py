@@ -1,86 +1,58 @@
-"""Runs at server level: whole servers, bytes and all (`leto_sim.run`).
+"""What all runs at server level share: whole servers, their clients, and the final judgement.
 
-The cluster is founded by the operator's way. Of keys and values every key is read from every node
-in the end, and the clients' histories are judged; a user's machine has programs for clients.
+The operator founds the cluster. In the end every key is read from every node, and the clients'
+histories are judged. `level` chooses the subclass for a scenario.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from random import Random
 from textwrap import wrap
 from typing import Final, TypeAlias
 
 import attrs
 
-from leto.machine import StateMachine
-from leto.raft import Config
-from leto.raft.actions import Readable
 from leto.raft.config import MIB
-from leto.raft.events import ReadPolicy
 from leto.raft.types import Micros
 from leto.resp import OK, Reply, Request
-from leto.server import WriteMode
-from leto.server.program import NotDone, NotLeader, Unknown
-from leto.server.world import ClockTicked
 from leto_sim.checkers.memory import Rest
 from leto_sim.checkers.state_machine import shown
-from leto_sim.faults import LEADER, ChangeKey, JumpClock, ResetStreams
-from leto_sim.habits import Habits
-from leto_sim.levels import Level
+from leto_sim.faults import JumpClock
 from leto_sim.lincheck.history import write_history
 from leto_sim.lincheck.strings import KeyDialect, StringKey
 from leto_sim.lincheck.witness import describe_operation
-from leto_sim.parts import (
-    CALLED_OBJECT,
-    KEYS_AND_VALUES,
-    REGISTERS,
-    Parts,
-    called_object,
-    keys_and_values,
-)
+from leto_sim.parts import KEYS_AND_VALUES, Parts, called_object, keys_and_values
 from leto_sim.result import PropertyViolated
-from leto_sim.run import Run, WorkloadRun
-from leto_sim.scenario import changed
+from leto_sim.run import Run
 from leto_sim.screen import Asked
-from leto_sim.server_level.applications.any_command import AnyRequests, ways
+from leto_sim.server_level.applications.any_command import AnyRequests
 from leto_sim.server_level.applications.lifetimes import LIVES_MS
 from leto_sim.server_level.applications.roster import Applications
-from leto_sim.server_level.applications.rules import KNOWN_EVERYWHERE
 from leto_sim.server_level.audit import WRITE_BRIEFLY, Audit, check_holdings
 from leto_sim.server_level.bounds import check_at_work, rest_of
 from leto_sim.server_level.client_sockets import waits_us
 from leto_sim.server_level.cluster import OLDER, ServerCluster
 from leto_sim.server_level.history import History
-from leto_sim.server_level.key_comparison import changes_of, in_words, key_named
-from leto_sim.server_level.nemesis import CHANGED, ServerNemesis
-from leto_sim.server_level.objects import Callers, FoldedObject, new_object
+from leto_sim.server_level.key_comparison import changes_of, in_words
+from leto_sim.server_level.nemesis import ServerNemesis
+from leto_sim.server_level.objects import new_object
 from leto_sim.server_level.operator import ServerOperator, is_carried_out, is_heard_of
-from leto_sim.server_level.program_clients import Clientele, ProgramClient, fate_of_answer
 from leto_sim.server_level.promises import FINAL_AFTER_US, PROGRESS, Promises
 from leto_sim.server_level.redis_client import Asking, Manners, Questions, RedisClient
 from leto_sim.server_level.requests import (
     RandomRequests,
     ReplicaReader,
     SessionRequests,
-    Workload,
     replica_manners,
     tally_keys,
 )
-from leto_sim.server_level.scenario import (
-    ALL_HAVE_JOINED_US,
-    ServerScenario,
-    draw_server_scenario,
-)
-from leto_sim.simulated_cluster import Answer, MaybeApplied, NotApplied
+from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US, ServerScenario
 from leto_sim.trace import KEY
-from leto_sim.workloads import Propose, check_order
+from leto_sim.workloads import check_order
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND, noticing_standstill
 
-READY_TO_LEAD: Final = "a node that can take writes is elected before one that cannot"
 LOADED_STAYS: Final = "a script that was loaded stays until it is flushed"
 
-_NO_CLIENTS: Final = Workload(clients=0)
 _STAYS: Final = Manners(follows=False)
 _WAITS: Final = Manners(follows=False, idle_us=SECOND, patience_us=3_600 * SECOND)
 _EMPLOYED: Final = Manners(follows=False, idle_us=50 * MS)
@@ -88,34 +60,17 @@ _ELECTIONS_TO_RECOVER: Final = 60  # election timeouts: many, since the settings
 _RECOVERY_US: Final = 60 * SECOND  # beside them: for dials, handshakes and clients' patience
 _EXPIRY_SLACK_MS: Final = 500
 _CLOCKS_AGREE_MS: Final = 3_000  # so long after they were set, the log follows them
-_DISTURBANCES: Final = 6
-_EVENTS: Final = (b"Kx", b"Eg$", b"Ee")  # that an operator asks for
-_DONE_AT_WORK: Final = 60  # steps of conversations, between two of them
-_EVENTS_AT_WORK: Final = 1_000  # at most
-_WITH_POWER: Final = 0.5
-_FOR_LONG: Final = 0.5  # the share of cuts
-_BETWEEN_LOOKS_US: Final = SECOND // 4
-_CHANGED: Final = 0.4  # the share of runs in which a node comes to hold something else
-_ODD_ONE_OUT: Final = 3  # so many nodes tell which of them is wrong
-_BACK_US: Final = 5 * SECOND  # until nodes have dialled each other again
-_TRAILING: Final = 10  # entries behind a snapshot
-_TRAILING_MAX: Final = 20  # so many are written, so that a node needs a snapshot
-_RULE: Final = (b"ACL", b"SETUSER", b"zoe", b"reset", b"on", b">pw")
-_USERS: Final = (b"ACL", b"LIST")
-_SLOW_ENTRIES: Final = 16  # a slow node applies so many in an election timeout
+ODD_ONE_OUT: Final = 3  # so many nodes tell which of them is wrong
+BACK_US: Final = 5 * SECOND  # until nodes have dialled each other again
 _CHANGES_SHOWN: Final = 2
 _ORDERS_SHOWN: Final = 3
 _YEAR_MS: Final = 365 * 86_400_000
 _COUNTERS_ABANDON: Final = 0.02  # hang up so often: then they have something to repeat
 
 JudgedRequests: TypeAlias = RandomRequests | SessionRequests
-# They have had their time when applications are disturbed at work.
-_NOT_AT_WORK: Final = (RandomRequests, SessionRequests, AnyRequests)
 
 
 class ServerLevelRun(Run):
-    """A run with Leto's own keys and values."""
-
     level = "server"
     _can_join_under_load = False  # with some settings a node never catches up with the clients
     _core_share = 0.2  # it takes as long as all the rest
@@ -241,7 +196,7 @@ class ServerLevelRun(Run):
         self.cluster.upgrade()
         for asking in self._asking:
             # Readers of replicas take most of the time.
-            asking.is_over |= isinstance(asking, ReplicaReader) or _gives_orders(asking)
+            asking.is_over |= isinstance(asking, ReplicaReader) or gives_orders(asking)
         super()._calm()
 
     def _outlast(self) -> None:
@@ -256,178 +211,6 @@ class ServerLevelRun(Run):
     def _let_rest(self, *, rests: bool) -> None:
         for client in self._redis_clients:
             client.is_resting = rests
-
-    def _work_on(self) -> None:
-        """Meanwhile nodes are restarted, restored and not heard of; and another one leads."""
-        rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
-        # Where users change all the time, the leader refuses each late batch for that reason.
-        if self.cluster.promises.final_after is None and not self._scenario.workload.guests:
-            if self._scenario.writes is WriteMode.FORWARD and self._cut_off(self._follower(rng)):
-                self._let_work()
-                self._outlast()
-            nemesis.mend_links()
-        if self.cluster.promises.final_after is not None:
-            self._run_for(_BACK_US)
-            self.cluster.promises.final_after = None
-        if self._scenario.workload.operators:
-            self._undo_orders()
-        if self._scenario.entry_us and len(self.names) >= _ODD_ONE_OUT:
-            self._lose_leader_during_a_start()
-        self._let_rest(rests=False)
-        if not self._scenario.workload.recorded or self.cluster.runs_own_machine:
-            return
-        for asking in self._asking:
-            asking.is_over |= isinstance(asking, _NOT_AT_WORK)
-        if len(self.names) >= _ODD_ONE_OUT and rng.random() < _CHANGED:
-            nemesis.perform(ChangeKey(rng.randrange(len(self.names))))
-        self.answer_to((b"CONFIG", b"SET", b"notify-keyspace-events", rng.choice(_EVENTS)))
-        for _ in range(_DISTURBANCES):
-            self._disturb(rng)
-        self._let_rest(rests=True)
-        self._applications.end_shifts(self)
-        if self.cluster.panel.safety.may_differ:
-            self._heal_content()
-        self._return_to_silence(self._follower(rng))
-        self._let_rest(rests=False)
-
-    def _follower(self, rng: Random) -> str:
-        leader = self.nemesis.pick(LEADER)
-        return rng.choice([name for name in self.names if name != leader] or self.names)
-
-    def _cut_off(self, name: str) -> bool:
-        """Cut a follower off from the leader, if the others can go on."""
-        leader, running = self.nemesis.pick(LEADER), [m for m in self.cluster.machines if m.life]
-        has_spare = self.cluster.is_whole and len(running) == len(self.names) >= _ODD_ONE_OUT
-        if leader is None or leader == name or not has_spare:
-            return False
-        self.nemesis.cut(leader, name)
-        return True
-
-    def _return_to_silence(self, name: str) -> None:
-        """A node comes back by a snapshot, or restarts alone, and no later entry helps it."""
-        nemesis = self.nemesis
-        shifts = [self._applications.begin_shift(self, [name]) for _ in range(2)]
-        self.pause()
-        self._write_at(name)
-        if was_away := self._cut_off(name):
-            for shift in shifts:
-                shift.supply()
-            self._run_for(self._scenario.limits.reply_within_us + SECOND)  # no write waits there
-            for number in range(min(self._scenario.config.trailing_entries, _TRAILING_MAX) + 1):
-                self._answer_at(nemesis.pick(LEADER) or name, (*_RULE, b"~%d" % number))
-            self._answer_at(nemesis.pick(LEADER) or name, (b"SAVE",))
-            for other in self.cluster.machines:  # or the entries would still be on their way
-                self.cluster.network.reset(other.host, nemesis.machine(name).host)
-            self.pause()
-            nemesis.mend_links()
-        self._applications.end_shifts(self)
-        self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
-        if was_away and (told := self._answer_at(name, (b"AUTH", b"zoe", b"pw"))) != OK:
-            what = f"{name} answers {told!r} to a user that was made while the node was cut off"
-            raise PropertyViolated(KNOWN_EVERYWHERE, what, node=name)
-        self._write_at(name)
-        self.answer_to((*_RULE, b">new"))
-        self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
-        users = self._answer_at(name, _USERS)
-        nemesis.isolate(name)
-        nemesis.crash(name)
-        nemesis.start(name)
-        if (shown := self._answer_at(name, _USERS)) != users:
-            what = f"{name} had the users {users!r}, and has {shown!r} after a restart without a leader"
-            raise PropertyViolated(KNOWN_EVERYWHERE, what, node=name)
-        nemesis.mend_links()
-
-    def _write_at(self, name: str) -> None:
-        if self._scenario.writes is WriteMode.FORWARD:
-            self._answer_at(name, (b"DEL", PROGRESS))
-
-    def _disturb(self, rng: Random) -> None:
-        """One short fault, during which workers that have begun to wait get their jobs."""
-        nemesis, kind, leader = self.nemesis, rng.randrange(7), self.nemesis.pick(LEADER)
-        name = self._follower(rng) if kind in {4, 5} else rng.choice(self.names)
-        shift = self._applications.begin_shift(self, rng.choice(([name], [name], self.names)))
-        self._let_work()
-        shift.supply()
-        match kind:
-            case 0:
-                nemesis.transfer_leadership()
-            case 1:
-                nemesis.take_snapshot(name)
-                self._let_work()
-                nemesis.crash(name, with_power=rng.random() < _WITH_POWER)
-                nemesis.start(name)
-            case 2:
-                nemesis.perform(ResetStreams(self.names.index(name)))
-            case 3:
-                name = rng.choice((name, leader or name))
-                nemesis.fill_disk(name)
-                self._let_work()
-                nemesis.fill_disk(name, is_full=False)
-            case 4 | 5 if leader not in {None, name}:  # what it asks for is done
-                nemesis.cut(leader, name, one_way=True)
-                self._let_work()
-                nemesis.take_snapshot(leader)
-                self._let_work()
-                if rng.random() < _FOR_LONG:  # so long that clients are told something
-                    self._run_for(self._scenario.limits.reply_within_us)
-                    self._let_work()
-                nemesis.mend_links()
-            case _:
-                nemesis.take_snapshot(name)
-
-    def _lose_leader_during_a_start(self) -> None:
-        """A node that has much of its log to apply is not elected: it would take no writes."""
-        self._let_rest(rests=True)
-        self.run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
-        nemesis, config, old = self.nemesis, self._scenario.config, self.cluster.leader
-        others = [one for one in self.cluster.machines if one.life is not old]
-        slow = min(others, key=lambda one: one.node_id or 0)  # the first to campaign
-        if old is None or old.status.configuration.lease_us:
-            return
-        nemesis.crash(slow.name, with_power=False)
-        slow.entry_us = config.election_timeout_min_us // _SLOW_ENTRIES
-        nemesis.start(slow.name)
-        self.run_until(lambda: slow.entries_behind is not None, f"{slow.name} does not start")
-        nemesis.crash(old.name, with_power=False)
-        self.run_until(lambda: self.cluster.leader is not None, "no node is elected")
-        if self.cluster.leader is slow.life and (slow.entries_behind or 0) > 3 * _SLOW_ENTRIES:
-            what = f"{slow.name} is elected with {slow.entries_behind} committed entries to apply"
-            raise PropertyViolated(READY_TO_LEAD, f"{what}, beside nodes that have none")
-        slow.entry_us = 0
-        nemesis.heal_all()
-
-    def _heal_content(self) -> None:
-        """Nodes that compare what they hold find what a fault has changed on one of them."""
-        look = (b"HGET", CHANGED, b"field")
-
-        def is_healed() -> bool:
-            self._run_for(_BETWEEN_LOOKS_US)
-            values = [self._answer_at(name, look) for name in self.names]
-            # A snapshot may have carried the wrong value on. With a tie, no node is healed.
-            is_tie = 2 * values.count(b"wrong") == len(values)
-            return None not in values and (is_tie or len(set(values)) == 1)
-
-        self.answer_to((b"RAFT", b"COMPARE"))
-        self.run_until(is_healed, f"{key_named(CHANGED)}, which differs on one node, is not healed")
-
-    def _undo_orders(self) -> None:
-        """Memory has no limit, every node has a vote, and may lead."""
-        clients = zip(self._redis_clients, self._asking, strict=True)
-        operators = [one for one, asking in clients if _gives_orders(asking)]
-        self.run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
-        self.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
-        for name in map(str.encode, self.names):
-            self.answer_to((b"RAFT", b"ROLE", name, b"VOTER"))
-            self.answer_to((b"RAFT", b"PRIORITY", name, b"1"))
-
-    def _let_work(self) -> None:
-        """Until applications have done something, or that takes too long."""
-        scheduler, journal, done = self.scheduler, self.journal, self._applications.done
-        events_max, end = journal.events + _EVENTS_AT_WORK, scheduler.now + SECOND
-        while journal.events < events_max and scheduler.now < end:
-            if self._applications.done > done + _DONE_AT_WORK:
-                return
-            scheduler.step()
 
     def _await_progress(self) -> None:
         """A client that tries everywhere writes something."""
@@ -464,7 +247,7 @@ class ServerLevelRun(Run):
         self._judge_at_rest()
         if self._scenario.joins_all:  # empty machines start, and must wait for the one with data
             self.servers.lose_quorum(self.cluster.machines)
-            self._run_for(_BACK_US)
+            self._run_for(BACK_US)
 
     def _look_after_years(self) -> None:
         """After ten years, all keys and fields with an expiry are gone, but no loaded script."""
@@ -580,163 +363,5 @@ class ServerLevelRun(Run):
         self.cluster.break_off()
 
 
-def _gives_orders(asking: Asking) -> bool:
+def gives_orders(asking: Asking) -> bool:
     return isinstance(asking, AnyRequests) and asking.orders
-
-
-class MachineRun(WorkloadRun, ServerLevelRun):
-    """A run with a user's machine."""
-
-    def _employ(self) -> None:
-        workload, manners = self._scenario.workload, self._scenario.manners
-        habits = Habits(
-            clients=workload.clients,
-            keys=workload.keys,
-            reads=workload.reads,
-            burst_max=workload.pipeline_max,
-            thinking_us=manners.think_us,
-            patience_us=manners.patience_us,
-        )
-        self.clientele = Clientele(self.cluster, self.parts, habits)
-        self.history = self.clientele.history
-        self._clients = [
-            ProgramClient(f"p{number + 1}", self.clientele) for number in range(habits.clients)
-        ]
-        for client in self._clients:
-            client.think()
-
-    def _await_progress(self) -> None:
-        """Something is committed, if clients write anything."""
-        panel, before = self.cluster.panel, self.cluster.panel.commits
-        self.run_until(
-            lambda: panel.commits > before or not self.clientele.has_proposed,
-            "nothing is committed",
-        )
-
-    def _work_on(self) -> None:
-        """The program of one host comes to other results: that host stops, also if it leads."""
-        machines, rng = self.cluster.machines, stream(self._scenario.seed, "work")
-        if len(machines) < _ODD_ONE_OUT or not (
-            self.clientele.has_proposed and self.cluster.is_whole
-        ):
-            return
-        if not self._catch_up():  # without a majority, a right host would stop
-            return
-        machine = self.nemesis.machine(self.nemesis.pick(LEADER) or rng.choice(self.names))
-        life, machine.may_stop = machine.life, True
-        if life is not None and life.own_machine is not None:
-            life.own_machine.is_other = True
-            self.run_until(
-                lambda: machine.life is not life,
-                f"{machine.name}, whose results differ, does not stop",
-            )
-
-    def _are_clients_answered(self) -> bool:
-        return self.clientele.is_answered and super()._are_clients_answered()
-
-    def _judge(self) -> None:
-        super()._judge()
-        self.cluster.promises.settle()
-
-    # --- requests by hand: calls of the program in whose process the server runs ------------
-
-    def propose(self, name: str, command: bytes, answered: Callable[[Answer], None]) -> None:
-        clientele, promises = self.clientele, self.cluster.promises
-        process, life = self.nemesis.machine(name).running
-        number = clientele.asked(process)
-        data = self.parts.workload.encode(Propose(command), number)
-        promises.asked(data)
-
-        def told(answer: bytes | NotDone) -> None:
-            clientele.answered(number)
-            promises.told(data, fate_of_answer(answer))
-            answered(answer if isinstance(answer, bytes) else self._failure(answer))
-
-        process.at_end.append(partial(answered, MaybeApplied(f"{name} ended")))
-        life.server.program.propose(data, told)
-        process.tell(ClockTicked())  # the program's turn
-
-    def read(self, name: str, told: Callable[[StateMachine | NotApplied], None]) -> None:
-        clientele, (process, life) = self.clientele, self.nemesis.machine(name).running
-        number = clientele.asked(process)
-
-        def readable(answer: Readable | NotDone) -> None:
-            clientele.answered(number)
-            if isinstance(answer, Readable) and life.own_machine is not None:
-                told(life.own_machine.machine)
-            else:
-                told(NotApplied(f"{name} cannot tell: {answer}", None))
-
-        life.server.program.read(ReadPolicy.INDEX, readable)
-        process.tell(ClockTicked())
-
-    def _failure(self, failure: NotDone) -> NotApplied | MaybeApplied:
-        if isinstance(failure, Unknown):
-            return MaybeApplied(str(failure))
-        if not isinstance(failure, NotLeader):
-            return NotApplied(str(failure))
-        names = (m.name for m in self.cluster.machines if m.client_address == failure.leader)
-        return NotApplied("it does not lead", next(names, None))
-
-
-class ObjectRun(ServerLevelRun):
-    """A run with a replicated object."""
-
-    def __init__(self, scenario: ServerScenario, parts: Parts, *, traced: bool = False) -> None:
-        # A node repeats its open calls after each snapshot that it gets: that has to end.
-        trailing = {"trailing_entries": _TRAILING, "trailing_bytes": Config().trailing_bytes}
-        super().__init__(changed(scenario, {"config": trailing}), parts, traced=traced)
-
-    def _employ(self) -> None:
-        self.cluster.panel.safety.compare_with(FoldedObject)
-        self._callers = Callers(self.cluster, stream(self._scenario.seed, "callers"))
-
-    def _await_progress(self) -> None:
-        answers = self._callers.answers
-        self.run_until(lambda: self._callers.answers > answers, "no call is done")
-
-    def _work_on(self) -> None:
-        """A node starts again from a snapshot."""
-        self._run_for(SECOND)
-        self.nemesis.take_snapshot(self.names[0])
-        self._run_for(SECOND)
-        self.nemesis.crash(self.names[0])
-        self.nemesis.heal_all()
-
-    def _stop_clients(self) -> None:
-        self._callers.is_over = True
-
-    def _are_clients_answered(self) -> bool:
-        return self._callers.is_answered
-
-    def compare_contents(self) -> None:
-        for machine in self.cluster.machines:
-            if machine.life is not None:
-                self._callers.judge(machine.life)
-
-    def _judge(self) -> None:
-        self._await_agreement()
-        self.compare_contents()
-
-
-def _usual_parts(scenario: ServerScenario) -> Parts:
-    if not scenario.replicates_registers:
-        return KEYS_AND_VALUES
-    return CALLED_OBJECT if scenario.calls_object else REGISTERS
-
-
-_RUNS: Final[Mapping[object, type[ServerLevelRun]]] = {
-    keys_and_values: ServerLevelRun,
-    called_object: ObjectRun,
-}
-LEVEL: Final = Level(
-    name=ServerLevelRun.level,
-    scenario_type=ServerScenario,
-    draw=draw_server_scenario,
-    without_clients=lambda scenario: attrs.evolve(scenario, workload=_NO_CLIENTS),
-    usual_parts=_usual_parts,
-    ways=ways,
-    new_run=lambda scenario, parts, *, traced: _RUNS.get(parts.machine, MachineRun)(
-        scenario, parts, traced=traced
-    ),
-)

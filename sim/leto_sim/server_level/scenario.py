@@ -14,12 +14,7 @@ from leto.raft.config import KIB, MIB
 from leto.raft.types import Micros
 from leto.server import Limits, ReadMode, WriteMode
 from leto_sim.faults import DriftClock, JumpClock, PassHours, PlannedServerFault
-from leto_sim.nemesis.plan import (
-    MOST_OF_A_SESSION_MS,
-    Stage,
-    draw_interruptions,
-    draw_server_plan,
-)
+from leto_sim.nemesis.plan import MOST_OF_A_SESSION_MS, Stage, draw_interruptions, draw_server_plan
 from leto_sim.scenario import AnyScenario, Choices, changed, draw_config, draw_fields
 from leto_sim.server_level.disk import DiskTiming
 from leto_sim.server_level.groups.divisions import Division

@@ -17,10 +17,7 @@ from leto.kv.groups.slots import SLOT_COUNT, slot_of
 from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
 from leto_sim.lincheck.strings import KeyCommand, Verb
-from leto_sim.parts import Parts, keys_and_values
 from leto_sim.result import PropertyViolated
-from leto_sim.run import Run
-from leto_sim.server_level import run as undivided
 from leto_sim.server_level.applications.lists import ListRequests
 from leto_sim.server_level.applications.workers import jobs_in
 from leto_sim.server_level.disk import DiskTiming
@@ -28,14 +25,13 @@ from leto_sim.server_level.groups import clients
 from leto_sim.server_level.groups.cluster import DividingCluster
 from leto_sim.server_level.groups.nemesis import DividingNemesis
 from leto_sim.server_level.groups.owners import ONE_OWNER, Group
-from leto_sim.server_level.groups.scenario import draw_divided_scenario
 from leto_sim.server_level.network import StreamWeather
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.operator import is_carried_out
 from leto_sim.server_level.promises import ACKNOWLEDGED_SURVIVES
 from leto_sim.server_level.redis_client import Asking, Manners, Question, is_moved
 from leto_sim.server_level.requests import RandomRequests, ask_key, lasting_keys
-from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.server_level.run import ServerLevelRun
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
@@ -50,7 +46,7 @@ _EVENTS_AFTERWARDS: Final = 500  # of the storm, when the last division has ende
 _RESTING: Final = 4  # one seed of so many waits until the nodes hold nothing, which takes time
 
 
-class DividedRun(undivided.ServerLevelRun):
+class DividedRun(ServerLevelRun):
     cluster: DividingCluster
     nemesis: DividingNemesis
     _cluster_kind = DividingCluster
@@ -269,13 +265,3 @@ def _keys_by_slot() -> Mapping[int, bytes]:
     """The checksum of two bytes takes each of its values once."""
     keys = [b"probe" + number.to_bytes(2) for number in range(1 << 16)]
     return {slot_of(key): key for key in keys}
-
-
-def _new_run(scenario: ServerScenario, parts: Parts, *, traced: bool) -> Run:
-    """Only keys and values can be divided."""
-    if scenario.divisions and parts.machine is keys_and_values:
-        return DividedRun(scenario, parts, traced=traced)
-    return undivided.LEVEL.new_run(scenario, parts, traced=traced)
-
-
-LEVEL: Final = attrs.evolve(undivided.LEVEL, new_run=_new_run, draw_divided=draw_divided_scenario)

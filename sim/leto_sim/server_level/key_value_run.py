@@ -1,0 +1,212 @@
+"""A run with keys and values: after the storm, applications work while single faults strike.
+
+A fault that comes alone, at a chosen moment, shows errors that a storm hides behind retries.
+"""
+
+from random import Random
+from typing import Final
+
+from leto.resp import OK
+from leto.server import WriteMode
+from leto_sim.faults import LEADER, ChangeKey, ResetStreams
+from leto_sim.result import PropertyViolated
+from leto_sim.server_level.applications.any_command import AnyRequests
+from leto_sim.server_level.applications.rules import KNOWN_EVERYWHERE
+from leto_sim.server_level.key_comparison import key_named
+from leto_sim.server_level.nemesis import CHANGED
+from leto_sim.server_level.promises import PROGRESS
+from leto_sim.server_level.requests import RandomRequests, SessionRequests
+from leto_sim.server_level.run import BACK_US, ODD_ONE_OUT, ServerLevelRun, gives_orders
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import SECOND
+
+READY_TO_LEAD: Final = "a node that can take writes is elected before one that cannot"
+
+_DISTURBANCES: Final = 6
+_EVENTS: Final = (b"Kx", b"Eg$", b"Ee")  # that an operator asks for
+_DONE_AT_WORK: Final = 60  # steps of conversations, between two of them
+_EVENTS_AT_WORK: Final = 1_000  # at most
+_WITH_POWER: Final = 0.5
+_FOR_LONG: Final = 0.5  # the share of cuts
+_BETWEEN_LOOKS_US: Final = SECOND // 4
+_CHANGED: Final = 0.4  # the share of runs in which a node comes to hold something else
+_TRAILING_MAX: Final = 20  # so many are written, so that a node needs a snapshot
+_RULE: Final = (b"ACL", b"SETUSER", b"zoe", b"reset", b"on", b">pw")
+_USERS: Final = (b"ACL", b"LIST")
+_SLOW_ENTRIES: Final = 16  # a slow node applies so many in an election timeout
+# These clients stop before the single faults begin.
+_NOT_AT_WORK: Final = (RandomRequests, SessionRequests, AnyRequests)
+
+
+class KeyValueRun(ServerLevelRun):
+    def _work_on(self) -> None:
+        """Meanwhile nodes restart, get snapshots and are cut off, and the leader changes."""
+        rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
+        # Where users change all the time, the leader refuses each late batch for that reason.
+        if self.cluster.promises.final_after is None and not self._scenario.workload.guests:
+            if self._scenario.writes is WriteMode.FORWARD and self._cut_off(self._follower(rng)):
+                self._let_work()
+                self._outlast()
+            nemesis.mend_links()
+        if self.cluster.promises.final_after is not None:
+            self._run_for(BACK_US)
+            self.cluster.promises.final_after = None
+        if self._scenario.workload.operators:
+            self._undo_orders()
+        if self._scenario.entry_us and len(self.names) >= ODD_ONE_OUT:
+            self._lose_leader_during_a_start()
+        self._let_rest(rests=False)
+        if not self._scenario.workload.recorded:
+            return
+        for asking in self._asking:
+            asking.is_over |= isinstance(asking, _NOT_AT_WORK)
+        if len(self.names) >= ODD_ONE_OUT and rng.random() < _CHANGED:
+            nemesis.perform(ChangeKey(rng.randrange(len(self.names))))
+        self.answer_to((b"CONFIG", b"SET", b"notify-keyspace-events", rng.choice(_EVENTS)))
+        for _ in range(_DISTURBANCES):
+            self._disturb(rng)
+        self._let_rest(rests=True)
+        self._applications.end_shifts(self)
+        if self.cluster.panel.safety.may_differ:
+            self._heal_content()
+        self._return_to_silence(self._follower(rng))
+        self._let_rest(rests=False)
+
+    def _follower(self, rng: Random) -> str:
+        leader = self.nemesis.pick(LEADER)
+        return rng.choice([name for name in self.names if name != leader] or self.names)
+
+    def _cut_off(self, name: str) -> bool:
+        """Cut a follower off from the leader, if the others can go on."""
+        leader, running = self.nemesis.pick(LEADER), [m for m in self.cluster.machines if m.life]
+        has_spare = self.cluster.is_whole and len(running) == len(self.names) >= ODD_ONE_OUT
+        if leader is None or leader == name or not has_spare:
+            return False
+        self.nemesis.cut(leader, name)
+        return True
+
+    def _return_to_silence(self, name: str) -> None:
+        """A node comes back by a snapshot, or restarts alone, and no later entry helps it."""
+        nemesis = self.nemesis
+        shifts = [self._applications.begin_shift(self, [name]) for _ in range(2)]
+        self.pause()
+        self._write_at(name)
+        if was_away := self._cut_off(name):
+            for shift in shifts:
+                shift.supply()
+            self._run_for(self._scenario.limits.reply_within_us + SECOND)  # no write waits there
+            for number in range(min(self._scenario.config.trailing_entries, _TRAILING_MAX) + 1):
+                self._answer_at(nemesis.pick(LEADER) or name, (*_RULE, b"~%d" % number))
+            self._answer_at(nemesis.pick(LEADER) or name, (b"SAVE",))
+            for other in self.cluster.machines:  # or the entries would still be on their way
+                self.cluster.network.reset(other.host, nemesis.machine(name).host)
+            self.pause()
+            nemesis.mend_links()
+        self._applications.end_shifts(self)
+        self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
+        if was_away and (told := self._answer_at(name, (b"AUTH", b"zoe", b"pw"))) != OK:
+            what = f"{name} answers {told!r} to a user that was made while the node was cut off"
+            raise PropertyViolated(KNOWN_EVERYWHERE, what, node=name)
+        self._write_at(name)
+        self.answer_to((*_RULE, b">new"))
+        self.run_until(lambda: self.is_quiet, "the nodes do not come to agree")
+        users = self._answer_at(name, _USERS)
+        nemesis.isolate(name)
+        nemesis.crash(name)
+        nemesis.start(name)
+        if (shown := self._answer_at(name, _USERS)) != users:
+            what = f"{name} had the users {users!r}, and has {shown!r} after a restart without a leader"
+            raise PropertyViolated(KNOWN_EVERYWHERE, what, node=name)
+        nemesis.mend_links()
+
+    def _write_at(self, name: str) -> None:
+        if self._scenario.writes is WriteMode.FORWARD:
+            self._answer_at(name, (b"DEL", PROGRESS))
+
+    def _disturb(self, rng: Random) -> None:
+        """One short fault, during which workers that have begun to wait get their jobs."""
+        nemesis, kind, leader = self.nemesis, rng.randrange(7), self.nemesis.pick(LEADER)
+        name = self._follower(rng) if kind in {4, 5} else rng.choice(self.names)
+        shift = self._applications.begin_shift(self, rng.choice(([name], [name], self.names)))
+        self._let_work()
+        shift.supply()
+        match kind:
+            case 0:
+                nemesis.transfer_leadership()
+            case 1:
+                nemesis.take_snapshot(name)
+                self._let_work()
+                nemesis.crash(name, with_power=rng.random() < _WITH_POWER)
+                nemesis.start(name)
+            case 2:
+                nemesis.perform(ResetStreams(self.names.index(name)))
+            case 3:
+                name = rng.choice((name, leader or name))
+                nemesis.fill_disk(name)
+                self._let_work()
+                nemesis.fill_disk(name, is_full=False)
+            case 4 | 5 if leader not in {None, name}:  # what it asks for is done
+                nemesis.cut(leader, name, one_way=True)
+                self._let_work()
+                nemesis.take_snapshot(leader)
+                self._let_work()
+                if rng.random() < _FOR_LONG:  # so long that clients are told something
+                    self._run_for(self._scenario.limits.reply_within_us)
+                    self._let_work()
+                nemesis.mend_links()
+            case _:
+                nemesis.take_snapshot(name)
+
+    def _lose_leader_during_a_start(self) -> None:
+        """A node that has much of its log to apply is not elected: it would take no writes."""
+        self._let_rest(rests=True)
+        self.run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
+        nemesis, config, old = self.nemesis, self._scenario.config, self.cluster.leader
+        others = [one for one in self.cluster.machines if one.life is not old]
+        slow = min(others, key=lambda one: one.node_id or 0)  # the first to campaign
+        if old is None or old.status.configuration.lease_us:
+            return
+        nemesis.crash(slow.name, with_power=False)
+        slow.entry_us = config.election_timeout_min_us // _SLOW_ENTRIES
+        nemesis.start(slow.name)
+        self.run_until(lambda: slow.entries_behind is not None, f"{slow.name} does not start")
+        nemesis.crash(old.name, with_power=False)
+        self.run_until(lambda: self.cluster.leader is not None, "no node is elected")
+        if self.cluster.leader is slow.life and (slow.entries_behind or 0) > 3 * _SLOW_ENTRIES:
+            what = f"{slow.name} is elected with {slow.entries_behind} committed entries to apply"
+            raise PropertyViolated(READY_TO_LEAD, f"{what}, beside nodes that have none")
+        slow.entry_us = 0
+        nemesis.heal_all()
+
+    def _heal_content(self) -> None:
+        """Nodes that compare what they hold find what a fault has changed on one of them."""
+        look = (b"HGET", CHANGED, b"field")
+
+        def is_healed() -> bool:
+            self._run_for(_BETWEEN_LOOKS_US)
+            values = [self._answer_at(name, look) for name in self.names]
+            # A snapshot may have carried the wrong value on. With a tie, no node is healed.
+            is_tie = 2 * values.count(b"wrong") == len(values)
+            return None not in values and (is_tie or len(set(values)) == 1)
+
+        self.answer_to((b"RAFT", b"COMPARE"))
+        self.run_until(is_healed, f"{key_named(CHANGED)}, which differs on one node, is not healed")
+
+    def _undo_orders(self) -> None:
+        """Memory has no limit, every node has a vote, and may lead."""
+        clients = zip(self._redis_clients, self._asking, strict=True)
+        operators = [one for one, asking in clients if gives_orders(asking)]
+        self.run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
+        self.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
+        for name in map(str.encode, self.names):
+            self.answer_to((b"RAFT", b"ROLE", name, b"VOTER"))
+            self.answer_to((b"RAFT", b"PRIORITY", name, b"1"))
+
+    def _let_work(self) -> None:
+        """Until applications have done something, or that takes too long."""
+        scheduler, journal, done = self.scheduler, self.journal, self._applications.done
+        events_max, end = journal.events + _EVENTS_AT_WORK, scheduler.now + SECOND
+        while journal.events < events_max and scheduler.now < end:
+            if self._applications.done > done + _DONE_AT_WORK:
+                return
+            scheduler.step()
