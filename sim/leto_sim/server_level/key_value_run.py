@@ -42,12 +42,8 @@ class KeyValueRun(ServerLevelRun):
     def _work_on(self) -> None:
         """Meanwhile nodes restart, get snapshots and are cut off, and the leader changes."""
         rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
-        # Where users change all the time, the leader refuses each late batch for that reason.
-        if self.cluster.promises.final_after is None and not self._scenario.workload.guests:
-            if self._scenario.writes is WriteMode.FORWARD and self._cut_off(self._follower(rng)):
-                self._let_work()
-                self._outlast()
-            nemesis.mend_links()
+        if self.cluster.promises.final_after is None and self._scenario.writes is WriteMode.FORWARD:
+            self._outlast_a_cut(rng)
         if self.cluster.promises.final_after is not None:
             self._run_for(BACK_US)
             self.cluster.promises.final_after = None
@@ -71,6 +67,21 @@ class KeyValueRun(ServerLevelRun):
             self._heal_content()
         self._return_to_silence(self._follower(rng))
         self._let_rest(rests=False)
+
+    def _outlast_a_cut(self, rng: Random) -> None:
+        """A follower takes writes while it is cut off, and returns when these must be final."""
+        self._settle()
+        if self._cut_off(name := self._follower(rng)):
+            self.command((b"DEL", b"cut-off"), name, lambda _: None)
+            # If users changed now, the leader would refuse a late batch for that reason.
+            self._let_rest(rests=self._scenario.workload.guests > 0)
+            self._let_work()
+            self._outlast()
+            self.nemesis.mend_links()
+
+    def _settle(self) -> None:
+        self._let_rest(rests=True)
+        self.run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
 
     def _follower(self, rng: Random) -> str:
         leader = self.nemesis.pick(LEADER)
@@ -159,8 +170,7 @@ class KeyValueRun(ServerLevelRun):
 
     def _lose_leader_during_a_start(self) -> None:
         """A node that has much of its log to apply is not elected: it would take no writes."""
-        self._let_rest(rests=True)
-        self.run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
+        self._settle()
         nemesis, config, old = self.nemesis, self._scenario.config, self.cluster.leader
         others = [one for one in self.cluster.machines if one.life is not old]
         slow = min(others, key=lambda one: one.node_id or 0)  # the first to campaign
