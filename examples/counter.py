@@ -13,7 +13,7 @@ class Counter:
         return encoded(self.value)
 
     def snapshot(self) -> bytes:
-        """All there is, so that the log need not be kept for ever."""
+        """All there is, so that the log need not be kept forever."""
         return encoded(self.value)
 
     def restore(self, content: bytes) -> None:

@@ -47,7 +47,7 @@ class TicketOffice:
         return b"nobody has that seat"
 
     def snapshot(self) -> bytes:
-        """All there is, so that the log need not be kept for ever."""
+        """All there is, so that the log need not be kept forever."""
         return b"%d" % self.next_seat
 
     def restore(self, content: bytes) -> None:
