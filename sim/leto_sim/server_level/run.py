@@ -213,10 +213,11 @@ class ServerLevelRun(Run):
             client.is_resting = rests
 
     def _await_progress(self) -> None:
-        """A client that tries everywhere writes something."""
+        """A client writes something. It prefers healed nodes: the others take seconds to refuse."""
         # Memory may be full by an operator's order.
         write = (b"DEL", PROGRESS) if self._scenario.workload.operators else (b"SET", PROGRESS, b"")
-        self.answer_to(write)
+        healed = [one.client_address for one in self.cluster.machines if one.name in self._core]
+        self.answer_to(write, [*self.cluster.addresses, *healed * len(self.names)])
 
     def _stop_clients(self) -> None:
         for asking in self._asking:
