@@ -252,7 +252,10 @@ class Comparison:
         self._host.turn.warn("taking over the content of another node, since ours differs")
         others = [one.node_id for one in status.configuration.members]
         others.remove(self._identity.node_id)
-        others.sort(key=lambda node_id: node_id != status.leader)
+        # The leader may differ too: two such nodes would copy from each other, and lead in turns.
+        compared = self._status.compared
+        wrong = [one.node_id for one in compared.differences] if compared is not None else []
+        others.sort(key=lambda node_id: (node_id in wrong, node_id != status.leader))
         self._tries = 0
         while True:
             source, place = others[self._tries % len(others)], 0

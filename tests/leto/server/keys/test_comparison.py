@@ -51,6 +51,21 @@ def test_a_node_that_differs_is_named_and_holds_what_the_others_do_again(world, 
     assert content_of(odd).keyspace(0).get(b"a") == b"2"
 
 
+def test_two_nodes_that_differ_do_not_copy_from_each_other(world):
+    machines = sorted(world.cluster(5), key=lambda one: one.raft.node_id)
+    world.client(world.leader()).ask("SET a right")
+    world.client(world.leader()).ask(f"RAFT TRANSFER {machines[0].name}")
+    world.run(1_000)
+    for odd in machines[:2]:  # each hands over to the other: they have the lowest ids
+        content_of(odd).keyspace(0).put(b"a", b"wrong")
+
+    world.client(machines[0]).ask("RAFT COMPARE")
+    world.run(15_000)
+
+    assert [b"right"] * 5 == [content_of(one).keyspace(0).get(b"a") for one in machines]
+    assert Simple("Equal: 5 of 5 nodes") == world.client(world.leader()).ask("RAFT COMPARE")
+
+
 def test_a_node_that_differs_serves_nobody_meanwhile(world, cluster):
     odd = followers(cluster)[0]
     content_of(odd).keyspace(0).put(b"a", b"changed")
