@@ -263,7 +263,8 @@ def draw_server_scenario(
         scenario = attrs.evolve(scenario, older_level=0)
     if scenario.older_level:  # an order to a new cluster makes it begin with the newest
         later = [planned for planned in scenario.plan if planned.at_us > ALL_HAVE_JOINED_US]
-        scenario = attrs.evolve(scenario, plan=tuple(later))
+        # As the founder it would get priority 0 with the longest log, and block elections.
+        scenario = attrs.evolve(scenario, plan=tuple(later), joins_all=False)
     return scenario
 
 
