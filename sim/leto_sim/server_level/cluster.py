@@ -147,6 +147,7 @@ class ServerCluster:
         self._names: dict[str, str] = {}  # the same ones', by host
         self.known_commands = KnownCommands(self.machines, self.panel.configurations.committed)
         self.cluster_id: int | None = None  # of all nodes
+        self._older_level = scenario.older_level
         all_nodes = ",".join(_address(number) for number in range(1, scenario.nodes + 1))
         for number in range(1, scenario.nodes + 1):
             self._new_machine(
@@ -259,8 +260,8 @@ class ServerCluster:
             return
         self.network.restore_power(machine.host)
         machine.lives += 1
-        is_old = self.scenario.older_level and machine.name == OLDER and machine.lives == 1
-        machine.level = self.scenario.older_level if is_old else COMMAND_LEVEL
+        is_old = self._older_level and machine.name == OLDER and machine.lives == 1
+        machine.level = self._older_level if is_old else COMMAND_LEVEL
         machine.may_stop = machine.starts_to_fail > 0
         own_machine = None
         if self._parts is not None:
@@ -296,6 +297,7 @@ class ServerCluster:
 
     def upgrade(self) -> None:
         """Restart the node of an earlier release, if there is one, with this release."""
+        self._older_level = 0  # that node may not have started yet
         for machine in self.machines:
             if machine.level < COMMAND_LEVEL:
                 self.kill(machine)
