@@ -38,7 +38,8 @@ class ReadableAt:
 
     index: Index
     request_id: RequestId
-    give_up_at: Micros  # if `index` is not committed here by then: it may never be
+    commit_index: Index  # of this node, when the wait began
+    give_up_at: Micros  # if nothing more is committed here by then: `index` may never be
 
 
 @attrs.define

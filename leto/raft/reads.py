@@ -149,7 +149,7 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
 
 def _await(state: State, index: Index, request_id: RequestId) -> None:
     give_up_at = state.now + state.config.election_timeout_max_us
-    state.readable.append(ReadableAt(index, request_id, give_up_at))
+    state.readable.append(ReadableAt(index, request_id, state.commit_index, give_up_at))
 
 
 def confirmed_round(state: State, leader: Leader) -> int:
@@ -237,13 +237,17 @@ def on_reads_timer(state: State) -> None:
 
 
 def _give_up_unreachable(state: State) -> None:
-    """Refuse reads whose index does not come: this node may have been removed meanwhile."""
+    """Refuse reads whose index comes no closer: this node may have been removed meanwhile.
+
+    A follower that only lags waits on: with a new request it would get a newer index each time.
+    """
     while state.readable and state.readable[0].give_up_at <= state.now:
         read = state.readable.popleft()
-        if read.index > state.commit_index:
+        lags = isinstance(state.role, Follower) and state.commit_index > read.commit_index
+        if read.index > state.commit_index and not lags:
             _refuse(state, read.request_id, Refusal.TIMED_OUT)
         else:
-            _await(state, read.index, read.request_id)  # to be applied: that takes no leader
+            _await(state, read.index, read.request_id)
 
 
 def _ask_leader(state: State) -> None:

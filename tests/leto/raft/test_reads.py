@@ -129,6 +129,22 @@ def test_follower_that_never_hears_of_the_index_gives_the_read_up(cluster):
     assert since + follower.config.election_timeout_max_us == follower.now
 
 
+def test_a_follower_that_lags_keeps_the_read_while_entries_arrive(cluster, make):
+    """A new request would get a newer index, which the follower would miss again."""
+    follower = cluster[2]
+    request = follower.read()
+    (question,) = follower.take_sent(ReadIndex)
+    follower.receive(1, ReadIndexResponse(term=1, read=question.read, index=20))
+
+    for index in range(2, 21):
+        message = append(make.entry(index, 1), prev=EntryId(1, index - 1), commit=index)
+        follower.receive(1, message, after=follower.config.election_timeout_min_us // 2)
+        follower.handle(TimerFired())
+        follower.work_all()
+
+    assert Readable(20) == follower.answers[request]
+
+
 def test_a_new_leader_gives_up_in_time_the_read_that_it_asked_another_for(cluster):
     host = cluster[2]
     request = host.read()
