@@ -389,8 +389,14 @@ class Router(Commands):
             asked = command.asked(request)
             if command.is_executed and not asked.is_executed:
                 command = asked  # MEMORY STATS is about the node, MEMORY USAGE about a key
-        if is_early and isinstance(command, Command) and _may_be_newer(command, request):
-            command = self._raise_level(command.name, level_of(request)) or command
+        if is_early and isinstance(command, Command):
+            is_newer = _may_be_newer(command, request)
+            objection = self._raise_level(command.name, level_of(request)) if is_newer else None
+            # The leader's log may have a higher level already. CONFIG SET checks the level itself.
+            depends_on_level = objection not in (None, errors.LOADING) or command.name == "config"
+            if depends_on_level and self._may_be_outdated(connection):
+                return _NOT_SURE, request
+            command = objection or command
         if len(request) > _ARGUMENTS_MAX and isinstance(command, Command):
             command = _length_objection(command, request) or command
         if connection.subscriptions and isinstance(command, Command):

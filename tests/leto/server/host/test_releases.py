@@ -204,3 +204,29 @@ def test_nothing_new_enters_the_log_before_every_member_knows_it(world, old):
         assert not isinstance(client.ask(line), ErrorReply)
     world.run(1_000)
     assert "Equal: 3 of 3 nodes" in client.ask("RAFT COMPARE").text
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize(
+    "level, line, answer", [(3, "INCREX number", (1, 1)), (2, "CONFIG SET maxmemory 1gb", OK)]
+)
+def test_a_follower_that_is_behind_does_not_ask_for_an_upgrade_that_is_done(
+    world, old, level, line, answer
+):
+    old.level = level
+    leader, second, follower = world.cluster(writes=WriteMode.FORWARD)
+    operator, client = world.client(leader), world.client(follower)
+    assert OK == operator.ask("SET a 1")
+    old.clear()
+    second.kill()
+    second.start()
+    world.run(1_000)
+    follower.holds_disk = True  # so it applies no more entries
+    assert OK == operator.ask("RAFT UPGRADE")
+
+    client.send(line)
+    world.run(100)
+    follower.release_disk()
+    world.run(1_000)
+
+    assert [answer] == client.received()
