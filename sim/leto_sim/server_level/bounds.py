@@ -96,6 +96,7 @@ def check_at_work(machine: ServerMachine, limits: Limits) -> None:
         # What is on the disk has a bound of its own; few files are still on their way.
         "WriteAheadLog._segments": _segments(machine) + BUSY_MAX,
         "Places._ends": _segments(machine) + BUSY_MAX,
+        "SnapshotFiles._finished": len(machine.directory.listing()) + BUSY_MAX,
     }
     memory.check(machine.name, _WALK.holdings(life.server, "server"), bounds)
 
