@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.raft.config import MIB
+from leto.raft.config import KIB, MIB
 from leto.raft.types import Micros
 from leto.resp import OK, Reply, Request
 from leto_sim.checkers.memory import Rest
@@ -235,11 +235,13 @@ class ServerLevelRun(Run):
         self._await_agreement()
         self._look_at_removed()
         self._audit()
-        # With tiny batches, a write rightly waits behind hundreds of entries of other clients.
-        limits = self._scenario.limits
+        # With tiny batches or pieces, a write rightly waits for hundreds of entries or disk reads.
+        limits, config = self._scenario.limits, self._scenario.config
         is_quick = limits.batch_commands_max > 1 and limits.batch_bytes_max >= MIB
+        is_quick &= limits.snapshot_piece_bytes >= KIB
+        trips_us = 100 * self._scenario.weather.delay_tail_us  # entries may travel one by one
         for life in filter(None, [one.life for one in self.cluster.machines if is_quick]):
-            life.clients.prompt_us = SECOND + 3 * self._scenario.config.election_timeout_max_us
+            life.clients.prompt_us = SECOND + 3 * config.election_timeout_max_us + trips_us
         with noticing_standstill(self.scheduler):
             self._applications.judge(self)
             self._kill_clients()
@@ -335,7 +337,7 @@ class ServerLevelRun(Run):
 
     def _audit(self) -> None:
         workload = self._scenario.workload
-        life_ms = max(workload.life_ms_max, max(LIVES_MS) if workload.expiries else 0)
+        life_ms = max(workload.life_ms_max, *LIVES_MS)
         life_us = (life_ms + _EXPIRY_SLACK_MS) * MS * 11 // 10
         faults = [planned.fault for planned in self._scenario.plan]
         is_set_back = any(isinstance(fault, JumpClock) and fault.by_ms < 0 for fault in faults)
