@@ -393,8 +393,8 @@ class Router(Commands):
             is_newer = _may_be_newer(command, request)
             objection = self._raise_level(command.name, level_of(request)) if is_newer else None
             # The leader's log may have a higher level already. CONFIG SET checks the level itself.
-            depends_on_level = objection not in (None, errors.LOADING) or command.name == "config"
-            if depends_on_level and self._may_be_outdated(connection):
+            is_doubtful = objection is not None or command.name == "config"
+            if is_doubtful and self._objections.knows_level and self._may_be_outdated(connection):
                 return _NOT_SURE, request
             command = objection or command
         if len(request) > _ARGUMENTS_MAX and isinstance(command, Command):
@@ -493,8 +493,7 @@ class Router(Commands):
             old = consensus.members_below(needed, unheard=needed)
             return errors.needs_upgrade(command, needed, old) if old else errors.unheard(lagging)
         if needed > SERVER_WORDS_LEVEL and not consensus.begins_anew(machine):
-            # The level is not known while a snapshot is being restored.
-            is_known = consensus.has_read_its_log and self._objections.holds_what_others_do
+            is_known = self._objections.knows_level
             return errors.needs_agreement(command) if is_known else errors.LOADING
         self._write_level(level)
         return None

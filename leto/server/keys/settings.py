@@ -97,5 +97,9 @@ class SharedSettings:
         if objection is not None or consensus is None:
             return objection or errors.LOADING
         if consensus.level_to_reach(machine, machine.command_level) < _SETTINGS_LEVEL:
-            return errors.needs_agreement("config set")
+            return (
+                errors.needs_agreement("config set")
+                if self._objections.knows_level
+                else errors.LOADING
+            )
         return None

@@ -73,6 +73,12 @@ class Objections:
         is_whole = consensus is not None and not consensus.storage.is_restoring
         return is_whole and not self._is_distrusted
 
+    @property
+    def knows_level(self) -> bool:
+        """Whether the state machine has its command level: not while it loads the log or a snapshot."""
+        consensus = self.consensus
+        return consensus is not None and consensus.has_read_its_log and self.holds_what_others_do
+
     def to_reads(self) -> ErrorReply | None:
         """Why this node takes no reads now, or None."""
         if self.is_stopping:

@@ -216,7 +216,8 @@ def test_clients_are_told_that_the_state_machine_is_loading(world):
     assert loading == client.received()[0]
 
 
-def test_a_node_that_loads_a_snapshot_calls_no_command_too_new(world):
+@pytest.mark.parametrize("line", ["HOLDEXPIRY 1", "CONFIG SET maxmemory 0"])
+def test_a_node_that_loads_a_snapshot_calls_no_command_too_new(world, line):
     raft = attrs.evolve(world.quick, trailing_entries=0, trailing_bytes=0)
     leader, _, follower = world.cluster(raft=raft, writes=WriteMode.FORWARD)
     operator, client = world.client(leader), world.client(follower)
@@ -229,7 +230,7 @@ def test_a_node_that_loads_a_snapshot_calls_no_command_too_new(world):
         if follower.jobs:
             follower.do_one_job()
 
-    client.send("HOLDEXPIRY 1")  # no release before 0.3 knows that
+    client.send(line)  # no release before 0.3 knows that
 
     assert [ErrorReply("LOADING Leto is loading the dataset in memory")] == client.received()
 
