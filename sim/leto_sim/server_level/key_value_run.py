@@ -207,6 +207,7 @@ class KeyValueRun(ServerLevelRun):
         clients = zip(self._redis_clients, self._asking, strict=True)
         operators = [one for one, asking in clients if gives_orders(asking)]
         self.run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
+        self._settle()
         self.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
         for name in map(str.encode, self.names):
             self.answer_to((b"RAFT", b"ROLE", name, b"VOTER"))
