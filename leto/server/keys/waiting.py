@@ -68,6 +68,7 @@ class Waiter(BlockedSlot):
         "missed",
         "number",
         "offered",
+        "retry",
         "timeout_ms",
         "verdict",
         "waiting",
@@ -83,6 +84,7 @@ class Waiter(BlockedSlot):
         self.number = connection.database
         self.timeout_ms = 0  # if the timeout has not begun yet
         self.alarm = Alarm(waiting.timers, lambda: self.waiting.end_in_vain(self))
+        self.retry = Alarm(waiting.timers, lambda: self.waiting.try_again(self))
         self.is_trying = False  # an attempt is under way
         self.offered: Request = ()  # the keys of the attempt
         self.due_ms: dict[bytes, int] = {}  # the expiry of these keys when the attempt began
@@ -327,12 +329,10 @@ class Waiting:
         if isinstance(found, ErrorReply) and (
             may_be_asked_again(found) or (found == UNKNOWN and waiter.blocking.only_reads)
         ):
-            if waiter.verdict is NULL_ARRAY:  # the element may still be there
-                again = partial(self._when_recent, partial(self._end_if_vain, waiter))
-                self.timers.call_in(_COURTESY_US, again)
-            elif waiter.verdict is not None and waiter.encoded is None:
+            if waiter.verdict not in (None, NULL_ARRAY) and waiter.encoded is None:
                 self.answer(waiter, waiter.verdict)
-            self.timers.call_in(_COURTESY_US, lambda: self._offer_again(waiter))
+            # One alarm for all refusals: `try_again` may start two attempts.
+            waiter.retry.set_earlier(self.timers.now + _COURTESY_US)
             return found
         if found is None or found is NULL_ARRAY:
             for key in waiter.offered:
@@ -359,8 +359,10 @@ class Waiting:
             waiter.client.touch()  # the client may have ended its input
         return found
 
-    def _offer_again(self, waiter: Waiter) -> None:
+    def try_again(self, waiter: Waiter) -> None:
         """Offer the keys of a failed attempt again, to this client or the next one."""
+        if waiter.verdict is NULL_ARRAY:  # the client's time is up, but the element may be there
+            self._when_recent(partial(self._end_if_vain, waiter))
         for key in waiter.offered:
             self._let_take(waiter.number, key)
         if waiter.encoded is None:

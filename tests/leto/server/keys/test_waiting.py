@@ -247,6 +247,30 @@ def fill(client):
         client.send("SET a " + "x" * 1_500)
 
 
+def test_refused_attempts_after_the_timeout_do_not_multiply(world):
+    raft = attrs.evolve(world.quick, uncommitted_bytes_max=2_000)
+    leader, *followers = world.cluster(raft=raft, limits=Limits(writes_in_flight_max=5))
+    waiting, other, busy = [world.client(leader) for _ in range(3)]
+    waiting.send("BLPOP k 0.05")
+    for follower in followers:
+        follower.holds_disk = True
+    other.send("RPUSH k 1")
+    fill(busy)
+    followers[0].do_one_job()  # the push is committed, and the busy log refuses each attempt
+    alarms_before, until_us = len(leader.node._timers._waiting), world.now_us + 250_000
+
+    def has_time_passed():
+        world.now_us += 7  # for each message: so the leader's reads take time
+        return world.now_us > until_us
+
+    world.step_until(has_time_passed)
+
+    assert len(leader.node._timers._waiting) < alarms_before + 10
+    followers[0].release_disk()
+    world.run(100)
+    assert [(b"k", b"1")] == waiting.received()
+
+
 def test_what_is_given_back_waits_until_a_busy_log_has_room(world):
     machine = with_little_room(world)
     gone, other, busy = [world.client(machine) for _ in range(3)]
