@@ -46,7 +46,7 @@ class _Voter:
     # The last one of each length: a restart may make it forget the long ones alone.
     promises: dict[Micros, _Promise] = attrs.field(factory=dict[Micros, _Promise])
     owed_until: Micros = 0  # the end of the longest
-    released: tuple[Term, NodeId] | None = None  # may be voted for all the same
+    released: tuple[Term, NodeId | None] = (0, None)  # may be voted for all the same
     vote: tuple[Term, NodeId | None] = (0, None)
     # What acknowledging each round promises: the least of what its messages ask for, since a
     # node whose disk hangs may have ignored any.
@@ -93,9 +93,9 @@ class Leases:
                 asked_before = voter.heard.setdefault((message.term, message.round), promise)
                 if promise.until < asked_before.until:
                     voter.heard[message.term, message.round] = promise
-            case RequestVote(is_transfer=True):
+            case RequestVote(is_transfer=True) if message.term >= voter.released[0]:
                 voter.released = (message.term, sender)
-            case TimeoutNow():
+            case TimeoutNow() if message.term + 1 >= voter.released[0]:
                 voter.released = (message.term + 1, node.node_id)
             case _:
                 pass
