@@ -239,7 +239,7 @@ def on_reads_timer(state: State) -> None:
 def _give_up_unreachable(state: State) -> None:
     """Refuse reads whose index comes no closer: this node may have been removed meanwhile.
 
-    A follower that only lags waits on: with a new request it would get a newer index each time.
+    A follower that only lags keeps waiting: with a new request it would get a newer index each time.
     """
     while state.readable and state.readable[0].give_up_at <= state.now:
         read = state.readable.popleft()
