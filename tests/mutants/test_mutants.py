@@ -16,7 +16,6 @@ SOON = {  # a few seconds each, one for each sort of loss
     "append_acknowledged_before_durable",
     "commit_index_falls",
     "follower_reads_by_itself",
-    "given_up_write_sent_again",
     "leader_counts_itself_before_durable",
     "step_down_forgets_the_vote",
     "truncates_without_contradiction",
