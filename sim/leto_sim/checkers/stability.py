@@ -38,8 +38,10 @@ class Stability:
         led_us, settled_at = now - self._since, self._since + _SETTLED * self._timeout_us
         term = 0 if leader is None else leader.status.current_term
         if leader is not before or term != self._term:
-            # A leader may hand over to a member of higher priority, once that has caught up.
-            is_sent = leader is not None and self._checkers.was_sent(leader.node_id, term)
+            # A leader may hand over to a member of higher priority, and a TimeoutNow may come late.
+            voter = leader or before  # a leader has voted for itself, a former one for its heir
+            heir = None if voter is None else voter.status.voted_for
+            is_sent = heir is not None and self._checkers.was_sent(heir, term or self._term + 1)
             if before is not None and now >= settled_at and not is_sent:
                 what = f"led term {self._term} for {duration(led_us)}, and leads no more"
                 raise violated(LEADER_STAYS, before, what)
