@@ -60,7 +60,7 @@ def pauses(stream):
     ):
         began = time.process_time()
         view = keyspace.freeze()
-        assert command(keyspace, (b"", b"k", *arguments), 0)
+        assert command(keyspace, (command.__name__.encode(), b"k", *arguments), 0)
         yield time.process_time() - began
         del view
 
