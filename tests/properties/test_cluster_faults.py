@@ -48,7 +48,9 @@ def test_a_failure_shrinks_to_the_faults_that_matter():
     """If a second election were a failure: of up to 40 faults, one is left."""
 
     def elects_twice(plan):
-        run = NodeLevelRun(attrs.evolve(QUIET, plan=plan))
+        # After the first election: an earlier fault could decide which node a later one hits.
+        later = tuple(attrs.evolve(one, at_us=one.at_us + 400 * MS) for one in plan)
+        run = NodeLevelRun(attrs.evolve(QUIET, plan=later))
         run._storm()
         return run.cluster.panel.elections > 1
 
