@@ -64,7 +64,7 @@ def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monk
     [
         ("node", "the nodes differ as of entry 2", " proposed #"),
         ("server", "b'<c1.1>' is lost", "<c1.1>"),
-        ("server", "as of entry 999 id1 holds b'1' in 'o1' of database 0", "o1"),
+        ("server", "as of entry 999 id1 holds b'1' in 'o0' of database 0", "o0"),
     ],
 )
 def test_a_violation_leads_to_the_write_that_it_is_about_however_long_ago(
