@@ -230,3 +230,19 @@ def test_a_follower_that_is_behind_does_not_ask_for_an_upgrade_that_is_done(
     world.run(1_000)
 
     assert [answer] == client.received()
+
+
+@pytest.mark.plain
+def test_a_follower_that_is_behind_resets_its_statistics_at_once_before_an_upgrade(world, old):
+    old.level = 2
+    leader, _, follower = world.cluster()
+    operator, client = world.client(leader), world.client(follower)
+    assert OK == operator.ask("SET a 1")
+    world.run(100)
+    follower.holds_disk = True  # so it applies no more entries
+    assert OK == operator.ask("SET a 2")
+
+    client.send("CONFIG RESETSTAT")
+    world.run(100)
+
+    assert [OK] == client.received()
