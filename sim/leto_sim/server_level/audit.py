@@ -14,7 +14,7 @@ from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.history import History
 from leto_sim.server_level.key_comparison import contrast_machines, restored
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Manners, Question, fate_of
+from leto_sim.server_level.redis_client import Manners, Question, fate_of, words_in
 from leto_sim.server_level.requests import Workload, ask_key, expiring_keys, lasting_keys
 from leto_sim.world.time import MS
 
@@ -110,7 +110,7 @@ class Audit:
         if fate_of(reply) is not Fate.ACKNOWLEDGED:
             return
         if isinstance(reply, tuple):
-            reply = tuple(sorted(key for key in reply if isinstance(key, bytes)))
+            reply = tuple(sorted(words_in(reply)))
         living = reply if isinstance(reply, tuple) else words[1:] if reply is not None else ()
         if not set(self._expiring).isdisjoint(living):
             what = f"{b' '.join(words)!r} is still answered {reply!r}"

@@ -1,7 +1,7 @@
 """A simulated Redis client over streams: one program, one connection."""
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from re import DOTALL
 from re import compile as pattern
@@ -10,7 +10,17 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.raft.types import Micros
-from leto.resp import OK, ErrorReply, Push, Reply, ReplyParser, Simple, encode_request
+from leto.resp import (
+    OK,
+    ErrorReply,
+    MapReply,
+    Push,
+    Reply,
+    ReplyParser,
+    SetReply,
+    Simple,
+    encode_request,
+)
 from leto.server import world
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.promises import Fate
@@ -89,6 +99,20 @@ def is_news(reply: Reply) -> bool:
         return _MONITORED.fullmatch(reply.text) is not None
     words = reply.members if isinstance(reply, Push) else reply
     return isinstance(words, tuple) and bool(words) and words[0] in _NEWS
+
+
+def flat(reply: Reply) -> Iterator[Reply]:
+    """What the newer protocol puts into maps and pairs, the older one lists."""
+    match reply:
+        case tuple(members) | SetReply(members=members) | MapReply(pairs=members):
+            for member in members:
+                yield from flat(member)
+        case _:
+            yield reply
+
+
+def words_in(reply: Reply) -> list[bytes]:
+    return [word for word in flat(reply) if isinstance(word, bytes)]
 
 
 class RedisClient:
@@ -261,8 +285,7 @@ class RedisClient:
         """Every node is a Sentinel, too; if it knows of no master, the next one may."""
 
         def heard(reply: Reply) -> None:
-            words = reply if isinstance(reply, tuple) else ()
-            known = ":".join([word.decode() for word in words if isinstance(word, bytes)])
+            known = b":".join(words_in(reply)).decode()
             self._master = known or self._rng.choice(self._addresses)
 
         assert self._connection is not None, "it has just been told something"

@@ -14,7 +14,7 @@ import attrs
 
 from leto.resp import Reply, Request
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.redis_client import Asking, Question
+from leto_sim.server_level.redis_client import Asking, Question, words_in
 
 GIVEN_ONCE: Final = "what a group has given to a worker goes to others only once it was idle"
 
@@ -103,7 +103,7 @@ class ConsumerRequests(Asking):
         def heard(reply: Reply) -> None:
             # The reply to a claim begins with the ID at which the next claim should begin.
             told = reply[1] if is_claim and isinstance(reply, tuple) else reply
-            entries = list(_entries_in(told))
+            entries = [word for word in words_in(told) if _ENTRY.fullmatch(word)]
             given(entries)
             self._entries += entries
 
@@ -112,9 +112,3 @@ class ConsumerRequests(Asking):
 
     def _request(self, text: bytes) -> Request:
         return tuple(text.replace(b"OWN", self._name.encode()).split())
-
-
-def _entries_in(reply: Reply) -> Sequence[bytes]:
-    if isinstance(reply, tuple):
-        return [entry for one in reply for entry in _entries_in(one)]
-    return [reply] if isinstance(reply, bytes) and _ENTRY.fullmatch(reply) else []

@@ -4,7 +4,7 @@
 """
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import cache
 from importlib.resources import files
 from typing import Final
@@ -12,7 +12,8 @@ from typing import Final
 import attrs
 
 from leto.kv import Kind, command_for
-from leto.resp import Double, ErrorReply, MapReply, Reply, Request, SetReply, Simple, parse_double
+from leto.resp import Double, ErrorReply, Reply, Request, Simple, parse_double
+from leto_sim.server_level.redis_client import flat
 
 KEYS: Final = b"@"
 """What the names of all keys begin with: each client has a word of its own in its place."""
@@ -65,18 +66,6 @@ class Step:
         return len(ours) == len(right) and all(map(is_alike, right, ours))
 
 
-def flat(reply: Reply) -> Iterator[Reply]:
-    """What the newer protocol puts into maps and pairs, the older one lists."""
-    match reply:
-        case tuple(members) | SetReply(members=members):
-            for member in members:
-                yield from flat(member)
-        case MapReply(pairs=pairs):
-            yield from flat(tuple(pairs))
-        case _:
-            yield reply
-
-
 def _is_near(right: Reply, told: Reply) -> bool:
     if isinstance(right, int) and isinstance(told, int):
         return abs(right - told) <= abs(right) * _TIMES_DIFFER
@@ -103,8 +92,7 @@ def _number_or(reply: Reply, other: Reply) -> Reply | float:
 @cache
 def conversations() -> Sequence[str]:
     """Each still as text: a run needs few of them."""
-    text = FILE.read_text(encoding="ascii")
-    return text.strip().split("\n\n")
+    return FILE.read_text(encoding="ascii").strip().split("\n\n")
 
 
 def read(conversation: str, prefix: bytes = KEYS) -> Sequence[Step]:

@@ -12,10 +12,10 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.resp import OK, ErrorReply, Reply, Request
-from leto_sim.lincheck.append import List, Transaction, Value, find_anomaly
+from leto_sim.lincheck.append import Transaction, Value, find_anomaly
 from leto_sim.result import Evidence, PropertyViolated
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import LOST, Asking, Question, fate_of
+from leto_sim.server_level.redis_client import LOST, Asking, Question, fate_of, words_in
 
 STRICTLY_SERIALIZABLE: Final = "transactions are strictly serializable"
 
@@ -60,7 +60,7 @@ class Lists:
             done = Transaction(client=client, steps=appended, invoked=invoked)
             if isinstance(reply, tuple):
                 told = tuple(
-                    (key, _values(one) if of is None else of)
+                    (key, tuple(map(int, words_in(one))) if of is None else of)
                     for (key, of), one in zip(steps, reply, strict=True)
                     if not isinstance(one, ErrorReply)
                 )
@@ -128,11 +128,9 @@ class ListRequests(Asking):
 
 def _request(step: tuple[str, Value | None]) -> Request:
     key, value = step
-    return (
-        (b"LRANGE", key.encode(), b"0", b"-1")
-        if value is None
-        else (b"RPUSH", key.encode(), str(value).encode())
-    )
+    if value is None:
+        return b"LRANGE", key.encode(), b"0", b"-1"
+    return b"RPUSH", key.encode(), str(value).encode()
 
 
 def _transaction(requests: Sequence[Request], heard: Callable[[Reply], None]) -> Sequence[Question]:
@@ -141,11 +139,3 @@ def _transaction(requests: Sequence[Request], heard: Callable[[Reply], None]) ->
 
 def _alone(reply: Reply) -> Reply:
     return reply if isinstance(reply, ErrorReply) else (reply,)
-
-
-def _values(reply: Reply) -> List:
-    return (
-        tuple(int(one) for one in reply if isinstance(one, bytes))
-        if isinstance(reply, tuple)
-        else ()
-    )

@@ -14,10 +14,10 @@ import attrs
 
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.conversations import ANY, Step, conversations, flat, read
+from leto_sim.server_level.applications.conversations import ANY, Step, conversations, read
 from leto_sim.server_level.key_comparison import in_words, key_named
 from leto_sim.server_level.promises import Fate, Promises
-from leto_sim.server_level.redis_client import Asking, Question, fate_of
+from leto_sim.server_level.redis_client import Asking, Question, fate_of, flat, words_in
 
 AS_REDIS: Final = "clients are answered as redis-server answers them"
 TOLD_IN_TIME: Final = "a client with a cache is told before it shows an old value"
@@ -145,7 +145,7 @@ class RecordedRequests(Asking):
                 self._changed |= dict.fromkeys(self._conversation.keys)
                 self._kept.clear()
             case Push(members=(_, tuple(told))):
-                changed = [key for key in told if isinstance(key, bytes)]
+                changed = words_in(told)
                 self._changed |= dict.fromkeys(changed)
                 self._forget(changed)
             case _:

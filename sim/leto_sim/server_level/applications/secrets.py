@@ -13,9 +13,8 @@ import attrs
 
 from leto.resp import ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.conversations import flat
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Asking, Question, fate_of
+from leto_sim.server_level.redis_client import Asking, Question, fate_of, words_in
 
 TAKEN_BACK: Final = "what a user may not read any more, it does not see"
 NOTHING_OLD: Final = "a node that has taken a new password takes no older one"
@@ -114,9 +113,7 @@ class GuestRequests(Asking):
         self._owner.taken[place] = max(password, self._owner.taken.get(place, 0))
 
     def _look(self, look: Request, reply: Reply) -> None:
-        for value in flat(reply):
-            if isinstance(value, bytes):
-                self._owner.seen[value] = (
-                    f"{b' '.join(look)!r} is answered {reply!r} at {self._address}"
-                )
-                self._owner.check(value)
+        owner = self._owner
+        for value in words_in(reply):
+            owner.seen[value] = f"{b' '.join(look)!r} is answered {reply!r} at {self._address}"
+            owner.check(value)
