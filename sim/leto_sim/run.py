@@ -3,8 +3,8 @@
 In the storm faults strike while clients work. In the calm a quorum that was lost for good is
 recovered from, a random quorum (the core) may be healed while all else stays broken, and then
 everything is healed: the cluster must elect, commit, answer and agree within a bounded virtual
-time. Then what clients were told is judged. What machines, clients and their histories are is
-each level's own (`node_level.run`, `server_level.run`).
+time. Then what clients were told is judged. Subclasses supply the machines, the clients and their
+histories: see `node_level.run` and `server_level.level`.
 """
 
 import re

@@ -19,9 +19,9 @@ from leto_sim.programs.calls import Call
 from leto_sim.result import PropertyViolated, SimulationFailed, Violation
 from leto_sim.screen import Asked
 from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.promises import Promises
 from leto_sim.server_level.requests import Workload
-from leto_sim.server_level.run import ServerLevelRun
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog
 from leto_sim.view.document import document, render_page
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 
-class _Run(ServerLevelRun):
+class _Run(KeyValueRun):
     """Its clients are programs."""
 
     calls: Sequence[Call] = ()  # theirs, for the page

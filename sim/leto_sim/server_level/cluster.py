@@ -80,6 +80,10 @@ class ServerMachine:
         return runs and self.life is not None and self.life.has_begun
 
     @property
+    def leads(self) -> bool:
+        return bool(self.life and self.life.has_begun and self.life.status.role is RoleName.LEADER)
+
+    @property
     def running(self) -> tuple[Process, ServerLife]:
         assert self.process is not None, "asked only while its server runs"
         assert self.life is not None, "a process has a life"
@@ -377,9 +381,6 @@ class ServerCluster:
     def lanes(self) -> Lanes:
         return tuple((machine.name, machine.standing) for machine in self.machines)
 
-    def break_off(self) -> None:
-        self.diary.break_off()
-
     def _new_machine(self, join: str | None) -> ServerMachine:
         number = len(self._by_name)
         name, host = f"id{number + 1}", _host(number + 1)
@@ -429,8 +430,7 @@ class ServerCluster:
 
 
 def leader_among(machines: Sequence[ServerMachine]) -> ServerLife | None:
-    lives = [machine.life for machine in machines if machine.takes_part]
-    leading = [life for life in lives if life and life.status.role is RoleName.LEADER]
+    leading = [one.life for one in machines if one.life and one.leads and one.takes_part]
     return max(leading, key=lambda life: life.status.current_term, default=None)
 
 

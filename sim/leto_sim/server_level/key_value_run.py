@@ -1,27 +1,50 @@
 """A run with keys and values: after the storm, applications work while single faults strike.
 
 A fault that comes alone, at a chosen moment, shows errors that a storm hides behind retries.
+In the end every key is read from every node, and the clients' histories are judged.
 """
 
 from random import Random
 from typing import Final
 
-from leto.resp import OK
+import attrs
+
+from leto.raft.config import KIB, MIB
+from leto.raft.types import Micros
+from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
-from leto_sim.faults import LEADER, ChangeKey, ResetStreams
+from leto_sim.faults import LEADER, ChangeKey, JumpClock, ResetStreams
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.any_command import AnyRequests
+from leto_sim.server_level.applications.lifetimes import LIVES_MS
+from leto_sim.server_level.applications.roster import Applications
 from leto_sim.server_level.applications.rules import KNOWN_EVERYWHERE
+from leto_sim.server_level.audit import WRITE_BRIEFLY, Audit, check_holdings
+from leto_sim.server_level.cluster import OLDER
 from leto_sim.server_level.key_comparison import key_named
 from leto_sim.server_level.nemesis import CHANGED
-from leto_sim.server_level.promises import PROGRESS
-from leto_sim.server_level.requests import RandomRequests, SessionRequests
-from leto_sim.server_level.run import BACK_US, ODD_ONE_OUT, ServerLevelRun, gives_orders
+from leto_sim.server_level.promises import FINAL_AFTER_US, PROGRESS
+from leto_sim.server_level.redis_client import Asking, Manners, Questions
+from leto_sim.server_level.requests import (
+    RandomRequests,
+    ReplicaReader,
+    SessionRequests,
+    replica_manners,
+)
+from leto_sim.server_level.run import ODD_ONE_OUT, ServerLevelRun
+from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US
 from leto_sim.world.randomness import stream
-from leto_sim.world.time import SECOND
+from leto_sim.world.time import MS, SECOND, noticing_standstill
 
 READY_TO_LEAD: Final = "a node that can take writes is elected before one that cannot"
+LOADED_STAYS: Final = "a script that was loaded stays until it is flushed"
 
+_EMPLOYED: Final = Manners(follows=False, idle_us=50 * MS)
+_EXPIRY_SLACK_MS: Final = 500
+_CLOCKS_AGREE_MS: Final = 3_000  # so long after they were set, the log follows them
+_BACK_US: Final = 5 * SECOND  # until nodes have dialled each other again
+_YEAR_MS: Final = 365 * 86_400_000
+_COUNTERS_ABANDON: Final = 0.02  # hang up so often: then they have something to repeat
 _DISTURBANCES: Final = 6
 _EVENTS: Final = (b"Kx", b"Eg$", b"Ee")  # that an operator asks for
 _DONE_AT_WORK: Final = 60  # steps of conversations, between two of them
@@ -39,13 +62,73 @@ _NOT_AT_WORK: Final = (RandomRequests, SessionRequests, AnyRequests)
 
 
 class KeyValueRun(ServerLevelRun):
+    def _employ(self) -> None:
+        scenario, workload, history = self._scenario, self._scenario.workload, self.key_history
+        self.servers.on_forced = history.forced
+        addresses = self.cluster.addresses
+        hurried = attrs.evolve(scenario.manners, abandon_chance=_COUNTERS_ABANDON)
+        kinds: tuple[tuple[str, int, type[RandomRequests | SessionRequests], Manners], ...] = (
+            ("c", workload.clients, RandomRequests, scenario.manners),
+            ("s", workload.counters, SessionRequests, hurried),
+            ("r", workload.replica_readers, ReplicaReader, replica_manners(scenario.manners)),
+        )
+        for letter, count, kind, manners in kinds:
+            for number in range(count):
+                name = f"{letter}{number + 1}"
+                asking = kind(name, workload, history, stream(scenario.seed, "errands", name))
+                its = addresses if letter != "r" else [addresses[number % scenario.nodes]]
+                self._run_client(name, its, asking, manners)
+        if scenario.older_level and scenario.nodes > 1:  # it would lead as one that knows all
+            self.scheduler.after(ALL_HAVE_JOINED_US // 2, self._keep_older_from_leading)
+        self._applications = Applications(self.cluster)
+        for name, application, manners in self._applications.employ():
+            self._run_client(name, addresses, application, manners)
+
+    def _keep_older_from_leading(self) -> None:
+        words = (b"RAFT", b"PRIORITY", OLDER.encode(), b"0")
+        self.servers.ask(self.cluster.addresses, words, lambda reply: reply == OK, lambda _: None)
+
+    # --- what applications ask of the run ---------------------------------------------------
+
+    def owes(self, name: str, request: Request) -> bool:
+        life = self.nemesis.machine(name).life
+        return life is not None and life.clients.owes(request)
+
+    def employ(self, name: str, node: str, asking: Questions) -> None:
+        """Start a client that stays at one node."""
+        address = self.nemesis.machine(node).client_address
+        self.cluster.run_client(name, [address], asking, _EMPLOYED)
+
+    def pause(self) -> None:
+        """Let the world go on for a while."""
+        self._run_for(SECOND // 2)
+
+    # --- the calm -------------------------------------------------------------------------
+
+    def _calm(self) -> None:
+        for asking in self._redis_clients:
+            # Readers of replicas take most of the time.
+            asking.is_over |= isinstance(asking, ReplicaReader) or _gives_orders(asking)
+        super()._calm()
+
+    def _outlast(self) -> None:
+        """All clients rest: what they have asked for is final then, also when all nodes are back."""
+        self._let_rest(rests=True)
+        self._run_for(FINAL_AFTER_US)
+        self._await_progress()
+        self.cluster.promises.final_after = self.cluster.panel.ledger.last.index
+
+    def _let_rest(self, *, rests: bool) -> None:
+        for client in self._redis_clients.values():
+            client.is_resting = rests
+
     def _work_on(self) -> None:
         """Meanwhile nodes restart, get snapshots and are cut off, and the leader changes."""
         rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
         if self.cluster.promises.final_after is None and self._scenario.writes is WriteMode.FORWARD:
             self._outlast_a_cut(rng)
         if self.cluster.promises.final_after is not None:
-            self._run_for(BACK_US)
+            self._run_for(_BACK_US)
             self.cluster.promises.final_after = None
         if self._scenario.workload.operators:
             self._undo_orders()
@@ -54,7 +137,7 @@ class KeyValueRun(ServerLevelRun):
         self._let_rest(rests=False)
         if not self._scenario.workload.recorded:
             return
-        for asking in self._asking:
+        for asking in self._redis_clients:
             asking.is_over |= isinstance(asking, _NOT_AT_WORK)
         if len(self.names) >= ODD_ONE_OUT and rng.random() < _CHANGED:
             nemesis.perform(ChangeKey(rng.randrange(len(self.names))))
@@ -204,8 +287,7 @@ class KeyValueRun(ServerLevelRun):
 
     def _undo_orders(self) -> None:
         """Memory has no limit, every node has a vote, and may lead."""
-        clients = zip(self._redis_clients, self._asking, strict=True)
-        operators = [one for one, asking in clients if gives_orders(asking)]
+        operators = [one for asking, one in self._redis_clients.items() if _gives_orders(asking)]
         self.run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
         self._settle()
         self.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
@@ -221,3 +303,88 @@ class KeyValueRun(ServerLevelRun):
             if self._applications.done > done + _DONE_AT_WORK:
                 return
             scheduler.step()
+
+    # --- judgement ------------------------------------------------------------------------
+
+    def _judge(self) -> None:
+        self._kill_clients()  # they have heard all
+        self._await_agreement()
+        self._look_at_removed()
+        self._audit()
+        # With tiny batches or pieces, a write rightly waits for hundreds of entries or disk reads.
+        limits, config = self._scenario.limits, self._scenario.config
+        is_quick = limits.batch_commands_max > 1 and limits.batch_bytes_max >= MIB
+        is_quick &= limits.snapshot_piece_bytes >= KIB
+        trips_us = 100 * self._scenario.weather.delay_tail_us  # entries may travel one by one
+        for life in filter(None, [one.life for one in self.cluster.machines if is_quick]):
+            life.clients.prompt_us = SECOND + 3 * config.election_timeout_max_us + trips_us
+        with noticing_standstill(self.scheduler):
+            self._applications.judge(self)
+            self._kill_clients()
+            if not self._scenario.workload.is_alone:  # or a late SCRIPT FLUSH may come
+                self._look_after_years()
+        self._judge_at_rest()
+        if self._scenario.joins_all:  # empty machines start, and must wait for the one with data
+            self.servers.lose_quorum(self.cluster.machines)
+            self._run_for(_BACK_US)
+
+    def _look_after_years(self) -> None:
+        """After ten years, all keys and fields with an expiry are gone, but no loaded script."""
+        self.answer_to((b"EVAL", b"return 1", b"0"))
+        digest = self.answer_to((b"SCRIPT", b"LOAD", b"return 1"))
+        self._run_for(self._let_clocks_pass(years=10))  # longer than keys of conversations live
+        for machine in self.cluster.machines:
+            check_holdings(machine)
+        if isinstance(digest, bytes) and self.answer_to((b"SCRIPT", b"EXISTS", digest)) != (1,):
+            raise PropertyViolated(
+                LOADED_STAYS, "a script is gone ten years after EVAL and SCRIPT LOAD"
+            )
+
+    def _look_at_removed(self) -> None:
+        """Nodes that have left know it by now: else they would serve old data for ever."""
+        removed = self.cluster.removed
+        for process in filter(None, [machine.process for machine in removed]):
+            process.resume()
+        names = ", ".join(machine.name for machine in removed)
+        self.run_until(
+            lambda: all(machine.process is None for machine in removed),
+            f"nodes that were removed, {names}, do not learn it",
+        )
+
+    @property
+    def _has_log_gone_back(self) -> bool:
+        """Where most clocks were set back, or others joined a node that was ahead of them."""
+        return self.cluster.latest_unix_ms > self.cluster.latest_time_ms()
+
+    def _let_clocks_pass(self, years: int = 1) -> Micros:
+        """Keys live on then, as with Redis: until clocks pass them. How long the log needs for it."""
+        for machine in self.cluster.machines:
+            machine.clock.unix_offset_ms += years * _YEAR_MS
+        return _CLOCKS_AGREE_MS * MS
+
+    def _audit(self) -> None:
+        workload = self._scenario.workload
+        life_ms = max(workload.life_ms_max, *LIVES_MS)
+        life_us = (life_ms + _EXPIRY_SLACK_MS) * MS * 11 // 10
+        faults = [planned.fault for planned in self._scenario.plan]
+        is_set_back = any(isinstance(fault, JumpClock) and fault.by_ms < 0 for fault in faults)
+        wait_us = self._let_clocks_pass() if is_set_back or self._has_log_gone_back else 0
+        if workload.recorded:
+            self.answer_to(WRITE_BRIEFLY)
+        self._run_for(wait_us + life_us)
+        if self._has_log_gone_back:  # only now
+            self._run_for(self._let_clocks_pass() + life_us)
+        machines = self.cluster.machines
+        for machine in machines:
+            check_holdings(machine)
+        audits = [Audit(self.cluster, one, workload, self.key_history) for one in machines]
+        self.run_until(lambda: all(audit.is_done for audit in audits), "the last requests fail")
+        for audit in audits:
+            audit.compare_with(audits[0])
+
+    def _answer_at(self, name: str, request: Request) -> Reply:
+        return self.answer_to(request, [self.nemesis.machine(name).client_address])
+
+
+def _gives_orders(asking: Asking) -> bool:
+    return isinstance(asking, AnyRequests) and asking.orders

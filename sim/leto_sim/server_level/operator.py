@@ -37,7 +37,7 @@ _ROUND_US: Final = 100 * MS
 _AWAY_MAX_US: Final = 5_000 * MS
 _RUNS_ON_US: Final = 1_000 * MS  # a server that was removed, if it has not ended by then
 _ELSEWHERE_SHARE: Final = 0.5  # of the machines whose disk is lost
-_IS_REMOVED: Final = "move its data directory away"
+IS_REMOVED: Final = "move its data directory away"
 _IS_TOO_OLD: Final = "upgrade it first"
 _IS_TAKEN: Final = "belongs to a member with other data"
 _IS_DAMAGED: Final = "the data directory is damaged"
@@ -227,7 +227,7 @@ class ServerOperator(Operator[ServerMachine]):
         elif machine.is_damaged and _IS_DAMAGED in stop.message:
             if not is_leaving:
                 self._have_leave(machine, self._start_over)
-        elif not (is_leaving and _IS_REMOVED in stop.message):
+        elif not (is_leaving and IS_REMOVED in stop.message):
             is_told_why = machine.level < COMMAND_LEVEL and _IS_TOO_OLD in stop.message
             if not machine.may_stop and not is_told_why:
                 what = f"{machine.name} exits {stop.exit_code}: {stop.message}"

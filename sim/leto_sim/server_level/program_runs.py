@@ -59,11 +59,9 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     def _work_on(self) -> None:
         """The program of one host comes to other results: that host stops, also if it leads."""
         machines, rng = self.cluster.machines, stream(self._scenario.seed, "work")
-        if len(machines) < ODD_ONE_OUT or not (
-            self.clientele.has_proposed and self.cluster.is_whole
-        ):
-            return
-        if not self._catch_up():  # without a majority, a right host would stop
+        can_compare = len(machines) >= ODD_ONE_OUT and self.clientele.has_proposed
+        # Without a majority that has caught up, a right host would stop.
+        if not (can_compare and self.cluster.is_whole and self._catch_up()):
             return
         machine = self.nemesis.machine(self.nemesis.pick(LEADER) or rng.choice(self.names))
         life, machine.may_stop = machine.life, True

@@ -10,7 +10,6 @@ import attrs
 
 from leto.kv import command_for, command_in, level_of
 from leto.log_words import COMMAND_LEVEL, DATABASE, LEVEL
-from leto.raft.actions import RoleName
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.resp import ErrorReply
@@ -26,12 +25,10 @@ KNOWN_TO_ALL: Final = "the log holds only commands that every member knows"
 
 def saying(level: int, data: bytes) -> bytes:
     """What a node sends to another; if it introduces itself, with that command level."""
-    (frame, *_), size = FrameReader().feed(data) or (None,), 0
-    hello = None if frame is None else decode(frame)
+    hello = next(map(decode, FrameReader().feed(data)), None)
     if not isinstance(hello, Hello):
         return data
-    size = len(encode(hello))
-    return encode(attrs.evolve(hello, command_level=level)) + data[size:]
+    return encode(attrs.evolve(hello, command_level=level)) + data[len(encode(hello)) :]
 
 
 @attrs.define(eq=False)
@@ -49,11 +46,7 @@ class KnownCommands:
             if entry.id.index <= self._until or members is None:
                 continue
             self._until = entry.id.index
-            old = [
-                machine
-                for machine in self._machines
-                if machine.node_id is not None and members.member(machine.node_id)
-            ]
+            old = [one for one in self._machines if one.node_id and members.member(one.node_id)]
             least = min(old, key=lambda machine: machine.level, default=None)
             if least is None or not isinstance(entry.payload, Command):
                 continue
@@ -61,7 +54,7 @@ class KnownCommands:
                 is_level = request[0] == DATABASE and request[2] == LEVEL
                 needed = int(request[3]) if is_level else level_of(command_in(request))
                 # It is old only in what it says: as a leader it lets in what it knows itself.
-                self._begins_anew |= is_level and self._leads(least)
+                self._begins_anew |= is_level and least.leads
                 # A cluster that has done nothing yet begins with the newest, whoever joins.
                 self._begins_anew |= is_level and self._is_new and needed == COMMAND_LEVEL
                 self._is_new &= isinstance(command_for(command_in(request)), ErrorReply)
@@ -70,8 +63,3 @@ class KnownCommands:
                     raise PropertyViolated(
                         KNOWN_TO_ALL, f"{what}; {least.name} knows {least.level}"
                     )
-
-    @staticmethod
-    def _leads(machine: "ServerMachine") -> bool:
-        life = machine.life
-        return life is not None and life.has_begun and life.status.role is RoleName.LEADER

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from leto.server.world import DiskJob, Fact, Order
 from leto.wal import SyncFile, WriteAt
-from leto_sim.server_level.run import ServerLevelRun
+from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.scenario import draw_server_scenario
 from leto_sim.server_level.trace import DIALS, describe_fact
 from leto_sim.trace import canonical
@@ -29,7 +29,7 @@ def test_every_fact_and_order_has_a_form_and_words(kind, data):
 def test_a_recording_shows_dials_and_messages_between_servers_and_changes_nothing():
     digests = []
     for is_recorded in (False, True):
-        run = ServerLevelRun(draw_server_scenario(3, nodes=3, events_max=2_000), traced=True)
+        run = KeyValueRun(draw_server_scenario(3, nodes=3, events_max=2_000), traced=True)
         run.journal.halt_at = 1_200
         if is_recorded:
             recording = run.record()

@@ -19,7 +19,6 @@ from leto_sim.server_level.applications.secrets import GuestRequests, Owner
 from leto_sim.server_level.applications.workers import Shift, World, jobs_in
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.redis_client import Asking, Manners
-from leto_sim.server_level.requests import Workload
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
@@ -44,9 +43,9 @@ _PATIENT: Final = attrs.evolve(_RESTLESS, patience_us=3 * SECOND, abandon_chance
 
 
 class Applications:
-    def __init__(self, cluster: ServerCluster, workload: Workload) -> None:
+    def __init__(self, cluster: ServerCluster) -> None:
         self._cluster = cluster
-        self._workload = workload
+        self._workload = cluster.scenario.workload
         clocks = cluster.latest_time_ms, lambda: cluster.scheduler.now // MS
         self._deliveries = Deliveries(clocks)
         self._lists = Lists()
@@ -187,12 +186,8 @@ class Applications:
         client = LifetimeRequests(self._lifetimes, self._rng_of("expiry"), reads=_WATCHING_READS)
         for name in world.names:
             world.employ(f"expiry-{name}", name, client)
-
-        def transfer() -> None:
-            world.command((b"RAFT", b"TRANSFER"), None, lambda _: None)
-
         for after_ms in (100, 200, 300):
-            world.scheduler.after(after_ms * MS, transfer)
+            world.scheduler.after(after_ms * MS, world.nemesis.transfer_leadership)
         world.pause()
         world.pause()  # with one leader
         client.is_over = True

@@ -14,13 +14,13 @@ from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.recorded import TOLD_IN_TIME
 from leto_sim.server_level.key_comparison import key_named
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Question, fate_of
+from leto_sim.server_level.redis_client import Question, fate_of, words_in
 from leto_sim.world.time import MS
 
 if TYPE_CHECKING:
-    from leto_sim.server_level.run import ServerLevelRun
+    from leto_sim.server_level.key_value_run import KeyValueRun
 
-World: TypeAlias = "ServerLevelRun"
+World: TypeAlias = "KeyValueRun"
 
 POPPED_ONCE: Final = "what is pushed to a queue is popped once, or is still there"
 WOKEN: Final = "a client that waits is given what is there"
@@ -284,7 +284,4 @@ class Shift:
 
 
 def jobs_in(reply: Reply) -> list[bytes]:
-    if isinstance(reply, tuple):
-        return [job for one in reply for job in jobs_in(one)]
-    is_job = isinstance(reply, bytes) and reply.startswith(b"job") and reply[3:].isdigit()
-    return [reply] if is_job else []  # type: ignore[list-item]
+    return [word for word in words_in(reply) if word.startswith(b"job") and word[3:].isdigit()]

@@ -16,7 +16,7 @@ from leto_sim.server_level.groups.divisions import Cue, Division, Moment
 from leto_sim.server_level.groups.owners import Group
 from leto_sim.server_level.groups.scenario import against
 from leto_sim.server_level.nemesis import ServerNemesis
-from leto_sim.server_level.operator import ServerOperator, has_left
+from leto_sim.server_level.operator import IS_REMOVED, ServerOperator, has_left
 from leto_sim.server_level.redis_client import LOST, Manners
 from leto_sim.world.time import MS
 
@@ -25,7 +25,6 @@ _STAYS: Final = Manners(follows=False, retry_us=30 * MS)
 _AGAIN_US: Final = 30 * MS
 _PATIENCE_US: Final = 700 * MS
 _ADVICE: Final = pattern(r"send (RAFT ROLE \S+ LEARNER);")
-_IS_REMOVED: Final = "move its data directory away"
 
 
 class DividingNemesis(ServerNemesis):
@@ -124,7 +123,7 @@ class DividingNemesis(ServerNemesis):
     # --- nodes that were removed -----------------------------------------------------------
 
     def _stopped(self, machine: ServerMachine, stop: Stop) -> None:
-        if _IS_REMOVED not in stop.message:
+        if IS_REMOVED not in stop.message:
             self._restart(machine, stop)
         elif machine.name in self._may_be_removed:
             self.to_replace[machine.name], machine.is_gone = None, True
