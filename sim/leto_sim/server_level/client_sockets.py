@@ -96,10 +96,10 @@ class ClientSockets:
     _parts_with_all: bool = False  # Sentinel's clients look for the master once they are closed
     _is_judged: bool = True  # or clients may ask for anything, such as to wait for an hour
     prompt_us: float = inf  # commands on keys take no longer than this, once all nodes are healthy
-    may_divide: bool = False
     refusal: tuple[Request, str] | None = None  # the last answer, if it was one; for messages
     _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
     _look_at: Micros = 0
+    _has_slept: bool = False  # before the last look, which was left out for that reason
     _told_ok: list[Request] = attrs.Factory(list)  # in this event
 
     def owes(self, request: Request) -> bool:
@@ -170,9 +170,10 @@ class ClientSockets:
         self._told_ok.clear()
         if now < self._look_at:
             return
-        has_slept, self._look_at = now > self._look_at + SECOND, now + _BETWEEN_LOOKS_US
-        if has_slept and self.may_divide:
-            return  # requests that it has held back get their answers in its second turn
+        self._has_slept = now > self._look_at + SECOND and not self._has_slept
+        self._look_at = now + _BETWEEN_LOOKS_US
+        if self._has_slept:
+            return  # some overdue requests get their answers in the server's second turn
         for client in self._clients.values():
             if not client.owed or client.unsent_bytes:
                 continue

@@ -39,6 +39,15 @@ def test_a_client_is_answered_in_time(sockets):
         sockets.handled(TOO_LATE_US + 2 * SECOND)
 
 
+def test_a_server_that_has_slept_may_answer_in_its_second_turn(sockets):
+    sockets.told(BytesReceived(ONE, b"PING\r\n"), 0)
+
+    sockets.handled(TOO_LATE_US)
+
+    with pytest.raises(PropertyViolated, match="no answer is late"):
+        sockets.handled(TOO_LATE_US + SECOND)
+
+
 def test_a_healthy_cluster_answers_commands_on_keys_promptly(sockets):
     sockets.told(BytesReceived(ONE, b"SAVE\r\nGET k\r\n"), 0)
     sockets.prompt_us = SECOND

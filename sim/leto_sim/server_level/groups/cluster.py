@@ -90,7 +90,7 @@ class _Life(ServerLife):
 
     def __init__(self, cluster: DividingCluster, machine: ServerMachine) -> None:
         super().__init__(cluster, machine)
-        self.answers, self.clients.may_divide = Answers(self._answered), True
+        self.answers = Answers(self._answered)
         self._enter(cluster.group_of(machine))
 
     def ended(self) -> None:
