@@ -34,6 +34,7 @@ class _Span:
 
     asked_ms: Sequence[int]
     answered_ms: Sequence[int]
+    idle_ms: float  # the request took only entries that were idle this long
 
     def gap_ms(self, other: "_Span") -> int:
         """Return the longest time that may lie between the two requests, whichever came first.
@@ -44,6 +45,11 @@ class _Span:
             self.asked_ms, self.answered_ms, other.asked_ms, other.answered_ms, strict=True
         )
         return max(max(ended - since, end - begun) for begun, ended, since, end in between)
+
+    def is_too_soon_after(self, other: "_Span") -> bool:
+        """If the requests overlap by the world's clock, the other one may have been the second."""
+        overlaps = self.asked_ms[-1] <= other.answered_ms[-1]
+        return self.gap_ms(other) < min(self.idle_ms, other.idle_ms if overlaps else inf)
 
 
 @attrs.define(eq=False)
@@ -62,13 +68,13 @@ class Deliveries:
         asked, asked_ms = self._asked, self._times_ms()
 
         def given(entries: Sequence[bytes]) -> None:
-            span = _Span(asked_ms, self._times_ms())
+            span = _Span(asked_ms, self._times_ms(), idle_ms)
             for entry in entries:
                 if asked > self._acknowledged.get(entry, asked):
                     what = f"entry {entry!r} is given away after it was acknowledged"
                     raise PropertyViolated(GIVEN_ONCE, what)
                 before = self._given.get(entry)
-                if before is not None and span.gap_ms(before) < idle_ms:
+                if before is not None and span.is_too_soon_after(before):
                     what = f"entry {entry!r} is given away {span.gap_ms(before)} ms after it was before"
                     raise PropertyViolated(GIVEN_ONCE, what)
                 self._given[entry] = span

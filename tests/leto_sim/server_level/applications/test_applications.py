@@ -70,6 +70,19 @@ def test_an_entry_goes_to_another_worker_once_it_was_idle(timed, log_ms, world_m
             given(ENTRIES)
 
 
+def test_the_reply_to_a_read_may_arrive_after_the_reply_to_a_later_claim(timed):
+    deliveries, pass_time = timed
+    read = deliveries.ask_for_entries(inf)
+    pass_time(300, 300)
+    deliveries.ask_for_entries(200)(ENTRIES)
+
+    read(ENTRIES)
+
+    pass_time(600, 600)
+    with pytest.raises(PropertyViolated, match="given away"):
+        deliveries.ask_for_entries(inf)(ENTRIES)
+
+
 def test_an_entry_that_was_acknowledged_is_given_to_nobody(timed):
     deliveries, pass_time = timed
     deliveries.ask_for_entries(inf)(ENTRIES)
