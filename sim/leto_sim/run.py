@@ -179,12 +179,16 @@ class Run(ABC):
     @property
     def is_quiet(self) -> bool:
         """Whether all nodes that are up have applied all there is, and no member comes or goes."""
+        return self._are_in_step and not self.view.is_changing
+
+    @property
+    def _are_in_step(self) -> bool:
         indexes: set[Index] = set()
         for status in self._statuses:
             if status is None:
                 return False  # it is starting
             indexes |= {status.last_log.index, status.last_applied}
-        return len(indexes) == 1 and self.view.leader is not None and not self.view.is_changing
+        return len(indexes) == 1 and self.view.leader is not None
 
     @property
     def _statuses(self) -> Sequence[Status | None]:

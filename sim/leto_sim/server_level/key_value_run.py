@@ -118,6 +118,11 @@ class KeyValueRun(ServerLevelRun):
         self._await_progress()
         self.cluster.promises.final_after = self.cluster.panel.ledger.last.index
 
+    def _end_silence(self) -> None:
+        if self.cluster.promises.final_after is not None:
+            self._run_for(_BACK_US)
+            self.cluster.promises.final_after = None
+
     def _let_rest(self, *, rests: bool) -> None:
         for client in self._redis_clients.values():
             client.is_resting = rests
@@ -125,13 +130,13 @@ class KeyValueRun(ServerLevelRun):
     def _work_on(self) -> None:
         """Meanwhile nodes restart, get snapshots and are cut off, and the leader changes."""
         rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
-        if self.cluster.promises.final_after is None and self._scenario.writes is WriteMode.FORWARD:
-            self._outlast_a_cut(rng)
-        if self.cluster.promises.final_after is not None:
-            self._run_for(_BACK_US)
-            self.cluster.promises.final_after = None
+        has_outlasted = self.cluster.promises.final_after is not None
+        self._end_silence()
         if self._scenario.workload.operators:
             self._undo_orders()
+        if not has_outlasted and self._scenario.writes is WriteMode.FORWARD:
+            self._outlast_a_cut(rng)
+            self._end_silence()
         if self._scenario.entry_us and len(self.names) >= ODD_ONE_OUT:
             self._lose_leader_during_a_start()
         self._let_rest(rests=False)
@@ -164,7 +169,7 @@ class KeyValueRun(ServerLevelRun):
 
     def _settle(self) -> None:
         self._let_rest(rests=True)
-        self.run_until(lambda: self.operator.is_idle and self.is_quiet, "the nodes do not agree")
+        self.run_until(lambda: self.is_quiet, "the nodes do not agree")
 
     def _follower(self, rng: Random) -> str:
         leader = self.nemesis.pick(LEADER)
@@ -289,7 +294,8 @@ class KeyValueRun(ServerLevelRun):
         """Memory has no limit, every node has a vote, and may lead."""
         operators = [one for asking, one in self._redis_clients.items() if _gives_orders(asking)]
         self.run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
-        self._settle()
+        self._let_rest(rests=True)  # a node that is far behind may refuse an order
+        self.run_until(lambda: self._are_in_step, "the nodes do not agree")
         self.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
         for name in map(str.encode, self.names):
             self.answer_to((b"RAFT", b"ROLE", name, b"VOTER"))
