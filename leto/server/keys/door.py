@@ -99,7 +99,7 @@ class KeyDoor(AdminDoor):
         self._acl = AclCommands(self.status, timers, router, host.secrets)
         settings = SharedSettings(self.status, machine, timers, log.objections, router, self._acl)
         router.commands.update(
-            Transactions(router, log.objections, host.background, groups).commands
+            Transactions(router, log.objections, host.background, groups, settings).commands
         )
         router.commands.update(self._acl.commands)
         router.commands["config"] = settings.config

@@ -393,7 +393,7 @@ class Router(Commands):
             is_newer = _may_be_newer(command, request)
             objection = self._raise_level(command.name, level_of(request)) if is_newer else None
             # The leader's log may have a higher level already. CONFIG SET checks the level itself.
-            is_doubtful = objection is not None or _sets_config(command, request)
+            is_doubtful = objection is not None or sets_config(command, request)
             if is_doubtful and self._objections.knows_level and self._may_be_outdated(connection):
                 return _NOT_SURE, request
             command = objection or command
@@ -677,7 +677,8 @@ def _may_be_newer(command: Command, request: Request) -> bool:
     return command.level > 1 or len(request) > _PLAIN_LENGTH
 
 
-def _sets_config(command: Command, request: Request) -> bool:
+def sets_config(command: Command, request: Request) -> bool:
+    """Whether the request is CONFIG SET."""
     return command.name == "config" and len(request) > 1 and request[1].upper() == b"SET"
 
 

@@ -7,6 +7,7 @@ Invariant: a change of `notify-keyspace-events` or `maxmemory` that was answered
 it, the change is refused.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
@@ -15,12 +16,13 @@ from leto.kv import CHANGE_SETTINGS, KeyValueMachine
 from leto.log_words import internal
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.admin.config_command import config
-from leto.server.admin.parameters import changes_in
+from leto.server.admin.parameters import Changes, changes_in
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.connections import ClientConnection
+from leto.server.clients.session import Checked
 from leto.server.host.timers import Timers
 from leto.server.keys.acl_command import AclCommands
-from leto.server.keys.routing import Router
+from leto.server.keys.routing import Router, sets_config
 from leto.server.log import errors
 from leto.server.log.objections import Objections
 
@@ -58,6 +60,22 @@ class SharedSettings:
             case _:
                 connection.reply(config(self._status, request))
 
+    def for_transaction(self, commands: Sequence[Checked]) -> list[Request] | ErrorReply:
+        """What a transaction's entry has to hold for its CONFIG SETs, or why the log cannot take that."""
+        asked: list[Request] = []
+        for command, request in commands:
+            if isinstance(command, ErrorReply) or not sets_config(command, request):
+                continue
+            changes = changes_in(self._status, request[2:])
+            if isinstance(changes, ErrorReply) or not changes.shared:
+                continue
+            objection = self._objection_to_sharing()
+            if objection is None:
+                asked.append(_for_the_log(changes))
+            elif changes.must_last:
+                return objection
+        return asked
+
     def _set(self, connection: ClientConnection, words: Request) -> None:
         pairs = list(zip(words[::2], words[1::2], strict=False))
         passwords = [value for name, value in pairs if name.lower() == _PASSWORD]
@@ -72,8 +90,7 @@ class SharedSettings:
             connection.reply(objection)
             return
         is_shared = bool(changes.shared) and objection is None
-        change = [word for setting in changes.shared.items() for word in setting]
-        asked = internal(CHANGE_SETTINGS, *change)
+        asked = _for_the_log(changes)
 
         def adopt(reply: Reply) -> Reply:
             if not isinstance(reply, ErrorReply):
@@ -103,3 +120,9 @@ class SharedSettings:
                 else errors.LOADING
             )
         return None
+
+
+def _for_the_log(changes: Changes) -> Request:
+    return internal(
+        CHANGE_SETTINGS, *[word for setting in changes.shared.items() for word in setting]
+    )

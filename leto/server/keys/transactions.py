@@ -1,7 +1,8 @@
 """MULTI, EXEC, DISCARD and WATCH.
 
 Responsible for the queue of commands, and for turning it into one request for the log. Commands in the queue that concern the
-connection or the node are answered here, after the others, and their answers are put in their places.
+connection or the node are answered here, after the others, and their answers are put in their places. If CONFIG SET changes
+a setting of the cluster, the change is the last part of the request for the log.
 
 A client may send the next commands without waiting for the answer to WATCH. This node serves them only after that answer,
 because EXEC has to compare its values. The same holds after an EXEC with commands for the connection, such as SELECT, and after a
@@ -31,6 +32,7 @@ from leto.server.clients.session import Checked, Queue
 from leto.server.groups.groups import Groups
 from leto.server.host.background import BackgroundJobs
 from leto.server.keys.routing import Router
+from leto.server.keys.settings import SharedSettings
 from leto.server.log import errors
 from leto.server.log.objections import Objections
 from leto.server.log.slots import unchanged
@@ -48,12 +50,18 @@ class Transactions:
     """Serves these commands."""
 
     def __init__(
-        self, router: Router, objections: Objections, background: BackgroundJobs, groups: Groups
+        self,
+        router: Router,
+        objections: Objections,
+        background: BackgroundJobs,
+        groups: Groups,
+        settings: SharedSettings,
     ) -> None:
         self._router = router
         self._directing = groups.directing
         self._passing = groups.passing
         self._background = background
+        self._settings = settings
         self._objections = objections
         self.commands: Final[dict[str, Serve]] = {
             "multi": self._multi,
@@ -110,11 +118,8 @@ class Transactions:
         connection.forget_transaction()
         ticket, connection.ticket = connection.ticket, None
         stale = self._router.objection_to(ticket) if ticket is not None else None
-        if stale is not None:
-            connection.reply(stale)
-            return
-        if queue.is_refused:
-            connection.reply(_ABORTED)
+        if stale is not None or queue.is_refused:
+            connection.reply(stale or _ABORTED)
             return
         objection = self._objections.to_growth()
         if objection is not None and any(
@@ -127,6 +132,11 @@ class Transactions:
         requests = _in_databases(connection.database, commands)
         if objection is not None:
             requests = [lean(request, objection) for request in requests]
+        shared = self._settings.for_transaction(commands) if len(requests) < len(commands) else []
+        if isinstance(shared, ErrorReply):
+            connection.reply(errors.aborted(shared))
+            return
+        logged = requests + shared  # `done` leaves out the replies to the settings
         words = len(watched) + sum([len(request) for request in requests])
         is_long = words > ELEMENTS_AT_ONCE
         holds_up = is_long or len(requests) < len(commands)  # the client's next commands
@@ -146,7 +156,7 @@ class Transactions:
                 for command, request in commands
             )
 
-        if not requests and not watched:
+        if not logged and not watched:
             connection.reply(done(()))
             return
         if self._is_elsewhere(
@@ -170,17 +180,24 @@ class Transactions:
         def ask(arguments: tuple[bytes, bytes]) -> None:
             request = *internal(TRANSACTION, *arguments), *(() if ticket is None else (ticket,))
             then = answered if holds_up or is_tracked else unchanged
-            self._router.ask(connection, request, then, is_write=is_write, inner=requests)
+            self._router.ask(
+                connection,
+                request,
+                then,
+                is_write=is_write or bool(shared),
+                is_passed_on=bool(shared) and not is_write,
+                inner=requests,
+            )
 
         def ask_in_steps() -> Steps[None]:
-            arguments = yield from transaction_in_steps(watched, requests)
+            arguments = yield from transaction_in_steps(watched, logged)
             if not connection.is_leaving:  # otherwise no client waits for the answer
                 ask(arguments)
 
         if is_long:
             self._background.add(ask_in_steps())
         else:
-            ask(transaction(watched, requests))
+            ask(transaction(watched, logged))
 
     def _is_elsewhere(
         self,

@@ -4,7 +4,7 @@ import pytest
 
 from leto.kv import COMMANDS
 from leto.resp import OK, ErrorReply, Simple, encode_request
-from leto.server import Limits
+from leto.server import Limits, WriteMode
 from leto.server.world import BytesReceived
 
 QUEUED = Simple("QUEUED")
@@ -181,3 +181,61 @@ def test_a_transaction_that_only_reads_is_done_when_memory_is_full(world):
     world.run(100)
 
     assert ((b"7",),) == client.received()[-1]
+
+
+@pytest.mark.parametrize("writes", [WriteMode.REFUSE, WriteMode.FORWARD])
+@pytest.mark.parametrize("beside", [(), ("GET a",)])
+def test_a_setting_of_the_cluster_reaches_all_nodes_from_a_transaction(world, writes, beside):
+    leader, follower, _ = world.cluster(writes=writes)
+    client = world.client(follower)
+
+    client.send("MULTI", "CONFIG SET notify-keyspace-events Kg", *beside, "EXEC")
+    world.run(200)
+    follower.kill()
+    follower.start()
+    world.run(1_000)
+
+    assert (OK, *[None] * len(beside)) == client.received()[-1]
+    for node in (leader, follower):
+        assert b"gK" == world.client(node).ask("CONFIG GET notify-keyspace-events")[1]
+
+
+def test_a_transaction_with_a_script_lifts_the_limit_of_memory_on_all_nodes(world):
+    leader, follower, _ = world.cluster()
+    client = world.client(leader)
+    assert OK == client.ask("SET a 1")
+    assert OK == client.ask("CONFIG SET maxmemory 1")
+    delete = "EVAL return(redis.call('DEL','a')) 0"
+
+    client.send("MULTI", "CONFIG SET maxmemory 0", delete, "EXEC")
+    world.run(200)
+
+    assert (OK, 1) == client.received()[-1]
+    assert b"0" == world.client(follower).ask("CONFIG GET maxmemory")[1]
+
+
+def test_a_transaction_that_is_not_done_changes_no_setting(world):
+    leader, *_ = world.cluster()
+    client = world.client(leader)
+    assert OK == client.ask("WATCH a")
+    assert OK == world.client(leader).ask("SET a 1")
+
+    client.send("MULTI", "CONFIG SET maxmemory 1gb", "EXEC")
+    world.run(200)
+
+    assert None is client.received()[-1]
+    assert b"1073741824" != client.ask("CONFIG GET maxmemory")[1]
+
+
+def test_a_node_without_a_leader_refuses_a_transaction_with_a_setting_of_the_cluster(world):
+    leader, second, follower = world.cluster()
+    leader.kill()
+    second.kill()
+    world.run(3_000)
+    client = world.client(follower)
+
+    client.send("MULTI", "CONFIG SET maxmemory 1gb", "EXEC")
+    world.run(5_000)
+
+    assert isinstance(client.received()[-1], ErrorReply)
+    assert b"1073741824" != client.ask("CONFIG GET maxmemory")[1]
