@@ -57,6 +57,7 @@ class Deliveries:
     """Checks when the group gives each entry of the stream to a consumer."""
 
     _clocks: Sequence[Callable[[], int]]  # of the log and of the world, in milliseconds
+    _may_be_lost: Callable[[], bool] = bool  # anything, since a quorum was given up
     _asked: int = 0  # how often consumers have asked for entries
     _given: dict[bytes, _Span] = attrs.field(factory=dict[bytes, _Span])  # the latest delivery
     # For each acknowledged entry, the value of `_asked` when the acknowledgement was answered.
@@ -69,7 +70,7 @@ class Deliveries:
 
         def given(entries: Sequence[bytes]) -> None:
             span = _Span(asked_ms, self._times_ms(), idle_ms)
-            for entry in entries:
+            for entry in () if self._may_be_lost() else entries:
                 if asked > self._acknowledged.get(entry, asked):
                     what = f"entry {entry!r} is given away after it was acknowledged"
                     raise PropertyViolated(GIVEN_ONCE, what)

@@ -47,6 +47,7 @@ class Lifetimes:
 
     now: Callable[[], Micros]
     elections: Callable[[], int] = int
+    may_be_lost: Callable[[], bool] = bool  # any key, since a quorum was given up
     stall_us: Micros = 0  # a new leader's time may be late by this, if the node was stalled
     count: int = 0
     keys: deque[_Key] = attrs.Factory(lambda: deque(maxlen=_KEPT_MAX))
@@ -83,7 +84,7 @@ class LifetimeRequests(Asking):
         return Question((b"SET", name, b"x", b"PX", b"%d" % life_ms), written)
 
     def _read(self, key: _Key, look: Request, asked_us: Micros, reply: Reply) -> None:
-        if isinstance(reply, ErrorReply):
+        if isinstance(reply, ErrorReply) or (not reply and self._all.may_be_lost()):
             return
         slack_us = key.life_us // _SLEWED + _SLACK_US
         early_us = key.asked_us + key.life_us - self._all.now()

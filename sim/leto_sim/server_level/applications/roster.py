@@ -47,9 +47,10 @@ class Applications:
         self._cluster = cluster
         self._workload = cluster.scenario.workload
         clocks = cluster.latest_time_ms, lambda: cluster.scheduler.now // MS
-        self._deliveries = Deliveries(clocks)
+        self._deliveries = Deliveries(clocks, lambda: cluster.promises.has_forced)
         self._lists = Lists()
         self._lifetimes = Lifetimes(lambda: cluster.scheduler.now, lambda: cluster.panel.elections)
+        self._lifetimes.may_be_lost = lambda: cluster.promises.has_forced
         self._lifetimes.stall_us = _STALL_US
         self._conversations = self._conversations_in(_DATABASES, 0)
         self._ruled: list[RuledRequests] = []

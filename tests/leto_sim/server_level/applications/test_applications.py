@@ -83,6 +83,19 @@ def test_the_reply_to_a_read_may_arrive_after_the_reply_to_a_later_claim(timed):
         deliveries.ask_for_entries(inf)(ENTRIES)
 
 
+def test_an_acknowledgement_may_be_lost_with_a_quorum():
+    has_forced = []
+    deliveries = Deliveries([int], lambda: bool(has_forced))
+    deliveries.ask_for_entries(inf)(ENTRIES)
+    deliveries.acknowledged(ENTRIES[0], 1)
+    with pytest.raises(PropertyViolated, match="after it was acknowledged"):
+        deliveries.ask_for_entries(0)(ENTRIES)
+
+    has_forced.append(True)
+
+    deliveries.ask_for_entries(0)(ENTRIES)
+
+
 def test_an_entry_that_was_acknowledged_is_given_to_nobody(timed):
     deliveries, pass_time = timed
     deliveries.ask_for_entries(inf)(ENTRIES)
