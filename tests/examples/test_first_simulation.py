@@ -72,6 +72,7 @@ def test_the_shortest_list_of_commands_is_three_long():
 @pytest.mark.parametrize("code", TESTS)
 def test_the_tests_that_are_shown_pass(pytester, monkeypatch, code):
     monkeypatch.setitem(check_machine.__kwdefaults__, "seeds", range(1))  # more only take time
+    monkeypatch.setitem(check_machine.__kwdefaults__, "examples", 20)
     pytester.makepyfile(code)
 
     done = pytester.runpytest("-p", "leto_sim.pytest_plugin", "-p", "no:cacheprovider")

@@ -52,11 +52,23 @@ def draw(rng):
     return b"%d" % rng.randrange(1, 4)
 
 
-@pytest.mark.parametrize("commands", [SMALL, draw, st.integers(0, 99).map(lambda n: b"%d" % n)])
-def test_an_honest_machine_survives(commands):
-    report = check_machine(Adder, commands, seeds=[1], events=400, examples=20)
+def in_one_process(machine):
+    """A factory without a name: `check_machine` starts no processes for it, which saves a second."""
+    return type(machine.__name__, (machine,), {"__qualname__": f"<{machine.__name__}>"})
 
-    assert (1, ()) == (report.runs, report.skipped)
+
+@pytest.mark.parametrize(
+    "machine,commands",
+    [
+        (Adder, SMALL),
+        (in_one_process(Adder), draw),
+        (in_one_process(Adder), st.integers(0, 99).map(lambda n: b"%d" % n)),
+    ],
+)
+def test_an_honest_machine_survives(machine, commands):
+    report = check_machine(machine, commands, seeds=[1], events=400, examples=20)
+
+    assert (1, machine is not Adder) == (report.runs, bool(report.skipped))
     assert min(report.lists, report.commits, report.events - 400) > 5
 
 
@@ -69,7 +81,10 @@ def test_what_could_not_be_tried_is_told():
     assert ("other hash seeds: Local has no name in a module",) == report.skipped
 
 
-@pytest.mark.parametrize("machine,commands", [(ThrowsDice, 1), (ListsASet, 2), (ForgetsAFlag, 2)])
+@pytest.mark.parametrize(
+    "machine,commands",
+    [(in_one_process(ThrowsDice), 1), (ListsASet, 2), (in_one_process(ForgetsAFlag), 2)],
+)
 def test_a_broken_promise_is_shown_with_as_few_commands_as_can_be(machine, commands):
     with pytest.raises(MachineBroken, match=machine.__name__) as broken:
         check_machine(machine, SMALL, seeds=())
@@ -78,7 +93,7 @@ def test_a_broken_promise_is_shown_with_as_few_commands_as_can_be(machine, comma
 
 
 def test_a_clock_may_be_allowed():
-    check_machine(ReadsTheClock, SMALL, seeds=(), examples=5, watches_calls=False)
+    check_machine(in_one_process(ReadsTheClock), SMALL, seeds=(), examples=5, watches_calls=False)
 
 
 def test_what_shows_itself_only_sometimes_is_told_too():

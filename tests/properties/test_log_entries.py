@@ -58,7 +58,7 @@ def new_machine():
     return machine
 
 
-@settings(max_examples=150)
+@settings(max_examples=2 * settings().max_examples)
 @given(st.lists(st.tuples(PLACES, REQUESTS), min_size=5, max_size=40), st.sampled_from(["", "AKE"]))
 @example([((), (FORWARDED, b"1.a.1", FORWARDED, b"1.a.2", b"SUBSCRIBE", b"a"))], "")
 @example(
@@ -76,7 +76,6 @@ def test_apply_never_raises(requests, events):
     machine.apply((DATABASE, b"0", TRANSACTION, *words), 1_000)
 
 
-@settings(max_examples=100)
 @given(st.lists(st.tuples(PLACES, REQUESTS), min_size=5, max_size=40), st.booleans())
 def test_what_scripts_did_is_the_same_wherever_it_is_applied(requests, is_transaction):
     leader = new_machine()

@@ -14,7 +14,7 @@ from uuid import UUID
 
 import attrs
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from leto.replicated import Machine, NotPlain, PlainMachine, command
@@ -161,7 +161,6 @@ def shown(value):
     return repr(value), getattr(value, "fold", 0)
 
 
-@settings(max_examples=50)
 @given(PAIRS)
 def test_a_value_goes_through_a_log_and_a_snapshot_unchanged(pair):
     kind, value = pair
