@@ -9,6 +9,9 @@ COMPILED := build/compiled
 # The constraints name all that is needed, and Python compiles a module when it is first imported.
 INSTALL := $(BIN)/python -m pip install --quiet --no-deps --no-compile
 
+# Workers take whole files, in the order of the folders: the last ones are quick.
+PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup --no-loadscope-reorder
+
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 .PHONY: help demo playground servers test thorough bench dissertation soak torture check lint layout mypy imports compiled wheel native format constraints clean
@@ -28,7 +31,7 @@ playground/node_modules: playground/package-lock.json
 	@touch $@
 
 test: $(VENV)/bench.stamp ## Run the tests; ARGS="tests/leto -k inline" runs a part of them
-	$(BIN)/python -m pytest --numprocesses auto --dist loadgroup $(ARGS)
+	$(PYTEST) $(ARGS)
 
 # Leto is compared with these, and data moves from them to Leto. Without micromamba, their tests are skipped.
 SERVERS := redis-server=7.2 redis-server=8 valkey-server=9
@@ -42,7 +45,7 @@ thorough: export HYPOTHESIS_PROFILE := thorough
 thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug, many seeds
 	if command -v npm >/dev/null; then $(MAKE) playground/node_modules; fi
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
-	$(BIN)/python -m pytest --numprocesses auto --dist loadgroup -m "thorough or not thorough" --timeout 3600
+	$(PYTEST) -m "thorough or not thorough" --timeout 3600
 	$(MAKE) compiled ON_COMPILED="tests/examples/test_counters.py \
 		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire \
 		$(addprefix tests/leto/server/,clients groups host keys log)"

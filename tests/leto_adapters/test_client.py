@@ -11,8 +11,6 @@ from tests.support.real_nodes import cluster_of_three
 
 __all__ = ["cluster_of_three"]
 
-pytestmark = pytest.mark.xdist_group("client")  # its cluster is started once
-
 
 @attrs.frozen
 class Mail:

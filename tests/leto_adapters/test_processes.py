@@ -12,8 +12,6 @@ from leto.resp import OK
 from leto_adapters.processes import NodeProcess, wait_until
 from tests.support.real_nodes import exit_code_of, start
 
-pytestmark = pytest.mark.xdist_group("processes")  # one of its nodes is shared
-
 
 @pytest.fixture
 def node(new_node):

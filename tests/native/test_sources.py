@@ -14,8 +14,6 @@ from leto.server import WriteMode
 from leto_sim.levels import level_named, run_seed
 from native.sources import write_sources
 
-pytestmark = pytest.mark.xdist_group("sources")  # one worker writes them, once
-
 # In seed 42, clients send any command, and the long phases of other clients are left out.
 _RUN = (
     "from leto_sim.levels import level_named, run_seed;"

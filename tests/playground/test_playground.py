@@ -13,7 +13,7 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 # The browser needs half a minute to load Python and Leto.
-pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("playground")]
+pytestmark = pytest.mark.thorough
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_MS = 60_000

@@ -12,10 +12,7 @@ from leto_adapters.commands import backup, check, divide, export, move, restore,
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import start
 
-pytestmark = [
-    pytest.mark.thorough,
-    pytest.mark.xdist_group("division"),  # its cluster is started once
-]
+pytestmark = pytest.mark.thorough
 
 FORWARD = ("-writes", "forward")
 KEYS = {f"key{number}".encode(): b"%d" % number for number in range(2_000)}

@@ -11,8 +11,6 @@ from redis.retry import Retry
 
 from leto_adapters.processes import wait_until
 
-pytestmark = pytest.mark.xdist_group("sessions")  # its cluster is started once
-
 PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "repeat-writes-safely.md"
 
 
