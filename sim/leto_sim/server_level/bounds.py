@@ -49,6 +49,7 @@ _WALK: Final = Walk(
         "Statistics.script_calls",  # the same
         "Statistics.failed_calls",
         "Statistics.errors",  # a few kinds
+        "Latencies._counts",  # one for each command
         "Figures._names",  # one for each command, or a few
         "Figures._took_us",
         "Figures._counts",
@@ -158,6 +159,7 @@ def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "Timers._waiting": 4 * IDLE_MAX,  # those that were taken back, since it was busy
         "Access.refused": BUSY_MAX,  # what ACL LOG shows
         "SlowCommands._found": BUSY_MAX,  # what SLOWLOG shows
+        "Latencies._moments": BUSY_MAX,  # what LATENCY HISTORY shows
         "Leadership._names": BUSY_MAX,  # by which clients have asked a Sentinel for the master
         "Interpreter._functions": BUSY_MAX,  # scripts that Lua has compiled
         "Registration.functions": BUSY_MAX,  # those of the library that was last used
