@@ -202,8 +202,8 @@ def test_the_first_release_goes_on_with_copies_of_its_data(new_node, earlier, mo
     assert wait_until(lambda: OK in {node.ask("SET", "a", "2") for node in nodes}, within_s=60)
 
     earlier(FIRST)
+    assert [0, 0, 0] == [node.stop() for node in nodes]  # or the others would send the newer data
     for node in nodes:
-        assert 0 == node.stop()
         shutil.rmtree(node.flags[3])
         shutil.move(f"{node.flags[3]}-0.1.0", node.flags[3])
         node.start()
