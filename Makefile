@@ -49,7 +49,7 @@ thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug
 	$(MAKE) compiled ON_COMPILED="tests/examples/test_counters.py \
 		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire \
 		$(addprefix tests/leto/server/,clients groups host keys log)"
-	$(BIN)/leto-sim mutants --time-each 2m --jobs 2
+	$(BIN)/leto-sim mutants --time-each 5m --jobs 2
 	$(BIN)/leto-sim campaign --seeds 1..10000 --enforce-sometimes
 	$(BIN)/leto-sim campaign --seeds 1..1000 --level server
 
