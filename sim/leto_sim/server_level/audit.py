@@ -47,9 +47,7 @@ def check_holdings(machine: ServerMachine) -> None:
     new = restored(b"".join(held.snapshot()))
     ours, right = [(one.key_count, one.expiring_count, one.memory_bytes) for one in (held, new)]
     if ours != right and not held.has_unfreed:
-        what = (
-            f"counts keys, expiring ones and bytes {ours}, but {right} after a snapshot and restore"
-        )
+        what = f"counts keys, expiring keys and bytes {ours}, but {right} after a restore"
         if contrast := contrast_machines(held, new):
             what += f"; it holds {contrast[0]}, but then {contrast[1]}"
         raise PropertyViolated(COUNTED, what, node=machine.name)

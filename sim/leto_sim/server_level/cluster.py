@@ -13,7 +13,7 @@ from leto.resp import OK, Reply, Request
 from leto.server import Server, Settings, WriteMode
 from leto.server.log.machine import LoggedMachine
 from leto.server.program import ObjectMachine
-from leto.server.world import DiskRoomMeasured, Port, Stop, StopRequested
+from leto.server.world import DiskRoomMeasured, Port, Stop
 from leto_sim.checkers import Checkers
 from leto_sim.parts import Parts
 from leto_sim.server_level.disk import DiskLane, Room, SimulatedDirectory, Wound
@@ -291,8 +291,8 @@ class ServerCluster:
         machine.starts_to_fail = max(0, machine.starts_to_fail - 1)
         if machine.level < COMMAND_LEVEL:
             process.says = partial(saying, machine.level)
-        process.listen(Port.CLIENT, machine.client_address)
-        process.listen(Port.PEER, machine.peer_address)
+        self.network.listen(process.sockets, Port.CLIENT, machine.client_address)
+        self.network.listen(process.sockets, Port.PEER, machine.peer_address)
         machine.process, machine.life = process, life
         self.remark(f"{machine.name} starts")
         process.start(machine.directory.listing())
@@ -363,10 +363,6 @@ class ServerCluster:
     def move(self, machine: ServerMachine) -> None:
         machine.peer_port += 1
         self.remark(f"{machine.name} is to be at {machine.peer_address}")
-
-    def request_stop(self, machine: ServerMachine) -> None:
-        if machine.process is not None:
-            machine.process.tell(StopRequested("the operator wants it"))
 
     def run_client(
         self, name: str, addresses: Sequence[str], questions: Questions, manners: Manners

@@ -347,7 +347,7 @@ class KeyValueRun(ServerLevelRun):
             )
 
     def _look_at_removed(self) -> None:
-        """Nodes that have left know it by now: else they would serve old data for ever."""
+        """Removed nodes must stop by now, or they would serve old data without end."""
         removed = self.cluster.removed
         for process in filter(None, [machine.process for machine in removed]):
             process.resume()

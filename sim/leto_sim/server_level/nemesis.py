@@ -9,6 +9,7 @@ from leto.raft.leases import DRIFT_TOLERANCE
 from leto.raft.types import Micros
 from leto.resp import Reply
 from leto.server import ReadMode
+from leto.server.world import StopRequested
 from leto_sim import faults as f
 from leto_sim.faults import MachineFault, ServerFault
 from leto_sim.nemesis.nemesis import Nemesis
@@ -62,7 +63,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     lane.at_saving = partial(self._take_down, name, down_us, with_power=True)
             case f.StopServer():
                 machine.may_stop = True
-                self.cluster.request_stop(machine)
+                if machine.process is not None:
+                    machine.process.tell(StopRequested("the operator wants it"))
             case f.MoveServer(_, down_us):
                 if self.operator.move_server(machine):
                     self._take_down(name, down_us)

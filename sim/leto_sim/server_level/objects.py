@@ -19,10 +19,11 @@ from leto.steps import whole
 from leto_sim.checkers.observed import violated
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
+from leto_sim.server_level.key_comparison import requests_of
 from leto_sim.server_level.observer import ServerLife
 from leto_sim.server_level.program_clients import fate_of_answer
 from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.server_log import requests_in, stamp_of
+from leto_sim.server_level.server_log import stamp_of
 from leto_sim.world.time import MS
 
 CALLED_ONCE: Final = "an object holds each acknowledged call once, and no call that failed"
@@ -64,9 +65,8 @@ class FoldedObject:
 
     def apply(self, command: bytes) -> bytes:
         self._shared.advance_time(stamp_of(command))
-        for request in requests_in(command):
-            if not request[-1].startswith(b"leto-batch:"):
-                whole(self._shared.begin(request, stamp_of(command)))
+        for request in requests_of(command):
+            whole(self._shared.begin(request, stamp_of(command)))
         return b""
 
     def snapshot(self) -> bytes:

@@ -110,9 +110,6 @@ class Process:
             world.Log: lambda _: None,  # it is in the trace
         }
 
-    def listen(self, port: world.Port, address: str) -> None:
-        self._network.listen(self.sockets, port, address)
-
     def start(self, files: tuple[world.FileFound, ...] = ()) -> None:
         self.tell(world.Started(files))
 

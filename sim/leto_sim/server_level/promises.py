@@ -142,9 +142,7 @@ class Promises:
         times = zip(self._asked[token], self._written.get(entry_id, ()), strict=False)
         late_us = min([written - asked for asked, written in times], default=0)
         if late_us > FINAL_AFTER_US:
-            what = (
-                f"{token!r} comes into the log at {entry_id}, {duration(late_us)} after it was sent"
-            )
+            what = f"{token!r} enters the log at {entry_id}, {duration(late_us)} after it was sent"
             raise PropertyViolated(NOTHING_LATE, what)
         self._applied[token] = index
         self.places[token] = len(self.places)

@@ -60,6 +60,5 @@ class KnownCommands:
                 self._is_new &= isinstance(command_for(command_in(request)), ErrorReply)
                 if needed > least.level and not self._begins_anew:
                     what = f"{b' '.join(request[:4])!r} at {entry.id} needs command level {needed}"
-                    raise PropertyViolated(
-                        KNOWN_TO_ALL, f"{what}; {least.name} knows {least.level}"
-                    )
+                    what += f"; {least.name} knows {least.level}"
+                    raise PropertyViolated(KNOWN_TO_ALL, what)

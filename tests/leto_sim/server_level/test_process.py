@@ -72,7 +72,7 @@ def house():
 
 def test_bytes_travel_between_two_processes(house):
     server, serving = house.process({BytesReceived: [Transmit(LINK, b"HELLO"), Close(LINK)]})
-    server.listen(Port.CLIENT, ADDRESS)
+    house.network.listen(server.sockets, Port.CLIENT, ADDRESS)
     greet = {Started: [Dial(DialId(1), ADDRESS)], ConnectionDialled: [Transmit(LINK, b"hello")]}
     client, asking = house.process(greet, "10.0.1.1")
 

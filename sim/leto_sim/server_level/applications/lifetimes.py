@@ -91,10 +91,8 @@ class LifetimeRequests(Asking):
         elections = self._all.elections() - key.elections
         late_us = asked_us - key.end_us
         slack_us += self._all.stall_us if reply and elections else 0
-        if (late_us if reply else early_us) > slack_us:
-            when = (
-                f"there {duration(late_us)} late" if reply else f"gone {duration(early_us)} early"
-            )
+        if (off_us := late_us if reply else early_us) > slack_us:
+            when = f"there {duration(off_us)} late" if reply else f"gone {duration(off_us)} early"
             what = f"{key.name!r}, which was to live for {duration(key.life_us)}, is {when}"
             since = f"leaders elected since the SET: {elections}"
             raise PropertyViolated(EXPIRES_IN_TIME, f"{what} for {b' '.join(look)!r}; {since}")

@@ -169,7 +169,8 @@ class RecordedRequests(Asking):
         if self._kept and self._rng.random() < (
             _KEPT_ASKED if conversation.at else _LOOKED_AT_AGAIN
         ):
-            return self._look_at(self._rng.choice(list(self._kept)))
+            kept = self._rng.choice(list(self._kept))  # without an invalidation, it is still right
+            return self._ask([kept], lambda replies: self._compare(kept, replies[0]))
         if conversation.at == len(conversation.steps) and self._rng.random() < _LOOKED_AT_AGAIN:
             conversation.at = conversation.looks_at
         steps_max = _WHOLE if self._is_hurried else self._rng.randint(1, _STEPS_MAX)
@@ -263,10 +264,6 @@ class RecordedRequests(Asking):
                     self._kept[request] = reply
 
         return self._ask(requests, heard) if requests else ()
-
-    def _look_at(self, request: Request) -> Sequence[Question]:
-        """What it has kept of an earlier conversation is gone, and it has been told."""
-        return self._ask([request], lambda replies: self._compare(request, replies[0]))
 
     def _compare(self, request: Request, reply: Reply) -> None:
         if request not in self._kept or not _is_done(reply):
