@@ -144,7 +144,14 @@ class ServerScenario(AnyScenario):
 
 # Clients whose data must not be taken away.
 _JUDGED: Final = (
-    *("clients", "counters", "queues", "lists", "ruled", "recorded", "guests", "expiries"),
+    "clients",
+    "counters",
+    "queues",
+    "lists",
+    "ruled",
+    "recorded",
+    "guests",
+    "expiries",
 )
 _SPECIALS: Final[Mapping[float, Mapping[str, object]]] = {
     # There is hardly room for what is not committed: writes are refused behind reads that wait.
