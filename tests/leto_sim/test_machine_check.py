@@ -53,7 +53,7 @@ def draw(rng):
 
 
 def in_one_process(machine):
-    """A factory without a name: `check_machine` starts no processes for it, which saves a second."""
+    """A subclass that other processes cannot import, so `check_machine` starts no process."""
     return type(machine.__name__, (machine,), {"__qualname__": f"<{machine.__name__}>"})
 
 

@@ -169,7 +169,7 @@ def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "Timekeeper._warn_at": others,
         "HealthLog._seen": 10 + others,  # one for each kind of warning
         "WriteAheadLog._segments": _segments(machine),
-        "Places._ends": _segments(machine) + BUSY_MAX,  # also deleted ones, until a snapshot
+        "Places._ends": _segments(machine) + BUSY_MAX,  # deleted files stay until a snapshot
         "SnapshotFiles._finished": 1,
         "ReadBack._reads": TRANSFERS_MAX,  # those that were given up
         "SessionTable._sessions": BUSY_MAX,  # clients may come back to them

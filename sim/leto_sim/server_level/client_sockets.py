@@ -99,7 +99,7 @@ class ClientSockets:
     refusal: tuple[Request, str] | None = None  # the last answer, if it was one; for messages
     _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
     _look_at: Micros = 0
-    _has_slept: bool = False  # before the last look, which was left out for that reason
+    _has_slept: bool = False  # the last check was skipped, because the server had slept
     _told_ok: list[Request] = attrs.Factory(list)  # in this event
 
     def owes(self, request: Request) -> bool:

@@ -78,13 +78,14 @@ class KeyValueRun(ServerLevelRun):
                 asking = kind(name, workload, history, stream(scenario.seed, "errands", name))
                 its = addresses if letter != "r" else [addresses[number % scenario.nodes]]
                 self._run_client(name, its, asking, manners)
-        if scenario.older_level and scenario.nodes > 1:  # it would lead as one that knows all
+        if scenario.older_level and scenario.nodes > 1:
             self.scheduler.after(ALL_HAVE_JOINED_US // 2, self._keep_older_from_leading)
         self._applications = Applications(self.cluster)
         for name, application, manners in self._applications.employ():
             self._run_client(name, addresses, application, manners)
 
     def _keep_older_from_leading(self) -> None:
+        """The older node only says that it is old: as the leader it would accept new commands."""
         words = (b"RAFT", b"PRIORITY", OLDER.encode(), b"0")
         self.servers.ask(self.cluster.addresses, words, lambda reply: reply == OK, lambda _: None)
 
@@ -291,10 +292,10 @@ class KeyValueRun(ServerLevelRun):
         self.run_until(is_healed, f"{key_named(CHANGED)}, which differs on one node, is not healed")
 
     def _undo_orders(self) -> None:
-        """Memory has no limit, every node has a vote, and may lead."""
+        """Lift the memory limit, and let each node vote and lead. A node that lags may refuse."""
         operators = [one for asking, one in self._redis_clients.items() if _gives_orders(asking)]
         self.run_until(lambda: all(one.is_idle for one in operators), "orders are not answered")
-        self._let_rest(rests=True)  # a node that is far behind may refuse an order
+        self._let_rest(rests=True)
         self.run_until(lambda: self._are_in_step, "the nodes do not agree")
         self.answer_to((b"CONFIG", b"SET", b"maxmemory", b"0"))
         for name in map(str.encode, self.names):
@@ -363,7 +364,7 @@ class KeyValueRun(ServerLevelRun):
         return self.cluster.latest_unix_ms > self.cluster.latest_time_ms()
 
     def _let_clocks_pass(self, years: int = 1) -> Micros:
-        """Keys live on then, as with Redis: until clocks pass them. How long the log needs for it."""
+        """Set all clocks ahead, so that keys expire; return how long the log takes to follow."""
         for machine in self.cluster.machines:
             machine.clock.unix_offset_ms += years * _YEAR_MS
         return _CLOCKS_AGREE_MS * MS

@@ -102,7 +102,7 @@ def is_news(reply: Reply) -> bool:
 
 
 def flat(reply: Reply) -> Iterator[Reply]:
-    """What the newer protocol puts into maps and pairs, the older one lists."""
+    """The values in a reply, without nesting: RESP3 has maps and pairs where RESP2 has lists."""
     match reply:
         case tuple(members) | SetReply(members=members) | MapReply(pairs=members):
             for member in members:

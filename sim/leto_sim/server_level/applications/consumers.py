@@ -57,7 +57,7 @@ class Deliveries:
     """Checks when the group gives each entry of the stream to a consumer."""
 
     _clocks: Sequence[Callable[[], int]]  # of the log and of the world, in milliseconds
-    _may_be_lost: Callable[[], bool] = bool  # anything, since a quorum was given up
+    _may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have dropped writes
     _asked: int = 0  # how often consumers have asked for entries
     _given: dict[bytes, _Span] = attrs.field(factory=dict[bytes, _Span])  # the latest delivery
     # For each acknowledged entry, the value of `_asked` when the acknowledgement was answered.

@@ -47,7 +47,7 @@ class Lifetimes:
 
     now: Callable[[], Micros]
     elections: Callable[[], int] = int
-    may_be_lost: Callable[[], bool] = bool  # any key, since a quorum was given up
+    may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have dropped writes
     stall_us: Micros = 0  # a new leader's time may be late by this, if the node was stalled
     count: int = 0
     keys: deque[_Key] = attrs.Factory(lambda: deque(maxlen=_KEPT_MAX))

@@ -169,7 +169,7 @@ class RecordedRequests(Asking):
         if self._kept and self._rng.random() < (
             _KEPT_ASKED if conversation.at else _LOOKED_AT_AGAIN
         ):
-            kept = self._rng.choice(list(self._kept))  # without an invalidation, it is still right
+            kept = self._rng.choice(list(self._kept))  # no invalidation has come for this read
             return self._ask([kept], lambda replies: self._compare(kept, replies[0]))
         if conversation.at == len(conversation.steps) and self._rng.random() < _LOOKED_AT_AGAIN:
             conversation.at = conversation.looks_at
