@@ -7,6 +7,8 @@ have `__slots__` and plain attributes.
 
 Invariants:
     1. A filled slot holds as many replies as it has requests, in their order.
+    2. A slot calls `then` only for its first result, even if an error replaces that result later.
+       Callbacks resume the connection, and by then a later request may have stopped it again.
 """
 
 from __future__ import annotations
@@ -231,6 +233,7 @@ class Slot:
                     if isinstance(reply, ErrorReply):
                         self.connection.has_failed(request, reply)
             self.encoded = encoded[0] if len(encoded) == 1 else b"".join(encoded)
+            self.then = None  # invariant 2
             if self.is_tracked:
                 self.connection.remember(self.requests)
             self.connection.touch()
@@ -239,8 +242,9 @@ class Slot:
         """Answer the requests with long replies, a piece at a time."""
         if self.is_tracked:
             self.connection.remember(self.requests)
-        if self.then is not None and self.encoded is None:
-            replies = [self.then(reply) for reply in replies]
+        then, self.then = self.then, None  # invariant 2: the deadline may come between two steps
+        if then is not None and self.encoded is None:
+            replies = [then(reply) for reply in replies]
         written: list[bytes] = []
         for reply in replies:
             for piece in encode_in_steps(reply, self.protocol):
