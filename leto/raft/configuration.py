@@ -45,7 +45,7 @@ class Member:
     name: str
     address: str
     role: MemberRole = MemberRole.VOTER
-    priority: int = 1  # members with a higher one lead rather; with 0 it never campaigns
+    priority: int = 1  # members with a higher one lead rather; for 0, see `election`
 
     @property
     def is_voter(self) -> bool:
@@ -314,13 +314,17 @@ class ConfigurationHistory:
         certain = self._certain_until(commit_index)
         return tuple(configuration for at, configuration in self._history if at <= certain)
 
+    def possible(self, commit_index: Index) -> tuple[Configuration, ...]:
+        """Return the last configuration that is certainly committed, and all later ones."""
+        return self.since(self._certain_until(commit_index))
+
     def possible_members(self, commit_index: Index) -> Mapping[NodeId, Member]:
         """Everyone of the last one that is committed for certain, and of those since.
 
         What follows that one may be rolled back. Each member is as the latest of them knows it.
         O(configurations kept).
         """
-        possible = self.since(self._certain_until(commit_index))
+        possible = self.possible(commit_index)
         return {m.node_id: m for configuration in possible for m in configuration.everyone}
 
     def _certain_until(self, commit_index: Index) -> Index:

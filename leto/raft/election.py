@@ -15,6 +15,8 @@ Invariants:
        timeout at most: as a leader it would take no commands before it has applied them.
     4. A bound voter disturbs no leader: it neither grants, nor campaigns, nor learns
        a new term from candidates, unless the leader itself sent them (§3.10).
+    5. A voter that knows its priority 0 to be committed never campaigns. One that does not know
+       campaigns only as a last resort.
 """
 
 from collections.abc import Callable, Iterable
@@ -48,7 +50,7 @@ from leto.raft.traces.elections import (
     VoteGranted,
     VoteRefused,
 )
-from leto.raft.types import BEFORE_LOG, EntryId, NodeId
+from leto.raft.types import BEFORE_LOG, EntryId, Micros, NodeId
 
 FAILOVER_STEP_US = 10_000
 """Between one survivor's campaign and the next one's: longer than a vote takes, so that
@@ -63,7 +65,7 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
         _give_up_recovery(state, role.recovery)
         return
     disk_has_hung = state.disk_has_hung
-    if disk_has_hung or not _may_campaign(state):
+    if disk_has_hung or not _may_campaign(state, role):
         if isinstance(role, Follower) and role.leader is not None and not disk_has_hung:
             # The leader is lost: this node must stop sending clients to that address.
             role = become_follower(state, state.current_term, None)
@@ -113,7 +115,7 @@ def on_peer_gone(state: State, event: PeerGone) -> None:
         if progress is not None and progress.mode is Mode.REPLICATE:
             progress.become_probe(progress.match_index + 1)  # what was on its way is lost
     elif isinstance(role, Follower) and role.leader == peer:
-        role.heard_at = role.put_off_since = role.yields_since = None
+        role.heard_at = role.put_off_since = role.yields_since = role.ahead_since = None
         state.hurried_until = state.now + state.config.election_timeout_max_us
         soon = state.now + (_rank(state, peer) + 1) * FAILOVER_STEP_US
         role.deadline = min(role.deadline, soon)
@@ -147,7 +149,9 @@ def _ask(state: State, poll: Poll, *, needs_room: bool = False) -> None:
 
 
 def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
-    """Say whether we would vote for the sender. Nothing changes here (§9.6)."""
+    """Say whether we would vote for the sender. The term and the vote do not change (§9.6)."""
+    if message.last < state.log.last and not is_bound(state):
+        _note_lagging_candidate(state)
     granted = (
         message.term >= state.current_term
         and (state.has_disk_room if message.needs_room else not is_bound(state))
@@ -160,6 +164,18 @@ def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
         sender,
         PreVoteResponse(term=state.current_term, round=message.round, vote_granted=granted),
     )
+
+
+def _note_lagging_candidate(state: State) -> None:
+    role = state.role
+    if isinstance(role, Follower) and _ahead_since(role) is None:
+        role.ahead_since = state.now
+
+
+def _ahead_since(role: Follower) -> Micros | None:
+    """Return when the node first rejected a lagging candidate since it last heard a leader."""
+    since, heard_at = role.ahead_since, role.heard_at
+    return since if since is not None and (heard_at is None or heard_at < since) else None
 
 
 def on_pre_vote_response(state: State, sender: NodeId, message: PreVoteResponse) -> None:
@@ -210,7 +226,7 @@ def on_request_vote(state: State, sender: NodeId, message: RequestVote) -> None:
         if voted_for is None:
             vote_for(state, sender, message.last)
         role.deadline = state.now + state.election_timeout()  # §3.4: as for a leader's word
-        role.put_off_since = role.yields_since = None
+        role.put_off_since = role.yields_since = role.ahead_since = None
     if state.is_traced:
         reason = None if granted else why_no_vote(state, sender, message)
         _trace_answer(state, sender, reason, VoteGranted, VoteRefused)
@@ -297,8 +313,8 @@ def follows_live_leader(state: State) -> bool:
             return False
 
 
-def _may_campaign(state: State) -> bool:
-    """A learner, a removed node and a blank one never campaign, nor one of priority 0.
+def _may_campaign(state: State, role: Follower | PreCandidate | Candidate) -> bool:
+    """A learner, a removed node and a blank one never campaign. Priority 0 is a last resort.
 
     A node whose vote was taken away does as long as that may not be committed (§4.2.2,
     figure 4.6): it may be the only one that can win. Its own vote does not count then.
@@ -306,7 +322,24 @@ def _may_campaign(state: State) -> bool:
     history = state.configurations.since(state.commit_index)
     last = next((c for c in reversed(history) if c.is_voter(state.node_id)), None)
     member = last.member(state.node_id) if last is not None else None
-    return member is not None and member.priority > 0
+    return member is not None and (member.priority > 0 or _is_last_resort(state, role))
+
+
+def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> bool:
+    """Whether a voter with priority 0 has to campaign, because that priority may be uncommitted.
+
+    A leader that gives itself priority 0 and loses its term before the commit may be the only
+    node that can win. But a restarted node does not know what is committed either. So the node
+    waits until it has rejected a lagging candidate, and the others have had time to win.
+    """
+    possible = state.configurations.possible(state.commit_index)
+    members = [c.member(state.node_id) for c in possible if c.is_voter(state.node_id)]
+    if not any(member is not None and member.priority > 0 for member in members):
+        return False
+    if not isinstance(role, Follower):
+        return True  # it has waited before its first attempt
+    since = _ahead_since(role)
+    return since is not None and state.now - since >= state.config.election_timeout_max_us
 
 
 def _rank(state: State, gone: NodeId) -> int:

@@ -42,6 +42,7 @@ class Follower:
     acked_index: Index = 0  # the match index of the latest response
     owes_ack: bool = False  # entries were appended whose durability is to be told
     put_off_since: Micros | None = None  # when it might not campaign, and would have else
+    ahead_since: Micros | None = None  # when it rejected a candidate whose log was behind
     yields_since: Micros | None = None  # when it let others campaign first, to apply its log
     takes_over_until: Micros = 0  # its leader has asked it to, and it has yet to apply its log
     poll: Poll | None = None  # taken because its leader asked for it,
