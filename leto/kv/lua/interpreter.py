@@ -400,6 +400,7 @@ class Interpreter:
             b"sha1hex": partial(self._perform, _sha1hex),
             b"allows": partial(self._perform, self._allows),
             b"register": partial(self._perform, self._register),
+            b"check_syntax": partial(self._perform, self._check_syntax),
             b"libraries": self.make(libraries),
             b"null": self.null,
             b"tick": _TICK_STEPS,
@@ -619,6 +620,16 @@ class Interpreter:
         if isinstance(request, ErrorReply):
             raise LibraryError(request.message)
         return self._caller.allows(request)
+
+    def _check_syntax(self, text: Value, name: Value) -> bytes | None:
+        """Return the error of Lua 5.1 for a source text, or None if the text compiles."""
+        assert isinstance(text, bytes), "the prelude has checked it"
+        self.spend(len(text))
+        try:
+            fresh_lua().compile(text, name=name, mode="t")
+        except runtime.lupa().LuaError as error:
+            return _encoded(text_of(error.args[0])) if error.args else b"not enough memory"
+        return None
 
     def _register(self, *arguments: Value) -> Value:
         return self.registration.register(*arguments)

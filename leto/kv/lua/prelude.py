@@ -573,5 +573,27 @@ local function prepare(code, is_library)
   return setfenv(loadstring(code), is_library and library_env or env)
 end
 
+-- Scripts load only the source text of Lua 5.1, because neither Lua verifies bytecode. LuaJIT's own
+-- `loadstring` also takes a reader function, and literals such as 1LL that create FFI objects.
+if add_guards then
+  local load_text, check_syntax = known.loadstring, offered(python.check_syntax)
+
+  function known.loadstring(text, name)
+    if type(text) == 'number' then text = tostring(text) end
+    if type(text) ~= 'string' then
+      error("bad argument #1 to 'loadstring' (string expected, got " .. type(text) .. ')', 2)
+    end
+    if is_jit and text:byte() ~= 27 then  -- `load_text` rejects bytecode
+      local message = check_syntax(text, name == nil and text or tostring(name))
+      if message then return nil, message end
+    end
+    return load_text(text, name)
+  end
+
+  function known.load()
+    error('load is not supported, use loadstring', 2)
+  end
+end
+
 return prepare, run_script, run_library, run_function, go_on
 """
