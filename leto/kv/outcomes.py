@@ -18,6 +18,8 @@ Invariants:
     1. A node that applies the requests that `decide` returns, in order, to the machine that was forked, at
        the same stamp, gives it the state that the fork has.
     2. No request that it returns has a script in it.
+    3. A script that exceeds a limit, or is rejected because memory or a disk is full, changes no key.
+       A session does not remember such a rejection, so the client can repeat the script.
 """
 
 from __future__ import annotations
@@ -30,10 +32,11 @@ from leto.kv.groups.slots import slot_in, slot_of_transaction
 from leto.kv.lua import TOO_MANY_ALIKE
 from leto.kv.lua.sandbox import STEPS_AT_ONCE
 from leto.kv.requests.effects import runs_script
-from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, OUTCOME, command_in
+from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, LEAN, OUTCOME, command_in
 from leto.kv.requests.sessions import place_of
 from leto.kv.requests.transactions import TRANSACTION, requests_in
-from leto.kv.storage.databases import NO_ROOM, bytes_of
+from leto.kv.storage.admission import Admission
+from leto.kv.storage.databases import NO_ROOM, SCRIPTS, bytes_of
 from leto.log_words import DATABASE, internal
 from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
 from leto.steps import Long, Steps
@@ -44,6 +47,7 @@ if TYPE_CHECKING:
     from leto.kv.machine import KeyValueMachine
 
 _OUTCOME: Final = internal(OUTCOME)
+_IN_SCRIPT_CACHE: Final = (DATABASE, b"%d" % SCRIPTS)
 
 OUTCOMES_LEVEL: Final = 3
 """The command level of the nodes that know outcomes; before, each node runs the scripts of the log."""
@@ -74,6 +78,7 @@ class Outcomes:
         self._steps = 0  # of scripts, since others had their turn
         self._fork = machine.fork()
         self._decided: list[Request] = []  # so far, as they change the fork
+        self._abort_reason: ErrorReply | None = None  # of the current transaction
 
     def decide(self, requests: Iterable[Request]) -> Steps[list[Request]]:
         """Do requests of the entry; return what the entry is to hold of them."""
@@ -101,36 +106,72 @@ class Outcomes:
             if objection := groups.objection_to_slot(slot):
                 # The session is left out, because it must not remember this answer.
                 return _outcome(objection)
-        if inner[0] != TRANSACTION:
-            return (yield from self._run((DATABASE, number, *inner)))
-        name, watched, commands, *rest = inner
+        if inner[0] == TRANSACTION:
+            return (yield from self._decide_transaction(inner))
+        full: ErrorReply | None = None
+        if inner[0] == LEAN:
+            full, inner = ErrorReply(inner[1].decode()), inner[2:]
+        return (yield from self._run((DATABASE, number, *inner), full))
+
+    def _decide_transaction(self, request: Request) -> Steps[Request]:
+        name, watched, commands, *rest = request
         if not self._fork.is_as_watched(watched):
             return internal(name, watched, b"", *rest)  # nor will it be when it is applied
+        decided_count, bytes_left = len(self._decided), self._bytes_left
+        self._take_abort_reason()  # of a script before the transaction
         decided = yield from self.decide(requests_in(commands))
-        return internal(name, watched, encode_requests(decided), *rest)
+        reason = self._take_abort_reason()
+        if reason is None:
+            return internal(name, watched, encode_requests(decided), *rest)
+        self._decided, self._bytes_left = self._decided[:decided_count], bytes_left
+        error = ErrorReply(f"EXECABORT Transaction discarded because of: {reason.message}")
+        outcome = _outcome(error)
+        yield from self._fork_again()
+        yield from self._follow(outcome)
+        return outcome
 
-    def _run(self, request: Request, *, is_jit: bool = False) -> Steps[Request]:
-        """Run a script; one that needs too much has done nothing."""
+    def _take_abort_reason(self) -> ErrorReply | None:
+        reason, self._abort_reason = self._abort_reason, None
+        return reason
+
+    def _run(
+        self, request: Request, full: ErrorReply | None, *, is_jit: bool = False
+    ) -> Steps[Request]:
+        """Run a script, and return its outcome.
+
+        `full` is the error for commands that can add data, if memory or a disk is full.
+        """
         record, session = self._fork.script_record, _session_of(request)
         record.open(self._bytes_left, may_pause=not session)
         record.is_jit = is_jit
+        admission = record.admission = None if full is None else Admission(full)
         self._fork.take_script_reads()  # of earlier outcomes, which the fork has followed
         begun = self._fork.begin(request, self._stamp_ms)
         reply = (yield from begun.steps) if isinstance(begun, Long) else begun
         if record.excess == TOO_MANY_ALIKE.what and not is_jit:  # see `leto.kv.lua.jit`
             yield from self._fork_again()
-            return (yield from self._run(request, is_jit=True))
+            return (yield from self._run(request, full, is_jit=True))
         has_read = self._fork.take_script_reads()
-        outcome = _outcome(reply, record.close(), session, has_read=has_read)
+        writes, must_undo = record.close(), False
+        if admission is not None and (rejection := admission.rejection(reply)) is not None:
+            cached = [write for write in writes if write[:2] == _IN_SCRIPT_CACHE]  # for EVALSHA
+            must_undo = bool(session) or len(cached) < len(writes)
+            reply, writes, session = rejection, cached, ()
+            if admission.discards_transaction:
+                self._abort_reason = admission.error
+        outcome = _outcome(reply, writes, session, has_read=has_read)
         size_bytes = bytes_of(outcome)
         if size_bytes > self._bytes_left and not record.excess:
             record.exceed(NO_ROOM)  # for its reply, perhaps
         if record.excess:
             outcome = _outcome(errors.script_needs(record.excess), (), session)
-            yield from self._fork_again()
-            yield from self._follow(outcome)
+            must_undo = True
         else:
             self._bytes_left -= size_bytes
+        if must_undo:
+            yield from self._fork_again()
+            yield from self._follow(outcome)
+        elif writes or session:  # other outcomes change nothing, so a new fork can skip them
             self._decided.append(outcome)
         self._steps += record.steps
         if self._steps > STEPS_AT_ONCE:

@@ -2,8 +2,10 @@
 
 import pytest
 
-from leto.kv import KeyValueMachine
+from leto.kv import KeyValueMachine, lean
 from leto.resp import ErrorReply
+from leto.server.log.errors import OUT_OF_MEMORY
+from leto.steps import finish
 from tests.support.redis_agreement import assert_agreement
 
 SCRIPTS = """
@@ -66,6 +68,44 @@ def test_scripts_are_answered_as_redis_does(redis):
     requests = [(b"EVAL", script.encode(), b"1", b"k", b"5", b"six") for script in SCRIPTS]
 
     assert_agreement(redis, [request for request in requests for _ in range(2)])
+
+
+@pytest.mark.parametrize(
+    "shebang", ["", "#!lua\n", "#!lua flags=allow-oom\n", "#!lua flags=no-writes\n"]
+)
+@pytest.mark.parametrize(
+    "first",
+    [
+        "",
+        "redis.call('LLEN', 'waiting')",
+        "redis.call('LPOP', 'waiting')",
+        "redis.call('DEL', 'missing')",
+        "redis.call('PUBLISH', 'channel', 'message')",
+        "redis.pcall('HDEL', 'waiting', 'wrong type')",
+        "redis.pcall('LPOP')",
+        "redis.pcall('SET', 'a', 'b')",
+        "redis.pcall('SET', 'a', 'b') redis.call('LPOP', 'waiting')",
+    ],
+)
+def test_full_memory_stops_the_same_scripts_as_in_redis(redis, shebang, first):
+    push = (b"RPUSH", b"waiting", b"job")
+    script = (b"EVAL", f"{shebang}{first} return redis.call('RPUSH', 'active', 1)".encode(), b"0")
+    lengths = [(b"LLEN", b"waiting"), (b"LLEN", b"active")]
+    machine = KeyValueMachine()
+    redis.call(b"FLUSHALL")
+    redis.call(*push)
+    machine.apply(push, 1)
+
+    redis.call(b"CONFIG", b"SET", b"maxmemory", b"1")
+    theirs = [redis.call(*request) for request in [script, *lengths]]
+    redis.call(b"CONFIG", b"SET", b"maxmemory", b"0")
+    decided = finish(machine.prepare(1, 10_000).decide([lean(script, OUT_OF_MEMORY), *lengths]))
+    ours = [machine.apply(request, 1) for request in decided]
+
+    def code_of(reply):
+        return reply.message.split()[0] if isinstance(reply, ErrorReply) else reply
+
+    assert list(map(code_of, theirs)) == list(map(code_of, ours))
 
 
 # What scripts of a log of earlier releases find otherwise: reads show it as it is now.

@@ -17,7 +17,7 @@ from leto.kv.keys.glob import fitting
 from leto.kv.lua import Registered, Sandbox, compile_script, name_objection, register_functions
 from leto.kv.lua.interpreter import Interpreter
 from leto.kv.lua.sandbox import LIBRARY
-from leto.kv.lua.scripts import Execute, Lean, Running, count_keys
+from leto.kv.lua.scripts import Execute, Running, apply_flags, count_keys
 from leto.kv.lua.sources import Sources
 from leto.kv.storage.databases import LIBRARIES, Databases
 from leto.resp import OK, ErrorReply, MapReply, Reply, Request, SetReply, Simple
@@ -71,8 +71,7 @@ class Libraries:
         is_read = not is_logged and self._databases.script_record is None
         if may_write and (command.name == "fcall_ro" or is_read):
             return _WRITES
-        if isinstance(execute, Lean):
-            execute = execute.for_script(function.flags)
+        execute = apply_flags(self._databases, execute, function.flags)
         keys, rest = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         running = Running(
             self._databases, number, stamp_ms, execute, may_write=may_write, is_logged=is_logged

@@ -106,8 +106,8 @@ class Scripts:
             may_write = False
         elif not is_read:
             self._sources.keep_for(_KEPT_MS, digest, source)
-        if flags is not None and isinstance(execute, Lean):
-            execute = execute.for_script(flags)
+        if flags is not None:
+            execute = apply_flags(self._databases, execute, flags)
         keys, rest = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         running = Running(
             self._databases, number, stamp_ms, execute, may_write=may_write, is_logged=is_logged
@@ -186,9 +186,25 @@ def count_keys(arguments: Request, no_number: ErrorReply) -> int:
     return key_count
 
 
+def apply_flags(databases: Databases, execute: Execute, flags: Sequence[bytes]) -> Execute:
+    """Return what executes the commands of a script or function that declares these flags.
+
+    Raises:
+        CommandError: the script may not start, because memory or a disk is full.
+    """
+    record = databases.script_record
+    if record is not None and record.admission is not None:
+        record.admission.check_flags(flags)
+    return execute.for_script(flags) if isinstance(execute, Lean) else execute
+
+
 @attrs.frozen
 class Lean:
-    """Executes what cannot make the data larger, since there is no memory left."""
+    """Rejects each command that can add data, even in the middle of a script.
+
+    Only for logs that contain the scripts themselves (command level 2 or less), whose results must
+    not change. Scripts that the leader runs follow `leto.kv.storage.admission`.
+    """
 
     execute: Execute  # anything
     refusal: ErrorReply
@@ -289,6 +305,8 @@ class Running:
             return ErrorReply(f"ERR {name} command is not allowed with BLOCK option from scripts")
         if command.kind is Kind.WRITE and not self._may_write:
             return _READ_ONLY
+        if command.kind is Kind.WRITE and (full := self._admit(command, request)) is not None:
+            return full
         if command.kind is Kind.READ:
             self._databases.scripts_have_read = True
         self._databases.script_calls[command.name] += 1
@@ -304,6 +322,14 @@ class Running:
             self.call_steps += (keyspace.looked_at - before) * _LOOK_STEPS
             self.count(self.call_steps)
         return reply
+
+    def _admit(self, command: Command, request: Request) -> ErrorReply | None:
+        """Return the error for a write that full memory or a full disk does not allow."""
+        record = self._databases.script_record
+        admission = None if record is None else record.admission
+        if admission is None or command.group == "pubsub" or not self.allows(request):
+            return None  # neither a message nor a forbidden command counts as a write
+        return None if admission.admit_write(may_grow=may_grow(request)) else admission.error
 
     def count(self, steps: int) -> None:
         """Remember how much the script does, so that other clients are served between scripts."""

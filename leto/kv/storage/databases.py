@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from leto.kv.requests.envelope import in_database
+from leto.kv.storage.admission import Admission  # noqa: TC001 - mypyc needs the class
 from leto.kv.storage.keyspace import FrozenKeyspace, Keyspace, Noted, State
 from leto.kv.storage.undo import UndoLog
 from leto.resp import Request
@@ -61,6 +62,7 @@ class ScriptRecord:
         self.is_open = False  # a script runs
         self.may_pause = False  # others may be served before it ends
         self.is_jit = False  # the script runs in LuaJIT; written by `leto.kv.outcomes`
+        self.admission: Admission | None = None  # if memory or a disk is full; written there, too
         self._requests: list[Request] = []
         self._deleted: list[bytes] = []  # by the last commands, which become one
         self._deleted_in = 0  # the number of their database

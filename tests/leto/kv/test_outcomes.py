@@ -5,7 +5,7 @@ from itertools import chain
 
 import pytest
 
-from leto.kv import KeyValueMachine
+from leto.kv import KeyValueMachine, lean
 from leto.kv.outcomes import Outcomes, has_script
 from leto.kv.requests.transactions import TRANSACTION, transaction
 from leto.log_words import COMMAND_LEVEL, LEVEL, internal
@@ -220,3 +220,31 @@ def test_an_outcome_has_not_read_what_an_earlier_script_of_its_entry_has_read(cl
     decided = finish(outcomes.decide([reading, too_large, writing]))
 
     assert [b"1", b"0", b"0"] == [outcome[3] for outcome in decided]
+
+
+MOVE = script("return redis.call('rpush', 'active', redis.call('lpop', 'waiting'))")
+
+
+def test_a_rejected_script_or_transaction_leaves_nothing_for_the_rest_of_its_entry(cluster):
+    full = ErrorReply("MISCONF full")
+    commands = [(b"INCR", b"n"), script("redis.call('lpush', 'waiting', 1)"), lean(MOVE, full)]
+
+    replies = cluster.do(
+        (b"RPUSH", b"waiting", b"job"),
+        lean(MOVE, full),
+        internal(TRANSACTION, *transaction({}, commands)),
+        script("return {redis.call('exists', 'n'), redis.call('llen', 'waiting')}"),
+        MOVE,
+    )
+
+    aborted = ErrorReply("EXECABORT Transaction discarded because of: MISCONF full")
+    assert [1, full, aborted, (0, 1), 1] == replies
+
+
+def test_a_script_in_an_old_log_still_stops_halfway(cluster):
+    requests = [(b"RPUSH", b"waiting", b"job"), lean(MOVE, ErrorReply("OOM full")), (b"DBSIZE",)]
+
+    _, moved, key_count = cluster.apply(requests)
+
+    assert moved.message.startswith("OOM full")
+    assert 0 == key_count
