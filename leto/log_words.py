@@ -9,7 +9,7 @@ which command level it follows, and a leader takes a newer request only when all
 
 from typing import Final
 
-COMMAND_LEVEL: Final = 5
+COMMAND_LEVEL: Final = 6
 """The level of this version: every command of `leto.kv`, as it is there.
 
 A write that comes after a release begins a new level; so does an option of an older command
@@ -23,6 +23,12 @@ and the words of `leto.kv.machine`.
 
 GROUPS_LEVEL: Final = 5
 """The level of the nodes that know groups: see `leto.kv.groups`."""
+
+SESSION_OWNERS_LEVEL: Final = 6
+"""The level from which a session belongs to the user who opened it: see `leto.kv.requests.sessions`."""
+
+EXACT_SESSION_REPLIES_LEVEL: Final = 6
+"""The level from which replies in a session keep the digits that do not fit into a double."""
 
 PROGRAMS_LEVEL: Final = 4
 """The last level that has changed something for the state machines of programs. Their logs need no higher one."""

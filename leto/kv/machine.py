@@ -53,7 +53,13 @@ from leto.kv.requests.envelope import (
     command_in,
     in_database,
 )
-from leto.kv.requests.sessions import outcome_in_session, session_reply, without_key
+from leto.kv.requests.sessions import (
+    outcome_in_session,
+    sender_of,
+    session_reply,
+    with_user,
+    without_key,
+)
 from leto.kv.requests.transactions import PIECE_BYTES, TRANSACTION, parts_in, requests_in, token_of
 from leto.kv.storage.chance import Chance
 from leto.kv.storage.content import Content
@@ -66,8 +72,8 @@ from leto.kv.storage.databases import (
     TellFlushed,
 )
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.users import User, Users
-from leto.log_words import CLOCK, COMMAND_LEVEL, DATABASE, GROUPS_LEVEL, LEVEL
+from leto.kv.users import DEFAULT_USER, User, Users
+from leto.log_words import CLOCK, COMMAND_LEVEL, DATABASE, GROUPS_LEVEL, LEVEL, SESSION_OWNERS_LEVEL
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, read_reply
 from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, finish, pieces, whole
 
@@ -264,12 +270,16 @@ class KeyValueMachine(Holdings):
             execute = partial(_execute_own, self.groups, execute)
         if self.command_level < NEWEST_OPTIONS_LEVEL:
             execute = partial(self._execute_known, execute)
+        user = sender_of(request)
+        if user != DEFAULT_USER and self.command_level >= SESSION_OWNERS_LEVEL:
+            execute = partial(_execute_for, user, execute)
         if request[0] == LEAN:
             execute = Lean(execute, ErrorReply(request[1].decode()))
             request = request[2:]
         if request[0] == AS_USER:
-            execute = self._as_user(request[1], execute)
             request = request[2:]
+            if self._checks_rules(user, request):
+                execute = self._as_user(user, execute)
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return command
@@ -294,7 +304,13 @@ class KeyValueMachine(Holdings):
             return errors.not_for_log(command.name)
         if self.command_level >= GROUPS_LEVEL:
             request = without_key(request)
-        return session_reply(self._table(), request, lambda inner: whole(execute(number, inner)))
+        return session_reply(
+            self._table(),
+            request,
+            lambda inner: whole(execute(number, inner)),
+            user,
+            self.command_level,
+        )
 
     def _correct_time_in_steps(self, correction_ms: int) -> Steps[Reply]:
         if correction_ms < self.correction_ms:
@@ -352,7 +368,7 @@ class KeyValueMachine(Holdings):
             return self._execute_whole(number, request)
         if record.excess:
             return errors.script_needs(record.excess)
-        command = command_for(request)
+        command = command_for(command_in(request))
         if isinstance(command, Command) and command.drawing is not None:
             # The log will not draw this again, so chance for it is not what is replicated.
             keyspace = self._databases[number]
@@ -380,7 +396,7 @@ class KeyValueMachine(Holdings):
 
     def _execute_session(self, number: int, request: Request) -> Reply:
         """Execute a session's command, and note it whole: what it performs is done again with it."""
-        if runs_script(request):
+        if runs_script(command_in(request)):
             return self._execute_whole(number, request)
         self._is_noting = False
         reply = self._execute_whole(number, request)
@@ -425,6 +441,16 @@ class KeyValueMachine(Holdings):
             self._execute_whole(number, request)  # sources of scripts, which make no events
         else:
             self._execute_inner(number, request)
+
+    def _checks_rules(self, name: bytes, request: Request) -> bool:
+        """Return whether the commands that a request executes are checked against a user's rules.
+
+        The server has already checked the command in SESSION PERFORM, but it cannot check what a
+        script calls. Below command level 6, every request with `AS` is checked.
+        """
+        if self.command_level < SESSION_OWNERS_LEVEL:
+            return True
+        return runs_script(request) and not (self.users[name] or User()).allows_all
 
     def _as_user(self, name: bytes, execute: Execute) -> Execute:
         """Execute what a user may do, and refuse the rest."""
@@ -643,6 +669,14 @@ def _execute_own(
     if objection is None:
         return execute(number, request)
     return objection if objection is CROSS_SLOT else _NOT_LOCAL
+
+
+def _execute_for(
+    user: bytes, execute: Execute, number: int, request: Request
+) -> Reply | Long[Reply]:
+    """Execute a command of a script or session, and pass the user on to nested ones."""
+    named = (AS_USER, user, *request) if runs_script(request) else with_user(user, request)
+    return execute(number, named)
 
 
 def _tokens_of(keyspace: Keyspace, keys: Request) -> Steps[Reply]:

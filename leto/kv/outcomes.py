@@ -5,11 +5,12 @@ that runs it, so no two nodes may. The leader runs the scripts of an entry befor
 on a fork of its machine that is thrown away, at the entry's stamp. In place of a script the log gets
 its reply and the plain commands that change what it has changed:
 
-    DATABASE 0 OUTCOME has-read reply writes [session number waiting-from]
+    DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]
 
 `has-read` is 1 if it has read keys (clients that track them want to know), `reply` is in RESP3, `writes` are
-requests as the log has them by themselves. The last three words are those of SESSION PERFORM, if a
-session has sent the script: it is done again only if the session has not had it done.
+requests as the log has them by themselves. The three numbers are those of SESSION PERFORM, if a
+session has sent the script: it is done again only if the session has not had it done. From command
+level 6 on, `user` names the sender of that command, unless it is the default user.
 
 Responsible for what an entry holds instead of its scripts. The fork is the machine's own
 (`KeyValueMachine.fork`), as is doing an outcome.
@@ -32,12 +33,12 @@ from leto.kv.groups.slots import slot_in, slot_of_transaction
 from leto.kv.lua import TOO_MANY_ALIKE
 from leto.kv.lua.sandbox import STEPS_AT_ONCE
 from leto.kv.requests.effects import runs_script
-from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, LEAN, OUTCOME, command_in
+from leto.kv.requests.envelope import CHANGE_USERS, FORWARDED, LEAN, OUTCOME, command_in, user_in
 from leto.kv.requests.sessions import place_of
 from leto.kv.requests.transactions import TRANSACTION, requests_in
 from leto.kv.storage.admission import Admission
 from leto.kv.storage.databases import NO_ROOM, SCRIPTS, bytes_of
-from leto.log_words import DATABASE, internal
+from leto.log_words import DATABASE, SESSION_OWNERS_LEVEL, internal
 from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
 from leto.steps import Long, Steps
 
@@ -141,7 +142,7 @@ class Outcomes:
 
         `full` is the error for commands that can add data, if memory or a disk is full.
         """
-        record, session = self._fork.script_record, _session_of(request)
+        record, session = self._fork.script_record, _session_of(request, self._fork.command_level)
         record.open(self._bytes_left, may_pause=not session)
         record.is_jit = is_jit
         admission = record.admission = None if full is None else Admission(full)
@@ -201,10 +202,13 @@ def _outcome(
     return _OUTCOME + (read, encode_reply(reply, RESP3), encode_requests(writes)) + session  # noqa: RUF005 - faster
 
 
-def _session_of(request: Request) -> Request:
+def _session_of(request: Request, command_level: int) -> Request:
     """Whose command a script is, if a session has sent it, and which one."""
     command = command_in(request)
     found = command_for(command)
     if isinstance(found, ErrorReply) or found.name != "session":
         return ()
-    return () if isinstance(place_of(command), ErrorReply) else command[2:5]
+    if isinstance(place_of(command), ErrorReply):
+        return ()
+    user = user_in(request) if command_level >= SESSION_OWNERS_LEVEL else None
+    return command[2:5] if user is None else (*command[2:5], user)

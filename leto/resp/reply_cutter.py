@@ -115,7 +115,7 @@ def read_reply(data: bytes) -> Reply:
     read: list[Reply] = []
     if _read_common(data, 0, read) >= 0:
         return read[0]
-    parser = ReplyParser(_ANY)
+    parser = ReplyParser(_ANY, keeps_digits=True)
     parser.feed(data)
     (reply,) = parser.take(1)
     return reply

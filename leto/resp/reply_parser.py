@@ -15,7 +15,7 @@ from typing import Final
 
 import attrs
 
-from leto.resp.doubles import parse_double
+from leto.resp.doubles import DECIMAL, parse_double
 from leto.resp.integers import parse_integer
 from leto.resp.replies import (
     BigNumber,
@@ -71,11 +71,17 @@ class ReplyParser(StreamParser):
 
     Feed it bytes, then take replies until fewer come than were asked for, then
     look at `error`.
+
+    Args:
+        limits: how much the server may send.
+        keeps_digits: whether each `Double` keeps its text, so that it is encoded again exactly as
+            it came. Then numbers beyond the range of a double are accepted, too.
     """
 
-    def __init__(self, limits: ReplyLimits = DEFAULT_LIMITS) -> None:
+    def __init__(self, limits: ReplyLimits = DEFAULT_LIMITS, *, keeps_digits: bool = False) -> None:
         super().__init__(limits.line_bytes_max)
         self._limits = limits
+        self._keeps_digits = keeps_digits
         self._replies: list[Reply] = []
         # The reply that the buffer has cut in two: what is known of it.
         self._open: list[_Open] = []  # outermost first
@@ -121,18 +127,22 @@ class ReplyParser(StreamParser):
                 number = parse_integer(text)
                 return self._fail("invalid integer") if number is None else self._deliver(number)
             case b",":
-                double = math.nan if text.endswith(b"nan") else parse_double(text)
-                return (
-                    self._fail("invalid double")
-                    if double is None
-                    else self._deliver(Double(double))
-                )
+                double = self._parse_double(text)
+                return self._fail("invalid double") if double is None else self._deliver(double)
             case b"(":
                 return self._deliver(BigNumber(text.decode("utf-8", "surrogateescape")))
             case b"_" if not text:
                 return self._deliver(None)
             case _:
                 return self._fail(f"unexpected reply type {mark!r}")
+
+    def _parse_double(self, text: bytes) -> Double | None:
+        number = math.nan if text.endswith(b"nan") else parse_double(text)
+        if not self._keeps_digits:
+            return None if number is None else Double(number)
+        if number is None and DECIMAL.fullmatch(text):
+            number = float(text)
+        return None if number is None else Double(number, text)
 
     def _begin_bulk(self, mark: bytes, text: bytes) -> bool:
         length = parse_integer(text)

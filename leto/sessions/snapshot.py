@@ -6,6 +6,8 @@ says where its part ends, and takes what it can get of a stream that is cut anyw
     header   8 bytes  stamp in milliseconds
              8        sessions ever registered
              4        sessions that live, each as follows, the one idle longest first
+    owner    4        0 if the session has no owner, otherwise 1 + the length of the name
+                      the name
     session  8        its id
              8        when it was last active, in milliseconds
              8        the lowest number that is still waited for
@@ -14,7 +16,8 @@ says where its part ends, and takes what it can get of a stream that is cut anyw
              4        its size
                       the result
 
-All numbers are big-endian and unsigned.
+All numbers are big-endian and unsigned. The owner is present only in the format with owners. The
+enclosing snapshot records which format it uses.
 """
 
 from collections.abc import Iterator
@@ -24,14 +27,20 @@ from typing import Final
 from leto.sessions.table import FrozenSessions, SessionTable
 
 _HEADER: Final = Struct(">QQI")
+_OWNER: Final = Struct(">I")
 _SESSION: Final = Struct(">QQQI")
 _RESULT: Final = Struct(">QI")
 
 
-def write_sessions(frozen: FrozenSessions) -> Iterator[bytes]:
+def write_sessions(frozen: FrozenSessions, *, with_owners: bool = False) -> Iterator[bytes]:
     """The table's bytes, in small pieces but for large results."""
     yield _HEADER.pack(frozen.stamp_ms, frozen.registered, len(frozen.sessions))
     for session in frozen.sessions:
+        owner = session.owner
+        if with_owners:
+            yield _OWNER.pack(0) if owner is None else _OWNER.pack(1 + len(owner)) + owner
+        else:
+            assert owner is None, "this format would lose the owner"
         numbers = (session.session_id, session.active_ms, session.waiting_from)
         yield _SESSION.pack(*numbers, len(session.results))
         for number, result in session.results.items():
@@ -42,10 +51,11 @@ def write_sessions(frozen: FrozenSessions) -> Iterator[bytes]:
 class SessionsReader:
     """Fills a table from bytes, as they come."""
 
-    def __init__(self, table: SessionTable) -> None:
+    def __init__(self, table: SessionTable, *, with_owners: bool = False) -> None:
         self.is_done = False
         self.wanted_bytes = _HEADER.size  # with fewer there is nothing to read
         self._table = table
+        self._with_owners = with_owners
         self._has_begun = False
         self._missing = 0  # sessions
         self._results_missing = 0  # of the last session
@@ -62,10 +72,12 @@ class SessionsReader:
             after = self._read_header(data, at)
         elif self._results_missing:
             after = self._read_result(data, at)
-            if after == at:
-                return at
+        elif self._with_owners:
+            after = self._read_owner_and_session(data, at)
         else:
-            after = self._read_session(data, at)
+            after = self._read_session(data, at, None)
+        if after == at:
+            return at  # the part is incomplete, and `wanted_bytes` is its size
         self.wanted_bytes = _RESULT.size if self._results_missing else _SESSION.size
         self.is_done = not self._missing and not self._results_missing
         return after
@@ -76,9 +88,18 @@ class SessionsReader:
         self._has_begun = True
         return at + _HEADER.size
 
-    def _read_session(self, data: bytes, at: int) -> int:
+    def _read_owner_and_session(self, data: bytes, at: int) -> int:
+        marker: int = _OWNER.unpack_from(data, at)[0]
+        name_at = at + _OWNER.size
+        session_at = name_at + max(marker - 1, 0)
+        self.wanted_bytes = session_at + _SESSION.size - at
+        if at + self.wanted_bytes > len(data):
+            return at
+        return self._read_session(data, session_at, data[name_at:session_at] if marker else None)
+
+    def _read_session(self, data: bytes, at: int, owner: bytes | None) -> int:
         self._session_id, *numbers, self._results_missing = _SESSION.unpack_from(data, at)
-        self._table.restore_session(self._session_id, *numbers)
+        self._table.restore_session(self._session_id, *numbers, owner=owner)
         self._missing -= 1
         return at + _SESSION.size
 

@@ -14,6 +14,7 @@ Invariants:
        never fall: so those that are due stand in front.
     3. A session that is due is never seen again, however far the sweep has come.
     4. A frozen table never changes: a session that it shows is copied before it does.
+    5. A session that has an owner does not exist for other users: they neither see nor change it.
 """
 
 from bisect import bisect_left
@@ -67,6 +68,11 @@ class LiveSession:
     generation: int
     waiting_from: int = 1
     results: dict[int, bytes] = attrs.field(factory=dict[int, bytes])  # by number
+    owner: bytes | None = None  # None: every user may use the session
+
+    def admits(self, user: bytes | None) -> bool:
+        """Return whether this user may use the session."""
+        return self.owner is None or self.owner == user
 
     def copy(self, generation: int) -> "LiveSession":
         """Return a copy that may be changed while a frozen table shows this session."""
@@ -100,6 +106,7 @@ class SessionTable:
         self._left_behind: list[OrderedDict[int, LiveSession]] = []  # seen no more, not freed yet
         self._result_count = 0
         self._result_bytes = 0
+        self._owner_bytes = 0
 
     @property
     def stamp_ms(self) -> int:
@@ -119,6 +126,7 @@ class SessionTable:
             (len(self._sessions) + sum(map(len, self._left_behind))) * SESSION_OVERHEAD_BYTES
             + self._result_count * RESULT_OVERHEAD_BYTES
             + self._result_bytes
+            + self._owner_bytes
         )
 
     def advance_time(self, stamp_ms: int) -> None:
@@ -132,29 +140,40 @@ class SessionTable:
                 break
             self._drop_oldest()
 
-    def register(self) -> int:
-        """Open a session, of an id that no other has ever had."""
+    def register(self, *, owner: bytes | None = None) -> int:
+        """Open a session, and return an id that no other session has ever had.
+
+        Args:
+            owner: the only user who may use the session. Without an owner, everyone may.
+        """
         if len(self._sessions) >= self._sessions_max:
             self._drop_oldest()
         self._registered += 1
         session_id = self._registered
-        self._sessions[session_id] = LiveSession(session_id, self._stamp_ms, self._generation)
+        self._add(LiveSession(session_id, self._stamp_ms, self._generation, owner=owner))
         return session_id
 
     def number_from(self, first_id: int) -> None:
         """Give later sessions ids from `first_id` on: another table goes on with the lower ones."""
         self._registered = max(self._registered, first_id - 1)
 
-    def close(self, session_id: int) -> Verdict:
-        """End a session."""
-        session = self._sessions.pop(session_id, None)
-        if session is None:
+    def close(self, session_id: int, *, user: bytes | None = None) -> Verdict:
+        """End a session, unless it has an owner other than `user`."""
+        session = self._sessions.get(session_id)
+        if session is None or not session.admits(user):
             return Verdict.NO_SESSION
+        del self._sessions[session_id]
         self._uncount(session)
         return Verdict.NO_SESSION if self._is_due(session) else Verdict.DONE
 
     def perform(
-        self, session_id: int, number: int, waiting_from: int, do: Callable[[], bytes]
+        self,
+        session_id: int,
+        number: int,
+        waiting_from: int,
+        do: Callable[[], bytes],
+        *,
+        user: bytes | None = None,
     ) -> Reply:
         """Call `do` if this command of the session comes for the first time.
 
@@ -163,9 +182,11 @@ class SessionTable:
             number: which of its commands.
             waiting_from: the lowest number whose result is still waited for.
             do: performs it; returns the result that is to be remembered.
+            user: who sent the command. If the session has another owner, the verdict is
+                `NO_SESSION`.
         """
         session = self._sessions.get(session_id)
-        if session is None or self._is_due(session):
+        if session is None or self._is_due(session) or not session.admits(user):
             return Reply(Verdict.NO_SESSION)
         session = self._touch(session)
         self._forget_answered(session, waiting_from)
@@ -215,16 +236,16 @@ class SessionTable:
         """Be a table without sessions; those of a snapshot follow, in its order."""
         self._left_behind.append(self._sessions)
         self._sessions = OrderedDict()
-        self._result_count = self._result_bytes = 0
+        self._result_count = self._result_bytes = self._owner_bytes = 0
         self._stamp_ms = stamp_ms
         self._registered = registered
 
-    def restore_session(self, session_id: int, active_ms: int, waiting_from: int) -> None:
+    def restore_session(
+        self, session_id: int, active_ms: int, waiting_from: int, *, owner: bytes | None = None
+    ) -> None:
         """Take in the next session of a snapshot."""
         self._free_one()
-        self._sessions[session_id] = LiveSession(
-            session_id, active_ms, self._generation, waiting_from
-        )
+        self._add(LiveSession(session_id, active_ms, self._generation, waiting_from, owner=owner))
 
     def restore_result(self, session_id: int, number: int, result: bytes) -> None:
         """Take in the next result of a session."""
@@ -233,6 +254,10 @@ class SessionTable:
         self._result_bytes += len(result)
 
     # --- inside --------------------------------------------------------------------------
+
+    def _add(self, session: LiveSession) -> None:
+        self._sessions[session.session_id] = session
+        self._owner_bytes += len(session.owner or b"")
 
     def _is_due(self, session: LiveSession) -> bool:
         return session.active_ms < self._stamp_ms - self._ttl_ms
@@ -271,5 +296,6 @@ class SessionTable:
         self._uncount(session)
 
     def _uncount(self, session: LiveSession) -> None:
+        self._owner_bytes -= len(session.owner or b"")
         self._result_count -= len(session.results)
         self._result_bytes -= sum(map(len, session.results.values()))

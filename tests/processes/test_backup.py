@@ -1,5 +1,6 @@
 """`leto backup` from a running cluster, and `leto restore` into a new one."""
 
+import pytest
 import redis
 
 from leto_adapters.commands import backup, restore
@@ -53,6 +54,9 @@ def test_a_new_cluster_has_all_that_the_old_one_had(cluster_of_three, new_node, 
     assert IN_2100_MS == new.pexpiretime("expires")
     assert b"too" == redis.Redis(port=second.port, db=3).get("elsewhere")
     assert 1 == redis.Redis(port=first.port).execute_command(*counted)
+    redis.Redis(port=first.port).execute_command("ACL SETUSER other on >pw ~* +@all")
+    with pytest.raises(redis.ResponseError, match="NOSESSION"):
+        redis.Redis(port=first.port, username="other", password="pw").execute_command(*counted)
 
 
 def test_a_damaged_file_and_a_directory_with_data_are_refused(cluster_of_three, tmp_path, capsys):

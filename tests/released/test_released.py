@@ -114,6 +114,24 @@ def test_data_of_command_level_4_is_there_and_knows_no_groups_before_an_upgrade(
     assert "RAFT UPGRADE" not in client.ask("RAFT DIVIDE 8192 id2").message
 
 
+def test_sessions_of_command_level_5_have_no_owner_even_after_an_upgrade():
+    client = client_of("command-level-5", 1_798_289_062_000, 38279)
+
+    expected = {
+        "SESSION PERFORM 1 1 1 INCR once": 1,  # `bank` opened this session before the snapshot
+        "SESSION PERFORM 2 1 1 INCR scripts": 1,  # and this one after it
+        "SESSION PERFORM 2 2 1 INCR shared": 1,
+        "MGET text once scripts shared": (b"hello", b"1", b"1", b"1"),
+    }
+    repeated = "SESSION PERFORM 2 3 1 INCREX large BYFLOAT 1"
+    assert expected == {command: client.ask(command) for command in expected}
+    assert (b"9007199254740992", b"1") == client.ask(repeated)
+    assert "RAFT UPGRADE" not in client.ask("RAFT DIVIDE 8192 id2").message
+    assert OK == client.ask("RAFT UPGRADE")
+    assert expected == {command: client.ask(command) for command in expected}
+    assert (b"9007199254740993", b"1") == client.ask(repeated)
+
+
 TWO = Member(node_id=NodeId(2), name="id2", address="b:1", role=MemberRole.LEARNER, priority=0)
 MEMBERS = Configuration((Member(node_id=NodeId(1), name="id1", address="a:1"), TWO), lease_us=5)
 LAST = EntryId(2, 9)

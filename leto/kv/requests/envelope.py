@@ -3,7 +3,7 @@
     DATABASE number    it is for another database than 0; the server writes it after SELECT
     FORWARDED ticket   a node of an earlier version has passed it on, and knows it by the ticket
     LEAN refusal       in this script, commands that may make the data larger get that error
-    AS user            in this script, commands are held against what the user may do
+    AS user            this user sent the script or SESSION command; a script obeys the user's rules
 
 They stand in this order. None is a client's command, nor are the words behind `DATABASE 0` with which
 the server has the machine do something by itself, which are here, too.
@@ -19,7 +19,7 @@ LEAN: Final = b"LEAN"
 AS_USER: Final = b"AS"
 
 OUTCOME: Final = b"OUTCOME"
-"""`DATABASE 0 OUTCOME has-read reply writes [session number waiting-from]`: see `leto.kv.outcomes`."""
+"""`DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]`: see `leto.kv.outcomes`."""
 
 COMPARE: Final = b"COMPARE"
 """`DATABASE 0 COMPARE number [node-id ...]`: nodes compare what they hold here, or take it over."""
@@ -44,6 +44,15 @@ def command_in(request: Request) -> Request:
     while request[0] in _ALL:
         request = request[2:]
     return request
+
+
+def user_in(request: Request) -> bytes | None:
+    """Return the user that `AS` names, or None if the request has no `AS`."""
+    while request[0] in _ALL:
+        if request[0] == AS_USER:
+            return request[1]
+        request = request[2:]
+    return None
 
 
 def in_database(number: int, request: Request) -> Request:

@@ -7,6 +7,13 @@ is the machine's business too.
 A command says itself whose it is and which one, so it may come again on any connection, at
 any node that leads by then: clients that keep a pool of connections need not know which one
 they get. A result is remembered as its bytes in RESP3, which say exactly what it was.
+
+From command level 6 on, a new session belongs to the user who opens it, and other users get
+NOSESSION. Older sessions have no owner. The log names the user with `AS`, and a request without
+`AS` is from the default user.
+
+Servers put `AS` before SESSION at every level, although it decides nothing before level 6: a
+follower cannot know which level the log will have when its request arrives there.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,13 +22,18 @@ from typing import TypeAlias
 from leto.kv import errors
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
 from leto.kv.requests.effects import key_of_session, performed_by
+from leto.kv.requests.envelope import AS_USER, user_in
+from leto.kv.users import DEFAULT_USER
+from leto.log_words import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL
 from leto.resp import (
     OK,
     RESP3,
+    Double,
     ErrorReply,
     Reply,
     Request,
     encode_reply,
+    parse_double,
     parse_integer,
     read_reply,
 )
@@ -52,15 +64,31 @@ command(
 )
 
 
-def session_reply(table: SessionTable, arguments: Request, execute: Execute) -> Reply:
-    """SESSION, with its subcommand and that one's arguments."""
+def with_user(user: bytes, request: Request) -> Request:
+    """Put `AS user` before a SESSION command. Return any other request unchanged."""
+    if user == DEFAULT_USER or request[0].upper() != b"SESSION":
+        return request
+    return (AS_USER, user, *request)
+
+
+def sender_of(request: Request) -> bytes:
+    """Return the user who sent a SESSION command or a script, given as the log has it."""
+    user = user_in(request)
+    return DEFAULT_USER if user is None else user
+
+
+def session_reply(
+    table: SessionTable, arguments: Request, execute: Execute, user: bytes, command_level: int
+) -> Reply:
+    """Execute a SESSION command of this user, at the log's command level."""
     match arguments[1].upper(), len(arguments):
         case b"REGISTER", 2:
-            return table.register()
+            return table.register(owner=user if command_level >= SESSION_OWNERS_LEVEL else None)
         case b"PERFORM", count if count >= 6:  # noqa: PLR2004 - see its syntax
-            return _perform(table, arguments, execute)
+            reply = _perform(table, arguments, execute, user)
+            return reply if command_level >= EXACT_SESSION_REPLIES_LEVEL else _rounded(reply)
         case b"CLOSE", 3:
-            return _close(table, arguments[2])
+            return _close(table, arguments[2], user)
         case _:
             return help_or_error(arguments)
 
@@ -88,13 +116,27 @@ def place_of(arguments: Request) -> tuple[int, int, int] | ErrorReply:
     return session_id, number, waiting_from
 
 
-def _perform(table: SessionTable, arguments: Request, execute: Execute) -> Reply:
+def _perform(table: SessionTable, arguments: Request, execute: Execute, user: bytes) -> Reply:
     place = place_of(arguments)
     if isinstance(place, ErrorReply):
         return place
     request = performed_by(arguments)
-    said = table.perform(*place, lambda: encode_reply(execute(request), RESP3))
+    said = table.perform(*place, lambda: encode_reply(execute(request), RESP3), user=user)
     return _in_redis_words(said, *place[:2])
+
+
+def _rounded(reply: Reply) -> Reply:
+    """Round the numbers in a reply to doubles, as sessions do below command level 6.
+
+    A number beyond the range of a double keeps its digits.
+    """
+    if (
+        isinstance(reply, tuple) and reply and isinstance(reply[0], Double)
+    ):  # only INCREX has more digits
+        return tuple([_rounded(member) for member in reply])
+    if isinstance(reply, Double) and parse_double(reply.text or b"") is not None:
+        return Double(reply.number)
+    return reply
 
 
 def outcome_in_session(
@@ -102,24 +144,26 @@ def outcome_in_session(
 ) -> Reply:
     """Do what a script of a session has done at the leader, unless that is done: see `outcomes`.
 
-    `words` are those of its `place_of`.
+    `words` are those of its `place_of`, followed by the user unless that is the default user.
     """
-    session_id, number, waiting_from = map(int, words)
+    session_id, number, waiting_from = map(int, words[:3])
+    (user,) = words[3:] or (DEFAULT_USER,)
 
     def perform() -> bytes:
         do()
         return reply
 
     return _in_redis_words(
-        table.perform(session_id, number, waiting_from, perform), session_id, number
+        table.perform(session_id, number, waiting_from, perform, user=user), session_id, number
     )
 
 
-def _close(table: SessionTable, argument: bytes) -> Reply:
+def _close(table: SessionTable, argument: bytes, user: bytes) -> Reply:
     session_id = parse_integer(argument)
     if session_id is None:
         return errors.NOT_AN_INTEGER
-    return OK if table.close(session_id) is Verdict.DONE else errors.no_session(session_id)
+    verdict = table.close(session_id, user=user)
+    return OK if verdict is Verdict.DONE else errors.no_session(session_id)
 
 
 def _in_redis_words(said: SessionReply, session_id: int, number: int) -> Reply:

@@ -14,6 +14,7 @@ import attrs
 from leto.kv.storage.databases import FrozenDatabases, let_go
 from leto.kv.storage.keyspace import SHARD_COUNT, Value
 from leto.kv.storage.snapshot import write_snapshot
+from leto.log_words import SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, encode_reply
 from leto.sessions.snapshot import write_sessions
 from leto.sessions.table import FrozenSessions
@@ -83,7 +84,8 @@ class Content:
             state = (number, keys.state.change_count, keys.state.chance)
             yield encode_reply((*state, keys.stamp_ms, keys.held_until_ms), RESP3)
         yield b"%d" % self._command_level
-        yield from write_sessions(self._sessions)
+        with_owners = self._command_level >= SESSION_OWNERS_LEVEL
+        yield from write_sessions(self._sessions, with_owners=with_owners)
 
 
 def _shards_of(part: int) -> range:

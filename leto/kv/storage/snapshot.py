@@ -3,7 +3,7 @@
 Responsible for the format alone; whether the bytes arrived whole (checksums) is
 known to those parts that store and send them. The stream may be cut anywhere.
 
-    header   8 bytes  "leto-kv" and the format's version, 1 to 3
+    header   8 bytes  "leto-kv" and the format's version, 1 to 4
              8        stamp in milliseconds
              8        count of keys; in version 3 the time until which expiry is held (6 bytes; since
                       command level 3), and the command level (2 bytes)
@@ -29,6 +29,8 @@ and there is a header of each database, the first one's directly behind the sess
              8        changes of collections so far
              8        the state of chance
 
+Version 4 is written from command level 6 on. It is version 3 with the owners of sessions.
+
 All numbers are big-endian and unsigned. Entries stand in the keyspace's order,
 expired keys are left out: nodes with the same state write the same bytes. A version is
 written only once something needs it, so what an older Leto could hold, it can read.
@@ -44,6 +46,7 @@ from leto.kv.storage.collection import Collection
 from leto.kv.storage.databases import GROUPS, Databases, FrozenDatabases
 from leto.kv.storage.keyspace import FrozenKeyspace, State
 from leto.kv.types.by_code import COLLECTIONS
+from leto.log_words import SESSION_OWNERS_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.sessions import SessionTable
 from leto.sessions.snapshot import SessionsReader, write_sessions
@@ -52,6 +55,7 @@ from leto.sessions.table import FrozenSessions
 _WITHOUT_SESSIONS: Final = b"leto-kv\x01"
 _WITH_SESSIONS: Final = b"leto-kv\x02"
 _WITH_COLLECTIONS: Final = b"leto-kv\x03"
+_WITH_OWNERS: Final = b"leto-kv\x04"
 _HEADER: Final = struct.Struct(">8sQQ")
 _DATABASE: Final = struct.Struct(">BQQQ")
 _ENTRY: Final = struct.Struct(">IIQ")
@@ -93,13 +97,14 @@ def _write_parts(
     first = databases[0]
     has_only_strings = command_level == 1 and len(databases) == 1 and first.state == State()
     if not has_only_strings:
-        magic, number = _WITH_COLLECTIONS, first.held_until_ms << _LEVEL_BITS | command_level
+        magic = _WITH_OWNERS if command_level >= SESSION_OWNERS_LEVEL else _WITH_COLLECTIONS
+        number = first.held_until_ms << _LEVEL_BITS | command_level
     else:
         magic = _WITH_SESSIONS if sessions.registered else _WITHOUT_SESSIONS
         number = first.key_count
     yield _HEADER.pack(magic, first.stamp_ms, number)
     if magic != _WITHOUT_SESSIONS:
-        yield from write_sessions(sessions)
+        yield from write_sessions(sessions, with_owners=magic == _WITH_OWNERS)
     if has_only_strings:
         for key, value, due_ms in first.entries():
             assert isinstance(value, bytes), "a collection has changed the state"
@@ -210,12 +215,12 @@ class SnapshotReader:
 
     def _read_header(self, data: bytes) -> int:
         magic, self._stamp_ms, self._missing = _HEADER.unpack_from(data)
-        if magic not in {_WITHOUT_SESSIONS, _WITH_SESSIONS, _WITH_COLLECTIONS}:
+        if magic not in {_WITHOUT_SESSIONS, _WITH_SESSIONS, _WITH_COLLECTIONS, _WITH_OWNERS}:
             raise SnapshotUnreadable(f"not a snapshot that this version reads: {magic!r}")
         self._keyspace.restore_state(self._stamp_ms, State())
         if magic != _WITHOUT_SESSIONS:
-            self._sessions = SessionsReader(self._table)
-        if magic == _WITH_COLLECTIONS:
+            self._sessions = SessionsReader(self._table, with_owners=magic == _WITH_OWNERS)
+        if magic in {_WITH_COLLECTIONS, _WITH_OWNERS}:
             self._has_collections = True
             self.command_level = self._missing & (1 << _LEVEL_BITS) - 1
             self._databases.hold_expiry(self._missing >> _LEVEL_BITS)

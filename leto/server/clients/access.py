@@ -24,6 +24,7 @@ import attrs
 
 from leto.kv import AS_USER, CHANGE_USERS, Command, command_in, errors, runs_script
 from leto.kv.requests.in_steps import ARGUMENTS_MAX
+from leto.kv.requests.sessions import with_user
 from leto.kv.users import DEFAULT_USER, EVERYONE, User, Users, hashed
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.addresses import parse_address
@@ -286,7 +287,8 @@ def checked_again(
     if guard is None:
         return commands
     connection.is_sure = True  # they were allowed by older rules
-    return [guard(command, command_in(request)) for command, request in commands]
+    checked = [guard(command, command_in(request)) for command, request in commands]
+    return [(command, with_user(connection.identity.name, request)) for command, request in checked]
 
 
 def _check_stranger(command: Command | ErrorReply, request: Request) -> Checked:

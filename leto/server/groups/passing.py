@@ -34,7 +34,8 @@ from leto.kv import (
 from leto.kv.groups.slots import slot_in, slot_of_transaction
 from leto.kv.groups.table import NOT_SERVED, GroupNode, is_moved, moved
 from leto.kv.storage.databases import SCRIPTS
-from leto.log_words import DATABASE
+from leto.kv.users import DEFAULT_USER
+from leto.log_words import DATABASE, SESSION_OWNERS_LEVEL
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Protocol, Reply, Request, encode_reply
 from leto.server.clients.connections import ClientConnection
@@ -157,6 +158,10 @@ class _Passage:
         if neighbour is None:  # a node that has just moved waits for the first command of its group
             self._repeat(encode_reply(NOT_SERVED, request.protocol))
             return
+        if self._client is not None and self._passing.loses_owner(self._client, request.commands):
+            refusal = moved(request.slot, neighbour.node.address)
+            self._finish(encode_reply(refusal, request.protocol))
+            return
         node, connection = neighbour.node, self._connection_to(neighbour, request)
         is_watched = connection is self._watching
         if any(token != self._watch_token or not is_watched for token in request.watched):
@@ -174,7 +179,7 @@ class _Passage:
             settings.append((b"HELLO", b"3"))
         if request.database:
             settings.append((b"SELECT", b"%d" % request.database))
-        if self._client is not None and self._client.guard is not None:
+        if self._client is not None and self._passing.names_user(self._client):
             settings.append((b"RAFT", b"AS", self._client.identity.name))
         group_id, address = neighbour.group.group_id, neighbour.node.inner_address
         found = self._connections.get(group_id)
@@ -349,6 +354,20 @@ class Passing:
             and client.persona not in _FOLLOWING_MOVED
             and client.tracked is None
             and (client.guard is None or self.host.secret.is_set)
+        )
+
+    def names_user(self, client: ClientConnection) -> bool:
+        """Return whether other groups are told the client's user, for its rules and its sessions."""
+        is_named = client.identity.name != DEFAULT_USER
+        return client.guard is not None or (is_named and self.host.secret.is_set)
+
+    def loses_owner(self, client: ClientConnection, commands: Sequence[Request]) -> bool:
+        """Return whether another group would take this client's session commands for the default user's."""
+        return (
+            client.identity.name != DEFAULT_USER
+            and not self.names_user(client)
+            and self._machine.command_level >= SESSION_OWNERS_LEVEL
+            and any(command[0].upper() == b"SESSION" for command in commands)
         )
 
     def begin(self, client: ClientConnection, request: Request) -> None:

@@ -18,6 +18,7 @@ from operator import itemgetter
 from typing import Final
 
 from leto.kv import (
+    AS_USER,
     FORWARDED,
     TRANSACTION,
     Command,
@@ -34,7 +35,9 @@ from leto.kv import (
 )
 from leto.kv.errors import too_many_arguments, unknown_command, unknown_subcommand
 from leto.kv.outcomes import has_script
-from leto.log_words import COMMAND_LEVEL, LEVEL, SERVER_WORDS_LEVEL, internal
+from leto.kv.requests.sessions import with_user
+from leto.kv.users import DEFAULT_USER
+from leto.log_words import COMMAND_LEVEL, LEVEL, SERVER_WORDS_LEVEL, SESSION_OWNERS_LEVEL, internal
 from leto.raft.types import Micros, Term
 from leto.resp import (
     ErrorReply,
@@ -149,6 +152,7 @@ class Router(Commands):
         command = _common_command(requests) if connection.is_plain else None
         if (
             command is None
+            or self._script_needs_user(connection, command)
             or (is_early and _may_be_newer(command, requests[0]))
             or (
                 command.name in self._directing.names
@@ -403,7 +407,10 @@ class Router(Commands):
             command = self._channels.objection(connection, command) or command
         if isinstance(command, Command) and command.name in self._directing.names:
             command = self._direct(connection, command, request)
-        if ticket is None or isinstance(command, ErrorReply):
+        if isinstance(command, ErrorReply):
+            return command, request
+        request = self._with_user(connection, command, request)
+        if ticket is None:
             return command, request
         if command.name == "exec":
             connection.ticket = ticket
@@ -415,6 +422,27 @@ class Router(Commands):
             objection = self.objection_to(ticket) or self._raise_level("forwarded")
             return objection or command, (FORWARDED, ticket, *request)
         return command, request
+
+    def _with_user(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> Request:
+        """Name the client's user in a request that may use a session."""
+        user = connection.identity.name
+        if self._script_needs_user(connection, command):
+            return (AS_USER, user, *request)
+        return with_user(user, request) if command.name == "session" else request
+
+    def _script_needs_user(self, connection: ClientConnection, command: Command) -> bool:
+        """Return whether the command is a script that needs `AS`, because it may call SESSION.
+
+        A connection with a guard has already named its user in every script.
+        """
+        return (
+            command.name in _SCRIPTS
+            and connection.guard is None
+            and connection.identity.name != DEFAULT_USER
+            and self._machine.command_level >= SESSION_OWNERS_LEVEL
+        )
 
     def _direct(
         self, connection: ClientConnection, command: Command, request: Request

@@ -2,11 +2,12 @@
 
 import pytest
 
-from leto.kv import command_for, errors
+from leto.kv import KeyValueMachine, command_for, errors
 from leto.kv.errors import reply_of
 from leto.kv.requests.sessions import session_reply
 from leto.kv.storage.keyspace import Keyspace
-from leto.resp import OK
+from leto.log_words import COMMAND_LEVEL, reach_level
+from leto.resp import OK, RESP2, encode_reply
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, SessionTable
 
 PERFORM = (b"SESSION", b"PERFORM")
@@ -20,7 +21,9 @@ class Machine:
         self.table = SessionTable()
 
     def ask(self, *arguments):
-        return session_reply(self.table, (b"SESSION", *arguments), self._execute)
+        return session_reply(
+            self.table, (b"SESSION", *arguments), self._execute, b"default", COMMAND_LEVEL
+        )
 
     def _execute(self, request):
         return reply_of(command_for(request).function, self.keyspace, request, 0)
@@ -125,3 +128,57 @@ def test_what_makes_no_sense_is_told_and_changes_nothing(machine, arguments, err
 
     assert before == machine.table.freeze()
     assert machine.keyspace.get(b"k") is None
+
+
+def at_level(level):
+    machine = KeyValueMachine()
+    machine.apply(reach_level(level), 1)
+    return machine
+
+
+@pytest.mark.parametrize(
+    "level, before, answer",
+    [
+        (5, b"9007199254740992", b"9007199254740992"),
+        (6, b"9007199254740992", b"9007199254740993"),
+    ],
+)
+def test_increx_in_a_session_is_exact_from_command_level_6(level, before, answer):
+    machine = at_level(level)
+    machine.apply((b"SESSION", b"REGISTER"), 1)
+    machine.apply((b"SET", b"n", before), 1)
+    request = (*PERFORM, b"1", b"1", b"1", b"INCREX", b"n", b"BYFLOAT", b"1")
+
+    replies = [encode_reply(machine.apply(request, 1), RESP2) for _ in range(2)]
+
+    assert [encode_reply((answer, b"1"), RESP2)] * 2 == replies
+
+
+@pytest.mark.parametrize("level", [4, 5, 6])
+def test_a_session_returns_numbers_beyond_the_range_of_a_double(level):
+    machine = at_level(level)
+    machine.apply((b"SESSION", b"REGISTER"), 1)
+    increx = (b"INCREX", b"n", b"BYFLOAT", b"1e400")
+
+    reply = machine.apply((*PERFORM, b"1", b"1", b"1", *increx), 1)
+
+    assert encode_reply(at_level(level).apply(increx, 1), RESP2) == encode_reply(reply, RESP2)
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 7, 1_000])
+def test_a_snapshot_keeps_the_owners_however_it_is_cut(chunk_bytes):
+    machine, restored = at_level(5), KeyValueMachine()
+    machine.apply((b"SESSION", b"REGISTER"), 1)
+    machine.apply(reach_level(6), 1)
+    for user in b"", b"bank" * 20:
+        machine.apply((b"AS", user, b"SESSION", b"REGISTER"), 1)
+
+    restored.begin_restore()
+    for chunk in machine.snapshot(chunk_bytes):
+        restored.restore_chunk(chunk)
+    restored.finish_restore()
+
+    assert (machine.digest(), machine.memory_bytes) == (restored.digest(), restored.memory_bytes)
+    closed = [restored.apply((b"SESSION", b"CLOSE", b"%d" % session), 1) for session in (1, 2, 3)]
+    assert [OK, errors.no_session(2), errors.no_session(3)] == closed
+    assert OK == restored.apply((b"AS", b"", b"SESSION", b"CLOSE", b"2"), 1)

@@ -117,8 +117,8 @@ def test_a_transaction_does_only_what_is_still_allowed(world):
 def test_a_script_may_do_what_its_user_may(world, script):
     machine = world.founded()
     admin = world.client(machine)
-    admin.ask("SESSION REGISTER")
     admin.ask("ACL SETUSER bob on >secret ~* +@all -set")
+    user(world, machine).ask("SESSION REGISTER")
 
     reply = user(world, machine).ask(script.format("return(redis.call('set','a','b'))"))
 

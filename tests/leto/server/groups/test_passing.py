@@ -271,3 +271,33 @@ def test_a_waiting_client_is_passed_on_if_the_news_comes_before_the_entry(with_l
     world.run(200)
 
     assert [(b"d", b"job")] == waiting.received()
+
+
+@pytest.mark.parametrize("rules", ["~a +@all", "~* &* +@all"])
+def test_a_session_keeps_its_owner_in_the_other_group(undivided, world, rules):
+    assert OK == undivided.ask(undivided.leader, f"ACL SETUSER bank on >pw {rules}")
+    bank, other = world.client(undivided.old[1]), world.client(undivided.old[1])
+    assert OK == bank.ask("AUTH bank pw")
+    before = bank.ask("SESSION REGISTER")
+    undivided.divide()
+    after = bank.ask("SESSION REGISTER FOR a")
+    direct = world.client(undivided.new_leader)
+    assert OK == direct.ask("AUTH bank pw")
+
+    for session in before, after:
+        command = f"SESSION PERFORM {session} 1 1 SET a 1"
+        assert other.ask(command).message.startswith("NOSESSION")
+        assert OK == bank.ask(command)
+        assert OK == direct.ask(f"SESSION CLOSE {session}")
+
+
+def test_without_a_secret_only_the_default_users_sessions_are_passed_on(with_learners, world):
+    cluster = with_learners(WriteMode.FORWARD)
+    assert OK == cluster.ask(cluster.leader, "ACL SETUSER admin on >pw ~* &* +@all")
+    cluster.divide()
+    admin = world.client(cluster.leader)
+    assert OK == admin.ask("AUTH admin pw")
+
+    assert admin.ask("SESSION REGISTER FOR a").message.startswith("MOVED 15495 ")
+    assert b"moves" == admin.ask("GET a")
+    assert isinstance(cluster.ask(cluster.leader, "SESSION REGISTER FOR a"), int)
