@@ -305,6 +305,7 @@ class Router(Commands):
         *,
         is_write: bool,
         is_passed_on: bool = False,
+        is_tracked: bool = False,
         level: int = SERVER_WORDS_LEVEL,
         inner: Sequence[Request] = (),
     ) -> None:
@@ -312,6 +313,7 @@ class Router(Commands):
 
         `then`: turns the answer, or an error, into the client's reply. `is_passed_on`: see `Objections.to_writes`.
         `level`: the command level that all nodes need for this write. `inner`: the commands of a transaction.
+        `is_tracked`: the client caches what the request reads.
         """
         objections, now = self._objections, self._turn.now
         if is_passed_on:
@@ -327,7 +329,7 @@ class Router(Commands):
             connection.reply(then(in_its_words(connection.persona, objection, request)))
         elif is_write:
             write = WriteSlot(connection, [request], now)
-            write.then = then
+            write.then, write.is_tracked = then, is_tracked
             write.has_scripts = any(map(has_script, inner or [request]))
             if self._long_writes.has_doubtful_dump(inner):
                 self._long_writes.add_restoring(connection, write, inner)
@@ -337,7 +339,7 @@ class Router(Commands):
             self._owe_write(connection, write, body, may_grow=grows)
         else:
             read = ReadSlot(connection, [request], now, is_local=self._is_local(connection))
-            read.then = then
+            read.then, read.is_tracked = then, is_tracked
             self._owe_read(connection, read)
 
     def kind_of(self, connection: ClientConnection, command: Command, request: Request) -> Kind:
@@ -493,6 +495,10 @@ class Router(Commands):
         return self._objections.to_reads() if kind is Kind.READ else None
 
     def _end_run(self, connection: ClientConnection, kind: Kind | None, run: list[Request]) -> None:
+        if connection.tracked is not None and len(run) > 1 and any(map(has_script, run)):
+            for request in run:  # see `Tracking.remember`
+                self._end_run(connection, kind, [request])
+            return
         if connection.database:
             objection = self._raise_level("select") if kind is Kind.WRITE else None
             if objection is not None:
@@ -601,7 +607,8 @@ class Router(Commands):
             return False
         before = request[: len(request) - len(inner)]
         reading = (*before, f"{command.name}_ro".encode(), *inner[1:])
-        self.ask(connection, reading, _as_replica_says, is_write=False)
+        is_tracked = connection.tracked is not None and connection.tracked.remembers_next()
+        self.ask(connection, reading, _as_replica_says, is_write=False, is_tracked=is_tracked)
         return True
 
     def _slot_for(self, connection: ClientConnection, run: list[Request]) -> WriteSlot:

@@ -9,12 +9,22 @@ Invariants:
     2. When this node forgets a key, it tells the client that the key has changed.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
 
-from leto.kv import Command, KeyValueMachine, Kind, Noted, command_for, command_in, keys_with_flags
+from leto.kv import (
+    TRANSACTION,
+    Command,
+    KeyValueMachine,
+    Kind,
+    Noted,
+    command_for,
+    command_in,
+    keys_with_flags,
+    requests_in,
+)
 from leto.resp import RESP3, Push, Reply, Request, encode_reply
 from leto.server.adjustable import Adjustable
 from leto.server.clients.connections import ClientConnection
@@ -66,24 +76,24 @@ class Tracking:
     # --- what clients read ------------------------------------------------------------
 
     def remember(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
-        """Remember the keys that a client has just read (invariant 1)."""
+        """Remember the keys that a client has just read (invariant 1).
+
+        The state machine only tells whether any script has read keys. So the router gives each
+        script a slot of its own, and the scripts of one transaction are tracked all or none.
+        """
         tracked = connection.tracked
         if tracked is None:
             return
-        for request in requests:
-            inner = command_in(request)
-            command = command_for(inner)
-            if isinstance(command, Command) and self._has_read(command):
-                for key, _ in keys_with_flags(command, inner) or ():
+        scripts_have_read = self._machine.take_script_reads()
+        for request in _commands_in(requests):
+            command = command_for(request)
+            if isinstance(command, Command) and (
+                scripts_have_read if command.group == "scripting" else command.kind is Kind.READ
+            ):
+                for key, _ in keys_with_flags(command, request) or ():
                     tracked.keys[key] = None
                     self._readers.setdefault(key, {})[connection] = None
         self.keep_bound()
-
-    def _has_read(self, command: Command) -> bool:
-        """Remember the keys that a script has read, which are known only now."""
-        if command.group == "scripting":
-            return self._machine.take_script_reads()
-        return command.kind is Kind.READ
 
     def keep_bound(self) -> None:
         """Forget the keys that were read first, if there are too many (invariant 2)."""
@@ -141,3 +151,13 @@ class Tracking:
             hearer.push(encode_reply(Push((b"invalidate", keys)), RESP3))
         elif tracked.redirect and hearer.subscriptions:
             hearer.push(encode_reply((b"message", _CHANNEL, keys), hearer.protocol))
+
+
+def _commands_in(requests: Sequence[Request]) -> Iterator[Request]:
+    """Yield the commands without their envelopes, including those inside transactions."""
+    for request in requests:
+        command = command_in(request)
+        if command[0] == TRANSACTION:
+            yield from map(command_in, requests_in(command[2]))
+        else:
+            yield command

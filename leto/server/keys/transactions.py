@@ -166,12 +166,6 @@ class Transactions:
         if holds_up:
             connection.stop_serving()
         is_tracked = connection.tracked is not None and connection.tracked.remembers_next()
-
-        def answered(reply: Reply) -> Reply:
-            if is_tracked and isinstance(reply, tuple):
-                connection.remember(requests)
-            return done(reply) if holds_up else reply
-
         is_write = any(
             self._router.kind_of(connection, command, request) is Kind.WRITE
             for command, request in queue.commands
@@ -179,13 +173,13 @@ class Transactions:
 
         def ask(arguments: tuple[bytes, bytes]) -> None:
             request = *internal(TRANSACTION, *arguments), *(() if ticket is None else (ticket,))
-            then = answered if holds_up or is_tracked else unchanged
             self._router.ask(
                 connection,
                 request,
-                then,
+                done if holds_up else unchanged,
                 is_write=is_write or bool(shared),
                 is_passed_on=bool(shared) and not is_write,
+                is_tracked=is_tracked,
                 inner=requests,
             )
 

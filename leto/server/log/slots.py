@@ -235,13 +235,13 @@ class Slot:
             self.encoded = encoded[0] if len(encoded) == 1 else b"".join(encoded)
             self.then = None  # invariant 2
             if self.is_tracked:
-                self.connection.remember(self.requests)
+                self._track()
             self.connection.touch()
 
     def fill_in_steps(self, replies: Sequence[Reply]) -> Steps[None]:
         """Answer the requests with long replies, a piece at a time."""
         if self.is_tracked:
-            self.connection.remember(self.requests)
+            self._track()
         then, self.then = self.then, None  # invariant 2: the deadline may come between two steps
         if then is not None and self.encoded is None:
             replies = [then(reply) for reply in replies]
@@ -256,6 +256,11 @@ class Slot:
         """Answer the only request with an array that comes in parts."""
         self._keep((yield from encode_parts(parts, self.protocol)))
 
+    def _track(self) -> None:
+        """Remember the keys that were read; only once, because later scripts may be another client's."""
+        self.is_tracked = False
+        self.connection.remember(self.requests)
+
     def _keep(self, written: list[bytes]) -> None:
         """Fill the slot with these pieces, unless it has been filled."""
         if self.encoded is None:
@@ -269,6 +274,7 @@ class Slot:
             worded, protocol = self.connection.worded, self.protocol
             replies = [worded(error, request) for request in self.requests]
             if self.then is not None:
+                self.is_tracked = False  # the client gets nothing to cache
                 self.fill(replies)
                 return
             self.encoded = b"".join([encode_reply(one, protocol) for one in replies])
@@ -345,7 +351,7 @@ class ReadSlot(Slot):
         """The answer is certain from now on, though its bytes are not written yet."""
         self.is_settled, self.is_ready = True, False
         if self.is_tracked:
-            self.connection.remember(self.requests)
+            self._track()
 
     def cut(self, count: int, now: Micros) -> None:
         """Keep the first requests, which are being done, and leave the rest for later.

@@ -2,7 +2,8 @@
 
 import pytest
 
-from leto.resp import Push
+from leto.resp import Push, encode_request
+from leto.steps import ELEMENTS_AT_ONCE
 
 
 def told(keys):
@@ -84,3 +85,47 @@ def test_a_client_that_waits_is_told_at_once(world):
     other.ask("SET a 1")
 
     assert [told((b"a",))] == client.received()
+
+
+READ = "return(redis.call('GET',KEYS[1])) 1"
+
+
+@pytest.mark.parametrize(
+    "options,commands,keys",
+    [
+        ("", [f"EVAL {READ} a", f"EVAL {READ} b"], [b"a", b"b"]),
+        ("", [f"EVAL_RO {READ} a", f"EVAL_RO {READ} b"], [b"a", b"b"]),
+        ("", ["EVAL return(1) 1 a", f"EVAL {READ} b"], [b"b"]),
+        ("", ["MULTI", f"EVAL {READ} a", f"EVAL {READ} b", "EXEC"], [b"a", b"b"]),
+        ("", ["MULTI", f"EVAL_RO {READ} a", f"EVAL_RO {READ} b", "EXEC"], [b"a", b"b"]),
+        (" OPTIN", ["CLIENT CACHING YES", f"EVAL {READ} a", f"EVAL {READ} b"], [b"a"]),
+        (" OPTOUT", ["CLIENT CACHING NO", f"EVAL {READ} a", f"EVAL {READ} b"], [b"b"]),
+    ],
+)
+def test_each_script_of_a_pipeline_is_tracked(world, options, commands, keys):
+    machine = world.founded()
+    client = world.client(machine)
+    client.send("HELLO 3", f"CLIENT TRACKING ON{options}")
+    client.send(*commands)
+    client.received()
+
+    world.client(machine).ask("MSET a 1 b 1")
+
+    assert [told((key,)) for key in keys] == client.received()
+
+
+def test_a_change_during_a_long_read_only_transaction_is_told_after_its_reply(world):
+    machine = world.founded()
+    client, other = world.client(machine), world.client(machine)
+    other.ask("RPUSH list" + " x" * 20 * ELEMENTS_AT_ONCE)
+    client.send("HELLO 3", "CLIENT TRACKING ON", "MULTI", "GET a", "SORT_RO list ALPHA")
+    client.received()
+    connection = machine.node.status.clients.connected[client.connection]
+    client.end.other.receive(encode_request([b"EXEC"]))
+    world.step_until(lambda: connection.owed and connection.owed[0].is_settled)
+
+    other.send("SET a 1")
+
+    reply, *pushed = client.received()
+    assert reply[0] is None
+    assert [told((b"a",))] == pushed
