@@ -623,7 +623,8 @@ class Router(Commands):
     def _write_run(
         self, connection: ClientConnection, run: list[Request], *, may_grow: bool
     ) -> None:
-        if len(run[0]) > ELEMENTS_AT_ONCE:
+        # Runs were cut by the length of the bare command, so only that tells a long write.
+        if len(run[0]) > ELEMENTS_AT_ONCE and len(command_in(run[0])) > ELEMENTS_AT_ONCE:
             self._long_writes.add(connection, self._slot_for(connection, run), may_grow=may_grow)
             return
         body = connection.encoded(run)
