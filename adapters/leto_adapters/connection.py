@@ -4,6 +4,9 @@ Responsible for translating asyncio's callbacks into facts. The order in which f
 handled is the runtime's business, and what the bytes mean is `leto.server`'s.
 asyncio and uvloop set TCP_NODELAY themselves. uvloop starts to read once a connection was
 announced, even one that was paused at its announcement; it can be paused from its first bytes.
+
+A transport raises if it is used after its end, which can come before `connection_lost`. So orders
+for a connection that is not open are ignored, and an error while sending aborts the connection.
 """
 
 import asyncio
@@ -60,6 +63,7 @@ class Connection(asyncio.Protocol):
 
     __slots__ = (
         "_has_input_ended",
+        "_is_lingering",
         "_is_paused",
         "_keepalive_s",
         "_later",
@@ -87,8 +91,13 @@ class Connection(asyncio.Protocol):
         self._keepalive_s = keepalive_s
         self._of_client = of_client
         self._has_input_ended = False
+        self._is_lingering = False
         self._is_paused = False  # by the server
         self._later: deque[memoryview] = deque()  # the parts of long output that wait
+
+    @property
+    def _is_open(self) -> bool:
+        return not (self._is_lingering or self.transport.is_closing())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Open for business; the runtime says which fact that is."""
@@ -96,12 +105,13 @@ class Connection(asyncio.Protocol):
         # Whatever stays in asyncio's buffer at all is told to the server, which keeps the limits.
         self.transport.set_write_buffer_limits(high=0)
         opened: socket.socket = transport.get_extra_info("socket")
-        _keep_alive(opened, self._keepalive_s)
+        with suppress(OSError):  # the other side is gone, and the transport will report that
+            _keep_alive(opened, self._keepalive_s)
         self._opened(self, self._end("sockname"), self._end("peername"))
 
     def data_received(self, data: bytes) -> None:
         """Pass on what arrived; behind a large piece others have their turn, and the server its say."""
-        if len(data) >= LARGE_PIECE_BYTES:
+        if len(data) >= LARGE_PIECE_BYTES and self._is_open:
             self.transport.pause_reading()
             asyncio.get_running_loop().call_soon(self._read_on)
         self._tell(BytesReceived(self.id, data))
@@ -127,13 +137,15 @@ class Connection(asyncio.Protocol):
 
     def hold_back(self) -> None:
         """Let the last output leave together with the end: some clients use a connection again at once."""
-        opened: socket.socket = self.transport.get_extra_info("socket")
-        if _CORK is not None:
+        if _CORK is not None and self._is_open:
+            opened: socket.socket = self.transport.get_extra_info("socket")
             with suppress(OSError):  # the client is gone
                 opened.setsockopt(socket.IPPROTO_TCP, _CORK, 1)
 
     def transmit(self, data: bytes) -> None:
         """Send; tell what could not leave at once."""
+        if not self._is_open:
+            return
         if self._later or len(data) > LARGE_OUTPUT_BYTES:
             is_first = not self._later
             for at in range(0, len(data), LARGE_OUTPUT_BYTES):
@@ -141,7 +153,7 @@ class Connection(asyncio.Protocol):
             if is_first:
                 self._send_on()
         else:
-            self.transport.write(data)
+            self._write(data)
         unsent_bytes = self.transport.get_write_buffer_size()
         if self._later:
             unsent_bytes += sum(map(len, self._later))
@@ -151,7 +163,7 @@ class Connection(asyncio.Protocol):
     def perform(self, order: ConnectionOrder) -> None:
         """Do what else the server wants of this connection."""
         match order:
-            case PauseReading() if not self.transport.is_closing():
+            case PauseReading() if self._is_open:
                 self._is_paused = True
                 self.transport.pause_reading()
             case ResumeReading():
@@ -172,7 +184,10 @@ class Connection(asyncio.Protocol):
 
     def linger(self) -> None:
         """End it behind what waits to be sent, and so that a client that still sends can read it."""
+        if self._is_lingering:
+            return
         self._send_all()
+        self._is_lingering = True
         transport = self.transport
         if self._has_input_ended or transport.is_closing():
             transport.close()
@@ -182,9 +197,9 @@ class Connection(asyncio.Protocol):
     def _send_on(self) -> None:
         """Send the next part of long output, if the last one has left."""
         transport = self.transport
-        if not self._later or transport.is_closing() or transport.get_write_buffer_size():
+        if not self._later or not self._is_open or transport.get_write_buffer_size():
             return
-        transport.write(self._later.popleft())
+        self._write(self._later.popleft())
         if transport.get_write_buffer_size():
             return  # `resume_writing` is called when that has left
         if self._later:
@@ -195,11 +210,18 @@ class Connection(asyncio.Protocol):
     def _send_all(self) -> None:
         """Have the transport send all that waits: it ends behind that."""
         for part in self._later:
-            self.transport.write(part)
+            if self._is_open:  # each write may find that the other side is gone
+                self._write(part)
         self._later.clear()
 
+    def _write(self, data: bytes | memoryview) -> None:
+        try:
+            self.transport.write(data)
+        except OSError:
+            self.transport.abort()
+
     def _read_on(self) -> None:
-        if not self._is_paused and not self.transport.is_closing():
+        if not self._is_paused and self._is_open:
             self.transport.resume_reading()
 
     def _end(self, which: str) -> str:

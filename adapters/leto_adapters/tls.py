@@ -235,7 +235,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         return ConnectionError(f"TLS: {self._failure}") if self._failure else exc
 
     def _flush(self) -> None:
-        if self._outgoing.pending:
+        if self._outgoing.pending and not self._socket.is_closing():
             self._socket.write(self._outgoing.read())
 
 

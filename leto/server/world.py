@@ -9,6 +9,7 @@ The contract of a world:
     2. `now` is monotonic microseconds; `unix_ms` is the wall clock, for stamps only.
     3. Bytes of one connection arrive in order, cut anywhere; a connection that
        ends, ends with one `ConnectionClosed`, after which its id is never reused.
+       The world ignores orders for a connection that has ended, even before it has told so.
     4. Disk jobs are performed in the order given, each job's steps in order, and
        each job ends with one `DiskJobDone` or `DiskJobFailed`. After a failure the
        world performs no later job. Only what a `SyncFile` or `SyncDirectory` step

@@ -704,3 +704,42 @@ async def test_disk_jobs_are_performed_and_answered(tmp_path):
     assert [DiskJobDone(1), DiskJobDone(2, (b"cd",)), DiskJobFailed(3, reason)] == script.facts[
         1:-1
     ]
+
+
+@pytest.mark.parametrize("abort", [False, True])
+async def test_orders_for_a_closed_connection_are_ignored(tmp_path, abort):
+    def answer(fact):
+        if not isinstance(fact, BytesReceived):
+            return []
+        closed = fact.connection
+        return [
+            Close(closed, abort),
+            Transmit(closed, b"late"),
+            Transmit(closed, bytes(2 * LARGE_OUTPUT_BYTES), is_last=True),
+            ResumeReading(closed),
+            PauseReading(closed),
+            Close(closed),
+        ]
+
+    async with running(Script(answer), tmp_path) as node, node.client() as (reader, writer):
+        writer.write(b"hello")
+        with contextlib.suppress(ConnectionResetError):
+            assert b"" == await reader.read(-1)
+
+    assert BYE == await node.ended
+
+
+async def test_an_error_while_sending_ends_only_that_connection(tmp_path, monkeypatch):
+    def fail(_size):
+        raise OSError("the record cannot be encrypted")
+
+    def connection_made(self, transport, made=Connection.connection_made):
+        made(self, Watched(transport, fail))
+
+    monkeypatch.setattr(Connection, "connection_made", connection_made)
+    async with running(Script(echo), tmp_path) as node, node.client() as (reader, writer):
+        writer.write(b"hello")
+        with contextlib.suppress(ConnectionResetError):
+            assert b"" == await reader.read(-1)
+
+    assert BYE == await node.ended

@@ -9,6 +9,7 @@ Invariants:
        except with LOCAL.
     2. A piece is made a moment after the request for it, so that other clients are served in between.
     3. The copy is deleted when the client disconnects, or does not ask for a piece for a minute.
+    4. Requests that follow SYNC wait until the dump has ended, so no reply is sent inside it.
 """
 
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ from typing import Final
 from leto.kv.errors import wrong_arity
 from leto.kv.groups.slots import written
 from leto.raft.actions import Readable
-from leto.resp import ErrorReply, MapReply, Request
+from leto.resp import ErrorReply, MapReply, Reply, Request
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.connections import ClientConnection
 from leto.server.clients.session import Backup
@@ -70,6 +71,13 @@ class Backups:
             else:
                 self._describe(node, slot)
 
+        def resume(failure: Reply) -> Reply:
+            connection.go_on_serving()
+            return failure
+
+        if words == [b"SYNC"]:
+            connection.stop_serving()
+            slot.then = resume  # not called for the dump, which is not a reply
         match words:
             case [b"SYNC"] | [_, _, b"BEGIN"] | [_, _, b"BEGIN", b"RDB"]:
                 node.replica.request_read(
@@ -129,6 +137,7 @@ class Backups:
                 connection.push(mark if piece is None else piece)
                 if piece is None:
                     connection.backup = None
+                    connection.go_on_serving()
                     return
             self._timers.call_in(limits.snapshot_chunk_interval_us, go_on)
 

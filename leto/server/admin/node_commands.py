@@ -61,7 +61,8 @@ command(
     "SYNC",
     "admin noscript no_async_loading no_multi; 1.0.0",
     "Send a dump of all data",
-    differs="Sends a copy of the data, but no later changes.",
+    differs="Sends a copy of the data, but no later changes. The connection's next commands wait"
+    " until the copy has been sent.",
 )
 command(
     "PSYNC replicationid offset",

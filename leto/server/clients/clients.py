@@ -44,7 +44,7 @@ class Clients(ConnectionOwner):
     ) -> None:
         self.timers = host.timers
         self._turn = host.turn
-        self._switchboard = host.switchboard
+        self.switchboard = host.switchboard
         self._limits = host.settings.limits
         self._adjustable = adjustable
         # The persona of new clients.
@@ -154,9 +154,9 @@ class Clients(ConnectionOwner):
     def hang_up(self, connection: ClientConnection, reason: str | None) -> None:
         if reason is not None:
             self._turn.warn("client dropped", client=connection.remote, reason=reason)
-            connection.abandon()
+        connection.abandon()
         self.forget(connection)
-        self._switchboard.close(connection.id, abort=reason is not None)
+        self.switchboard.close(connection.id, abort=reason is not None)
 
     def holds(self, connection: ClientConnection, size_bytes: int) -> None:
         """Note how many bytes are held for a client. If all clients have too many, refuse the newest large request."""
@@ -209,7 +209,7 @@ class Clients(ConnectionOwner):
         idle_us = self._adjustable.idle_client_s * 1_000_000
         for connection in list(self.connected.values()) if idle_us else ():
             waits = connection.owed or connection.subscriptions or connection.is_monitoring
-            if connection.idle_us > idle_us and not waits:
+            if connection.idle_us > idle_us and connection.is_serving and not waits:
                 self.hang_up(connection, None)
         if self.connected:
             self.mind_the_idle()

@@ -33,13 +33,13 @@ from leto.server.clients.reply_filter import ReplyFilter, ReplyMode, Unasked
 from leto.server.clients.session import Backup, Guard, Identity, Kind, Queue, Tracked
 from leto.server.clients.statistics import Statistics
 from leto.server.host.secret import Challenge
-from leto.server.host.switchboard import Endpoint
+from leto.server.host.switchboard import Endpoint, Switchboard
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.slots import PART_BYTES, BlockedSlot, ReadSlot, Requester, Slot, WriteSlot
 from leto.server.settings import Limits
-from leto.server.world import ConnectionAccepted, PauseReading, ResumeReading, Transmit
+from leto.server.world import ConnectionAccepted
 
 UNREAD_MESSAGES_BYTES_MAX: Final = 32 * 1024 * 1024  # Redis's, for clients that subscribe
 
@@ -54,6 +54,7 @@ class ConnectionOwner(Protocol):
     """Serves the connections of a node."""
 
     timers: Timers
+    switchboard: Switchboard
     statistics: Statistics
     touched: list["ClientConnection"]  # these are flushed before the end of the turn
 
@@ -142,6 +143,7 @@ class ClientConnection(Requester, Endpoint):
         self.last_words: Request = ()  # the first two words of the last request
         self._since = self._heard_at = turn.now
         self._owner = owner
+        self._switchboard = owner.switchboard
         self._turn = turn
         self._limits = limits
         self._figures = owner.statistics.figures
@@ -401,7 +403,6 @@ class ClientConnection(Requester, Endpoint):
 
     def end(self) -> None:
         """Drop all replies, and close."""
-        self.abandon()
         self._owner.hang_up(self, None)
 
     def flush(self) -> None:
@@ -525,7 +526,7 @@ class ClientConnection(Requester, Endpoint):
             self._figures.sent_count += 1
             self._figures.sent_bytes += due_bytes
             is_last = self.is_leaving and not owed
-            self._turn.order(Transmit(self.id, b"".join(due), is_last))
+            self._switchboard.transmit(self.id, b"".join(due), is_last=is_last)
 
     def _do(self, slot: Slot, due_bytes: int) -> bool:
         """Do reads whose turn has come, as far as there is room for their replies."""
@@ -607,14 +608,14 @@ class ClientConnection(Requester, Endpoint):
         elif self._is_full():
             if not self._is_paused:
                 self._is_paused = True
-                self._turn.order(PauseReading(self.id))
+                self._switchboard.pause_reading(self.id)
         elif self._is_paused and (
             self.unsent_bytes * 2 <= self._limits.output_soft_bytes
             and self.unanswered * 2 <= self._limits.pipeline_commands_max
             and (not self.owed or self._owed_bytes * 2 <= self._limits.pipeline_bytes_max)
         ):
             self._is_paused = False
-            self._turn.order(ResumeReading(self.id))
+            self._switchboard.resume_reading(self.id)
 
 
 Answer: TypeAlias = Callable[[ClientConnection, Request], Reply]

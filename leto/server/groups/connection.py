@@ -18,7 +18,7 @@ from leto.server.host.host import Host
 from leto.server.host.secret import Introduction
 from leto.server.host.switchboard import Endpoint
 from leto.server.host.timers import Alarm
-from leto.server.world import ConnectionDialled, ConnectionId, Transmit
+from leto.server.world import ConnectionDialled, ConnectionId
 
 ANY_GROUP: Final = 0
 """In place of a group's id: an operator has given the address."""
@@ -139,7 +139,7 @@ class GroupConnection(Endpoint):
     def _send(self, requests: Sequence[Request], answered: Answered) -> None:
         assert self._connection is not None, "the dial has succeeded"
         self._sent.append(_Question(requests, answered, []))
-        self._host.turn.order(Transmit(self._connection, encode_requests(list(requests))))
+        self._host.switchboard.transmit(self._connection, encode_requests(list(requests)))
 
     # --- calls of the switchboard: see `Endpoint` -----------------------------------------
 

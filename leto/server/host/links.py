@@ -38,7 +38,6 @@ from leto.server.world import (
     ConnectionDialled,
     ConnectionId,
     DialFailed,
-    Transmit,
 )
 from leto.wire import (
     NO_NODE,
@@ -243,7 +242,7 @@ class Links(LinkOwner):
             for data in join_short(link.outgoing):
                 if link.unsent_bytes:
                     link.unsent_bytes += len(data)
-                self.turn.order(Transmit(link.connection, data))
+                self._switchboard.transmit(link.connection, data)
             link.outgoing.clear()
         self.outgoing.clear()
         self._encoded = None, b""

@@ -6,6 +6,8 @@ the questions of a joining node to a member. The switchboard does not know what 
 Invariants:
     1. A connection has an endpoint from its first fact until one of the two sides has closed the connection.
        Facts that arrive later are dropped.
+    2. Every order for a connection goes through the switchboard, which drops it if the connection
+       is closed. So timers and late replies need not check whether their connection is still open.
 """
 
 from collections.abc import Callable
@@ -21,7 +23,10 @@ from leto.server.world import (
     Dial,
     DialFailed,
     DialId,
+    PauseReading,
     Port,
+    ResumeReading,
+    Transmit,
 )
 
 
@@ -53,7 +58,8 @@ class Switchboard:
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
-        self._endpoints: dict[ConnectionId, Endpoint] = {}
+        # The open connections. None while the endpoint is being created: it may send already.
+        self._endpoints: dict[ConnectionId, Endpoint | None] = {}
         self._callers: dict[DialId, tuple[Dialled, Undialled]] = {}
         self._acceptors: dict[Port, Callable[[ConnectionAccepted], Endpoint]] = {}
         self._dials = 0
@@ -74,9 +80,25 @@ class Switchboard:
         """Close the connection as soon as it is open."""
         self._callers.pop(dial, None)
 
+    def transmit(self, connection: ConnectionId, data: bytes, *, is_last: bool = False) -> None:
+        """Send bytes, unless the connection is closed."""
+        if connection in self._endpoints:
+            self._turn.order(Transmit(connection, data, is_last))
+
+    def pause_reading(self, connection: ConnectionId) -> None:
+        """Stop reading from the connection, unless it is closed."""
+        if connection in self._endpoints:
+            self._turn.order(PauseReading(connection))
+
+    def resume_reading(self, connection: ConnectionId) -> None:
+        """Read from the connection again, unless it is closed."""
+        if connection in self._endpoints:
+            self._turn.order(ResumeReading(connection))
+
     def close(self, connection: ConnectionId, *, abort: bool = False) -> None:
         """End a connection from this side."""
-        if self._endpoints.pop(connection, None) is not None:
+        if connection in self._endpoints:
+            del self._endpoints[connection]
             self._turn.order(Close(connection, abort))
 
     def accepted(self, fact: ConnectionAccepted) -> None:
@@ -85,7 +107,7 @@ class Switchboard:
         if acceptor is None:
             self._turn.order(Close(fact.connection, abort=True))
         else:
-            self._endpoints[fact.connection] = acceptor(fact)
+            self._attach(fact.connection, lambda: acceptor(fact))
 
     def dialled(self, fact: ConnectionDialled) -> None:
         """A dial succeeded."""
@@ -94,7 +116,13 @@ class Switchboard:
             self._turn.order(Close(fact.connection, abort=True))
         else:
             dialled, _ = caller
-            self._endpoints[fact.connection] = dialled(fact)
+            self._attach(fact.connection, lambda: dialled(fact))
+
+    def _attach(self, connection: ConnectionId, create: Callable[[], Endpoint]) -> None:
+        self._endpoints[connection] = None
+        endpoint = create()
+        if connection in self._endpoints:  # the new endpoint may have closed it
+            self._endpoints[connection] = endpoint
 
     def dial_failed(self, fact: DialFailed) -> None:
         """A dial failed."""

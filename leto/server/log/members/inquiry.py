@@ -15,7 +15,7 @@ from leto.server.host.identity import Identity
 from leto.server.host.secret import Introduction
 from leto.server.host.switchboard import Endpoint
 from leto.server.host.timers import Alarm
-from leto.server.world import ConnectionDialled, ConnectionId, Transmit
+from leto.server.world import ConnectionDialled, ConnectionId
 from leto.wire import FRAME_MARK, NO_CLUSTER, ClusterId
 
 REPLY_WITHIN_US: Final = 6_000_000  # the leader answers within four seconds
@@ -55,7 +55,7 @@ class Inquiry:
     def ask(self, *arguments: bytes) -> None:
         """Send the next question."""
         assert self._connection is not None, "there is a connection to ask on"
-        self._host.turn.order(Transmit(self._connection, encode_request(arguments)))
+        self._host.switchboard.transmit(self._connection, encode_request(arguments))
         self._alarm.set_in(self._reply_within_us)
 
     def end(self) -> None:

@@ -1,5 +1,9 @@
 """RAFT BACKUP: all data of a node, while it serves."""
 
+from types import SimpleNamespace
+
+import pytest
+
 from leto.kv import KeyValueMachine
 from leto.resp import ErrorReply, encode_request
 from leto.server.admin.backups import IDLE_US_MAX
@@ -83,3 +87,40 @@ def test_a_write_that_takes_several_turns_is_in_it_as_a_whole(world, connection)
 
     assert len(client.received()) == 1
     assert len(pairs) // 2 == len(keys_in(fetch(client)))
+
+
+def raw_client(world, machine):
+    """Return a client, and the bytes that it receives."""
+    client, received = world.client(machine), bytearray()
+    client.parser = SimpleNamespace(feed=received.extend)
+    return client, received
+
+
+@pytest.mark.parametrize("command,reply", [("QUIT", b"+OK\r\n"), ("PING", b"+PONG\r\n")])
+def test_a_command_after_sync_is_answered_after_the_whole_dump(world, connection, command, reply):
+    (machine,) = world.machines
+    for number in range(3):
+        world.client(machine).ask(f"SET key{number} {'x' * 100_000}")
+    client, received = raw_client(world, machine)
+
+    client.send("SYNC", command)
+    world.run(1_000)
+
+    header, _, rest = bytes(received).partition(b"\r\n")
+    assert rest.startswith(b"REDIS")
+    assert rest.endswith(header.removeprefix(b"$EOF:") + reply)
+    assert (command == "QUIT") == client.is_closed
+
+
+def test_commands_after_a_failed_sync_are_answered(world):
+    leader, *followers = world.cluster()
+    client = world.client(leader)
+    for follower in followers:
+        follower.is_frozen = True
+
+    client.send("SYNC", "PING")
+    world.run(20_000)
+
+    failure, pong = client.received()
+    assert isinstance(failure, ErrorReply)
+    assert "PONG" == pong.text

@@ -2,6 +2,8 @@
 
 from unittest.mock import Mock
 
+import pytest
+
 from leto.server.host.switchboard import Switchboard
 from leto.server.host.turn import Turn
 from leto.server.world import (
@@ -13,6 +15,7 @@ from leto.server.world import (
     DialFailed,
     DialId,
     Port,
+    Transmit,
 )
 
 ONE = ConnectionId(1)
@@ -42,3 +45,40 @@ def test_the_answer_to_an_unknown_dial_is_closed():
     board.dial_failed(DialFailed(DialId(9), "no", refused=True))
 
     assert [Close(ONE, abort=True)] == turn.take()
+
+
+@pytest.mark.parametrize(
+    "end",
+    [lambda board: board.close(ONE), lambda board: board.closed(ConnectionClosed(ONE, "gone"))],
+)
+def test_orders_for_a_closed_connection_are_dropped(end):
+    turn = Turn()
+    board = Switchboard(turn)
+    board.listen(Port.CLIENT, lambda _: Mock())
+    board.accepted(ConnectionAccepted(ONE, Port.CLIENT, "here:1", "there:2"))
+    end(board)
+    turn.take()
+
+    board.transmit(ONE, b"late")
+    board.pause_reading(ONE)
+    board.resume_reading(ONE)
+    board.close(ONE)
+
+    assert [] == turn.take()
+
+
+def test_an_endpoint_may_send_and_close_while_it_is_created():
+    turn, endpoint = Turn(), Mock()
+    board = Switchboard(turn)
+
+    def reject(_fact):
+        board.transmit(ONE, b"no")
+        board.close(ONE)
+        return endpoint
+
+    board.listen(Port.CLIENT, reject)
+    board.accepted(ConnectionAccepted(ONE, Port.CLIENT, "here:1", "there:2"))
+    board.received(ONE, b"x")
+
+    assert [Transmit(ONE, b"no"), Close(ONE)] == turn.take()
+    assert [] == endpoint.method_calls
