@@ -41,7 +41,7 @@ from leto_sim.screen import (
 )
 from leto_sim.trace import Halted
 from leto_sim.view.recording import Recording
-from leto_sim.workloads import Propose, Seen, asked
+from leto_sim.workloads import CommandWorkload, Propose, Seen, asked
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, duration, noticing_standstill
 
@@ -411,8 +411,21 @@ class WorkloadRun(Run):
         self.compare_contents()
         self._come_to_rest()
         self._invariants.look_at_last()
-        for part in histories(self.history, self._world.panel.forcings.all):
-            self.parts.workload.judge(part)
+        forcings = self._world.panel.forcings.all
+        for part, until in zip(histories(self.history, forcings), [*forcings, None], strict=True):
+            self.parts.workload.judge(self._with_positions(part, until))
+
+    def _with_positions(self, history: Sequence[Seen], until: Forcing | None) -> Sequence[Seen]:
+        workload = self.parts.workload
+        if not isinstance(workload, CommandWorkload) or workload.model is None:
+            return history
+        entries = self._world.panel.safety.commands(until)
+        log = (command for data in entries for command in self._commands_in(data))
+        return workload.with_positions(history, log)
+
+    def _commands_in(self, data: bytes) -> Sequence[bytes]:
+        """Return the workload's commands in the data of a log entry."""
+        return (data,)
 
 
 def histories(seen: Sequence[Seen], forcings: Sequence[Forcing]) -> Iterator[Sequence[Seen]]:

@@ -16,17 +16,20 @@ from leto.raft.types import Index
 from leto_sim.habits import Habits
 from leto_sim.lincheck import RegisterDialect
 from leto_sim.lincheck.history import Json, Wording, write_history
+from leto_sim.lincheck.known_order import InKnownOrder
 from leto_sim.lincheck.model import CommandT, Model, Operation, ResultT, Verdict
 from leto_sim.lincheck.register import Read, Register, RegisterOperation, WriteValue
-from leto_sim.lincheck.search import check_history
-from leto_sim.lincheck.witness import describe_operation, find_witness, timeline
+from leto_sim.lincheck.search import DEFAULT_STEP_BUDGET, Search, check_history
+from leto_sim.lincheck.witness import Witness, describe_operation, find_witness, timeline
 from leto_sim.result import Evidence, PropertyViolated
 
 LINEARIZABILITY: Final = "linearizability"
+VERDICT: Final = "the linearizability search reaches a verdict"
 EXACTLY_ONCE: Final = "a command of a session is performed exactly once"  # each level looks itself
 NUMBER_BYTES = 8
 _SHOWN_MAX = 48
 _ROWS_MAX: Final = 9  # of what shows a violation: with the rest, one screen
+_OTHER_ORDER_STEPS: Final = 100_000  # for a history that the log's order does not explain
 _WRITE_BYTES = 8
 _VALUES = 1 << 48  # of a register
 _FINGERPRINT_BYTES = 4
@@ -92,6 +95,8 @@ class Seen:
     result: object = None
     client: str = ""
     index: Index | None = None  # of its entry, or as of which it was read; None if not told
+    # For a `CommandWorkload`: which of the committed commands it is, even if it got no answer.
+    position: int | None = None
 
 
 class Workload(Protocol):
@@ -211,7 +216,8 @@ class CommandWorkload(Workload):
         commands: commands to choose from, or a function that draws one.
         query: draws a question, which is asked instead of a command in the scenario's
             share of reads; without it, clients ask none.
-        model: what the answers must mean; the history is linearizable by it.
+        model: what the answers must mean; the history is linearizable by it. A run also fails
+            if the search for an order gives up.
     """
 
     header_bytes = NUMBER_BYTES
@@ -237,9 +243,25 @@ class CommandWorkload(Workload):
         return number.to_bytes(NUMBER_BYTES, "big") + request.command
 
     def judge(self, history: Sequence[Seen]) -> None:
-        if self.model is not None:
-            operations = [_as_operation(seen) for seen in asked(history)]
-            check_order(operations, self.model, RequestWording())
+        if self.model is None:
+            return
+        by_key: dict[Hashable, list[Seen]] = {}
+        for seen in asked(history):
+            by_key.setdefault(seen.request.key, []).append(seen)
+        for part in by_key.values():
+            _check_commands_and_queries(part, self.model)
+
+    def with_positions(self, history: Sequence[Seen], log: Iterable[bytes]) -> Sequence[Seen]:
+        """Return the history with each command's position in `log`, the committed commands."""
+        positions: dict[bytes, int] = {}
+        for position, data in enumerate(log):
+            positions.setdefault(data, position)
+        return [
+            attrs.evolve(seen, position=positions.get(self.encode(seen.request, seen.number)))
+            if isinstance(seen.request, Propose) and seen.number is not None
+            else seen
+            for seen in history
+        ]
 
     def _command(self, rng: Random) -> bytes:
         return self.commands(rng) if callable(self.commands) else rng.choice(self.commands)
@@ -267,31 +289,100 @@ def asked(history: Sequence[Seen]) -> Sequence[Seen]:
     return [seen for seen in history if seen.number is not None]
 
 
+def _check_commands_and_queries(history: Sequence[Seen], model: Model[Request, object]) -> None:
+    """Judge the history of one key: by the order of the log first, which takes linear time."""
+    operations = [_as_operation(seen) for seen in history]
+    answered = [seen for seen in history if seen.returned is not None]
+    if any(isinstance(seen.request, Propose) and seen.position is None for seen in answered):
+        check_order(operations, model, RequestWording())  # the log is not known
+        return
+    positions = [(seen.position, n) for n, seen in enumerate(history) if seen.position is not None]
+    commands = [operations[number] for _, number in sorted(positions)]
+    reads = [one for one in operations if _is_query(one) and one.returned is not None]
+    search = Search(InKnownOrder(model, commands, _is_query), [*commands, *reads])
+    verdict = Verdict.UNKNOWN
+    while verdict is Verdict.UNKNOWN:  # no budget: this search does not backtrack
+        verdict = next(search.turns)
+    if verdict is Verdict.LINEARIZABLE:
+        return
+    if _finds_order(operations, model, RequestWording(), _OTHER_ORDER_STEPS):
+        return
+    what = (
+        f"the {len(operations)} operations on key {operations[0].key!r} contradict the model in"
+        f" the order of the log, and {_OTHER_ORDER_STEPS} steps of search found no other order"
+    )
+    raise PropertyViolated(
+        LINEARIZABILITY, what, evidence=lambda: _where_order_ends(search, commands, reads)
+    )
+
+
+def _is_query(operation: Operation[Request, object]) -> bool:
+    return isinstance(operation.command, Query)
+
+
+def _where_order_ends(
+    search: Search[Request, object],
+    commands: Sequence[Operation[Request, object]],
+    reads: Sequence[Operation[Request, object]],
+) -> Evidence:
+    """Show the last operations that the log's order explains, and the next command and query."""
+    placed = {id(one) for one in search.longest_order}
+    next_command = [one for one in commands if id(one) not in placed][:1]
+    late_reads = [one for one in reads if id(one) not in placed]
+    next_read = sorted(late_reads, key=lambda one: one.returned or 0)[:1]
+    explained = tuple(search.longest_order[2 - _ROWS_MAX :])
+    shown = (*explained, *next_command, *next_read)
+    witness = Witness(shown, explained, len(search.operations) - len(shown))
+    title = "the last operations that the order of the log explains, and what comes next:"
+    return _as_evidence(title, witness, RequestWording())
+
+
 def check_order(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
     wording: Wording[CommandT, ResultT],
 ) -> None:
-    """Raises `PropertyViolated` if no order explains what clients saw."""
-    finding = check_history(operations, model)
+    """Raise `PropertyViolated` unless an order is found that explains what clients saw."""
+    if not _finds_order(operations, model, wording, DEFAULT_STEP_BUDGET):
+        what = (
+            f"the search gave up after {DEFAULT_STEP_BUDGET} steps, so {len(operations)} operations"
+            " are not judged; use fewer clients or events, or more keys"
+        )
+        raise PropertyViolated(VERDICT, what)
+
+
+def _finds_order(
+    operations: Sequence[Operation[CommandT, ResultT]],
+    model: Model[CommandT, ResultT],
+    wording: Wording[CommandT, ResultT],
+    step_budget: int,
+) -> bool:
+    """Return whether an order is found within the budget; raise if there is certainly none."""
+    finding = check_history(operations, model, step_budget)
     if finding.verdict is not Verdict.ILLEGAL:
-        return
+        return finding.verdict is Verdict.LINEARIZABLE
 
     def evidence() -> Evidence:
         witness = find_witness(finding.operations, model)
         title = (
             f"{len(witness.operations)} of them show it; in front, the longest order that there is:"
         )
-        return Evidence(
-            lines=(title, *timeline(witness, wording, rows_max=_ROWS_MAX)),
-            operations=tuple(
-                (one.client, one.invoked, describe_operation(one, wording)[0])
-                for one in witness.operations
-            ),
-        )
+        return _as_evidence(title, witness, wording)
 
     what = f"the {len(finding.operations)} operations on key {finding.key!r} have no order"
     raise PropertyViolated(LINEARIZABILITY, what, evidence=evidence)
+
+
+def _as_evidence(
+    title: str, witness: Witness[CommandT, ResultT], wording: Wording[CommandT, ResultT]
+) -> Evidence:
+    return Evidence(
+        lines=(title, *timeline(witness, wording, rows_max=_ROWS_MAX)),
+        operations=tuple(
+            (one.client, one.invoked, describe_operation(one, wording)[0])
+            for one in witness.operations
+        ),
+    )
 
 
 class RequestWording:

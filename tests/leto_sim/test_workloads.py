@@ -5,7 +5,7 @@ from random import Random
 import attrs
 import pytest
 
-from leto_sim import check_machine
+from leto_sim import check_machine, simulate, workloads
 from leto_sim.habits import Habits
 from leto_sim.lincheck.model import IMPOSSIBLE, Model
 from leto_sim.lincheck.register import (
@@ -18,6 +18,7 @@ from leto_sim.lincheck.register import (
 from leto_sim.result import PropertyViolated
 from leto_sim.workloads import (
     LINEARIZABILITY,
+    VERDICT,
     CommandWorkload,
     Propose,
     Query,
@@ -147,3 +148,92 @@ def test_requests_and_results_are_shown_in_words():
     assert ("query 0", "5") == user.describe(seen(READ, 7, 8, 5))
     long, _ = user.describe(seen(Propose(b"x" * 100), 7, 8))
     assert (48, "…") == (len(long), long[-1])
+
+
+def test_a_history_that_the_search_gives_up_on_does_not_pass(monkeypatch):
+    monkeypatch.setattr(workloads, "DEFAULT_STEP_BUDGET", 1_000)
+    unanswered = [seen(Propose(b"a"), number, None) for number in range(30)]
+    history = [*unanswered, seen(Propose(b"a"), 40, 41, result=99)]
+
+    with pytest.raises(PropertyViolated, match=VERDICT):
+        CommandWorkload(commands=[b"a"], model=Counting()).judge(history)
+
+
+def test_an_order_other_than_that_of_the_log_is_accepted():
+    first = attrs.evolve(seen(Propose(b"a"), 1, 5, result=2), position=0)
+    second = attrs.evolve(seen(Propose(b"a"), 2, 6, result=1), position=1)
+
+    CommandWorkload(commands=[b"a"], model=Counting()).judge([first, second])
+
+
+def test_a_stale_query_fails_although_the_commands_are_in_order():
+    command = attrs.evolve(seen(Propose(b"take ann"), 1, 2, result=b"1"), position=0)
+    stale = seen(Query(lambda _: None), 3, 4, result=b"")
+
+    with pytest.raises(PropertyViolated, match=LINEARIZABILITY):
+        CommandWorkload(commands=[b"a"], model=LockModel()).judge([command, stale])
+
+
+class Lock:
+    """A lock that gives each holder the next fencing token."""
+
+    def __init__(self):
+        self.holder, self.token = b"", 0
+
+    def apply(self, command):
+        verb, who = command.split()
+        if verb == b"take" and not self.holder:
+            self.holder, self.token = who, self.token + 1
+            return b"%d" % self.token
+        if verb == b"free" and self.may_free(who):
+            self.holder = b""
+            return b"freed"
+        return b"no"
+
+    def may_free(self, who):
+        return who == self.holder
+
+    def snapshot(self):
+        return b"%b:%d" % (self.holder, self.token)
+
+    def restore(self, content):
+        self.holder, token = content.split(b":")
+        self.token = int(token)
+
+
+class LockThatAnyoneFrees(Lock):
+    def may_free(self, _who):
+        return bool(self.holder)
+
+
+class LockModel(Model):
+    def initial(self):
+        return Lock().snapshot()
+
+    def step(self, state, operation):
+        lock, request = Lock(), operation.command
+        lock.restore(state)
+        result = lock.holder if isinstance(request, Query) else lock.apply(request.command)
+        is_right = operation.returned is None or result == operation.result
+        return lock.snapshot() if is_right else IMPOSSIBLE
+
+
+LOCK_CLIENTS = CommandWorkload(
+    commands=[b"take ann", b"take bob", b"free ann", b"free bob"],
+    query=lambda _: Query(lambda lock: lock.holder),
+    model=LockModel(),
+)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_lock_that_anyone_can_free_fails(seed):
+    result = simulate(LockThatAnyoneFrees, seed=seed, nodes=3, events=1_500, workload=LOCK_CLIENTS)
+
+    assert LINEARIZABILITY == result.violation.property_name
+
+
+@pytest.mark.parametrize("level", ["node", "server"])
+def test_a_correct_lock_passes_by_the_order_of_the_log(level, monkeypatch):
+    monkeypatch.delattr(workloads, "check_history")
+
+    simulate(Lock, seed=1, level=level, events=1_500, workload=LOCK_CLIENTS).raise_if_violated()

@@ -10,7 +10,7 @@ import attrs
 
 from leto.machine import StateMachine
 from leto.raft.entries import Command, Entry
-from leto.raft.types import Index, NodeId
+from leto.raft.types import EntryId, Index, NodeId
 from leto_sim.checkers.observed import Observed, violated
 from leto_sim.result import PropertyViolated
 
@@ -43,6 +43,7 @@ class StateMachineSafety:
     def __init__(self, ledger: "Ledger") -> None:
         self._ledger = ledger
         self._applied: dict[Index, Entry] = {}  # as by the first node
+        self._applied_until: dict[EntryId, dict[Index, Entry]] = {}  # by the forced entry
         self._at: dict[NodeId, Index] = {}
         self._restored: dict[NodeId, Index] = {}  # up to where by a snapshot, in this life
         self._contents: dict[Index, tuple[bytes, str]] = {}  # and the first node that held it
@@ -62,6 +63,12 @@ class StateMachineSafety:
     def entry_at(self, index: Index) -> Entry | None:
         return self._applied.get(index)
 
+    def commands(self, until: "Forcing | None" = None) -> Sequence[bytes]:
+        """Return the data of the applied commands in order: now, or just before a forcing."""
+        applied = self._applied if until is None else self._applied_until[until.entry]
+        payloads = (applied[index].payload for index in sorted(applied))
+        return [payload.data for payload in payloads if isinstance(payload, Command)]
+
     def started(self, node: Observed, at: Index = 0) -> None:
         self._at[node.node_id] = self._restored[node.node_id] = at
 
@@ -71,6 +78,7 @@ class StateMachineSafety:
             self.compare_with(old._begin, old._command_at, old._contrast)
 
     def forced(self, forcing: "Forcing") -> None:
+        self._applied_until[forcing.entry] = self._applied
         self._applied = {i: e for i, e in self._applied.items() if not forcing.is_void(i)}
         self._contents = {i: c for i, c in self._contents.items() if not forcing.is_void(i)}
         if self._begin is not None and forcing.is_void(self._machine_at):

@@ -1,6 +1,6 @@
 """Runs whose clients are programs: with a user's state machine, or with a replicated object."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -16,6 +16,7 @@ from leto_sim.parts import Parts
 from leto_sim.run import WorkloadRun
 from leto_sim.scenario import changed
 from leto_sim.server_level.objects import Callers, FoldedObject
+from leto_sim.server_level.own_machine import commands_in
 from leto_sim.server_level.program_clients import Clientele, ProgramClient, fate_of_answer
 from leto_sim.server_level.run import ODD_ONE_OUT, ServerLevelRun
 from leto_sim.server_level.scenario import ServerScenario
@@ -78,6 +79,9 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     def _judge(self) -> None:
         super()._judge()
         self.cluster.promises.settle()
+
+    def _commands_in(self, data: bytes) -> Sequence[bytes]:
+        return commands_in(data)
 
     # --- requests by hand: calls of the program in whose process the server runs ------------
 

@@ -1,0 +1,52 @@
+"""A model that accepts commands only in one given order, such as that of the committed log.
+
+The search for any order is exponential in the number of concurrent operations, and an operation
+without an answer is concurrent with everything after it. When the order of the commands is known,
+only the reads are left to be placed, and the search never backtracks. An order that it finds is
+also an order for the plain model. If it finds none, another order may still exist.
+"""
+
+from collections.abc import Callable, Hashable, Sequence
+from typing import cast
+
+from leto_sim.lincheck.model import IMPOSSIBLE, CommandT, Impossible, Model, Operation, ResultT
+
+
+class InKnownOrder(Model[CommandT, ResultT]):
+    """The state is the number of commands that have taken effect, and the state of `model`.
+
+    Args:
+        model: what the operations mean.
+        commands: all operations on one key that took effect, except reads, in their order.
+        is_read: whether an operation is a read, which may come between any two commands.
+    """
+
+    def __init__(
+        self,
+        model: Model[CommandT, ResultT],
+        commands: Sequence[Operation[CommandT, ResultT]],
+        is_read: Callable[[Operation[CommandT, ResultT]], bool],
+    ) -> None:
+        self._model = model
+        self._commands = commands
+        self._is_read = is_read
+
+    def initial(self) -> Hashable:
+        return 0, self._model.initial()
+
+    def step(
+        self, state: Hashable, operation: Operation[CommandT, ResultT]
+    ) -> Hashable | Impossible:
+        count, before = cast("tuple[int, Hashable]", state)
+        if self._is_read(operation):
+            # A read that changes the model's state is left to the plain search.
+            return state if self._model.prepare(operation)(before) == before else IMPOSSIBLE
+        if count == len(self._commands) or self._commands[count] is not operation:
+            return IMPOSSIBLE
+        after = self._model.prepare(operation)(before)
+        if after is IMPOSSIBLE and operation.returned is None:
+            after = before  # a command without an answer need not have an effect
+        return IMPOSSIBLE if after is IMPOSSIBLE else (count + 1, after)
+
+    def may_change(self, operation: Operation[CommandT, ResultT]) -> bool:
+        return not self._is_read(operation)
