@@ -37,7 +37,7 @@ from leto.server.host.switchboard import Endpoint, Switchboard
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.slots import PART_BYTES, BlockedSlot, ReadSlot, Requester, Slot, WriteSlot
+from leto.server.log.slots import PART_BYTES, BlockedSlot, ReadSlot, Requester, Slot
 from leto.server.settings import Limits
 from leto.server.world import ConnectionAccepted
 
@@ -298,14 +298,13 @@ class ClientConnection(Requester, Endpoint):
         self.owed.append(slot)
         self.unanswered += len(slot.requests)
 
-    def reopen_reads(self) -> None:
-        """A refused write cannot do the reads that were in its batch. The next write takes them along instead."""
+    def reopen_reads(self, reads: Sequence[ReadSlot]) -> None:
+        """Let the next write take these reads along, in their order among the other open reads."""
+        opened = {*reads, *self.open_reads}
         self.open_reads.clear()
-        for slot in reversed(self.owed):
-            if isinstance(slot, WriteSlot) and slot.encoded is None:
-                return
-            if isinstance(slot, ReadSlot) and slot.encoded is None and not slot.is_settled:
-                self.open_reads.appendleft(slot)
+        for slot in self.owed:
+            if isinstance(slot, ReadSlot) and slot in opened and not slot.is_settled:
+                self.open_reads.append(slot)
 
     def encoded(self, requests: list[Request]) -> Body:
         """The requests as bytes for the log: usually the bytes that the client has sent."""

@@ -313,15 +313,23 @@ class Batches:
         self.waiting.unweighed_bytes = sum([batch.unweighed_bytes for batch in batches])
 
     def _release_reads(self) -> None:
-        """Remove reads from the batch if no write of their connection is under way any more."""
+        """Return reads to their connection if no later write of it is left in the waiting batch."""
         batch, self.waiting = self.waiting, Batch()
-        readers = {slot.connection: None for slot in batch.slots if isinstance(slot, ReadSlot)}
-        for reader in readers:
-            reader.reopen_reads()
-        opened = {id(read) for reader in readers for read in reader.open_reads}
-        for slot, body in zip(batch.slots, batch.bodies, strict=True):
-            if id(slot) not in opened:
+        # A blocking pop writes under another requester, which shares the connection's `open_reads`.
+        last_writes = {
+            id(slot.connection.open_reads): place
+            for place, slot in enumerate(batch.slots)
+            if isinstance(slot, WriteSlot)
+        }
+        released: dict[Requester, list[ReadSlot]] = {}
+        for place, (slot, body) in enumerate(zip(batch.slots, batch.bodies, strict=True)):
+            last_write = last_writes.get(id(slot.connection.open_reads), -1)
+            if isinstance(slot, ReadSlot) and place > last_write:
+                released.setdefault(slot.connection, []).append(slot)
+            else:
                 self.waiting.hold(slot, body)
+        for reader, reads in released.items():
+            reader.reopen_reads(reads)
 
     # --- unknown results -------------------------------------------------------------------
 

@@ -65,8 +65,8 @@ class Requester(typing.Protocol):
         """Translate an error into words that the client understands."""
         ...
 
-    def reopen_reads(self) -> None:
-        """Ask for the open reads again: the write whose batch had them was refused."""
+    def reopen_reads(self, reads: Sequence[ReadSlot]) -> None:
+        """Add these reads to `open_reads` again: the write that had taken them along was refused."""
         ...
 
     def has_failed(self, request: Request, error: ErrorReply) -> None:
@@ -106,7 +106,7 @@ class NoClient(Requester):
         """A program understands the log's words."""
         return error
 
-    def reopen_reads(self) -> None:
+    def reopen_reads(self, reads: Sequence[ReadSlot]) -> None:
         """No read of a program is in a write's batch."""
 
     def has_failed(self, request: Request, error: ErrorReply) -> None:
