@@ -37,7 +37,7 @@ from leto.server.host.switchboard import Endpoint, Switchboard
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.slots import PART_BYTES, BlockedSlot, ReadSlot, Requester, Slot
+from leto.server.log.slots import PART_BYTES, BlockedSlot, DeferredSlot, ReadSlot, Requester, Slot
 from leto.server.settings import Limits
 from leto.server.world import ConnectionAccepted
 
@@ -532,6 +532,8 @@ class ClientConnection(Requester, Endpoint):
         if not isinstance(slot, ReadSlot) or not slot.is_ready:
             if slot is self.waiter and self.waiter is not None:
                 self.waiter.have_turn()
+            elif isinstance(slot, DeferredSlot):
+                slot.have_turn()
             return slot.encoded is not None
         room_bytes = self._limits.output_soft_bytes - self.unsent_bytes
         room_bytes -= self._just_sent_bytes + due_bytes

@@ -178,7 +178,7 @@ class Router(Commands):
         # Only a run that may make the data larger is refused when a disk is full. The leader runs scripts before it
         # proposes them.
         grows = is_scripted = False
-        rest = iter(requests)
+        rest, is_cut_off = iter(requests), self._objections.is_cut_off
         for asked in rest:
             connection.is_sure, connection.doubted = connection.doubted is asked, None
             command, request = self._admit(connection, asked, is_early=is_early)
@@ -212,6 +212,7 @@ class Router(Commands):
                 and not command.is_blocking
                 and not has_dump
                 and len(request) <= ELEMENTS_AT_ONCE
+                and not is_cut_off  # a request that goes through the leader holds up later ones
             ):
                 asked_kind = self.kind_of(connection, command, request)
                 does_grow = asked_kind is Kind.WRITE and may_grow(request)

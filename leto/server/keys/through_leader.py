@@ -6,12 +6,14 @@ It refuses all other writes.
 Responsible for both sides: the node with the full disk, and the leader.
 
 Invariants:
-    1. The requests of one connection are served one after another, in their order.
+    1. The requests of one connection take effect in their order. A request is sent when all earlier
+       ones are answered, and later ones wait for its answer, because by then the disk may have
+       space again, and this node would serve them itself.
     2. The leader serves a request only if the other node has checked it by the users that the leader has.
 """
 
-from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeAlias
 
 from leto.kv.outcomes import has_script
@@ -22,7 +24,7 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import Log
 from leto.server.log.reads import Reads
-from leto.server.log.slots import NoClient, OrderSlot, ReadSlot, WriteSlot
+from leto.server.log.slots import DeferredSlot, NoClient, ReadSlot, WriteSlot
 
 ASKED_FOR: Final = b"ASKED FOR"
 """The first word of such a request. Clients cannot send it, because there is no such command."""
@@ -45,7 +47,6 @@ class ThroughLeader:
         self._reads = log.reads
         self._objections = log.objections
         self._deadlines = log.deadlines
-        self._waiting: dict[ClientConnection, deque[tuple[Request, OrderSlot]]] = {}
         self.ask_leader: Callable[[Request, Answer], None]  # given by `KeyDoor`; always answered
 
     # --- at the node whose disk is full ------------------------------------------------------
@@ -63,37 +64,37 @@ class ThroughLeader:
         )
 
     def ask(self, connection: ClientConnection, request: Request, *, is_write: bool) -> None:
-        """Pass a request on to the leader, after the earlier ones of this connection."""
-        late = errors.UNKNOWN if is_write else errors.NO_READ
-        slot = OrderSlot(connection, request, self._turn.now, late)
-        connection.is_ahead = True
-        connection.owe(slot)
-        self._deadlines.owe(slot)
+        """Send a request to the leader once the earlier ones of this connection are answered."""
         kind = _WRITE if is_write else _READ
         asked = (ASKED_FOR, kind, b"%d" % self._objections.fingerprint_of_users(), *request)
-        waiting = self._waiting.setdefault(connection, deque())
-        waiting.append((asked, slot))
-        if len(waiting) == 1:
-            self._send(connection, waiting)
 
-    def _send(
-        self, connection: ClientConnection, waiting: deque[tuple[Request, OrderSlot]]
-    ) -> None:
-        """Send the first request; the next one follows after its answer."""
-        request, slot = waiting[0]
+        def send() -> None:
+            slot.late = errors.UNKNOWN if is_write else errors.NO_READ
+            self.ask_leader(asked, answered)
 
         def answered(reply: Reply) -> None:
             # This node has not heard of the division, so it cannot pass the request on.
             slot.answer(_GROUP_UNKNOWN if self._passing.takes(connection, reply) else reply)
-            waiting.popleft()
-            while waiting and waiting[0][1].encoded is not None:
-                waiting.popleft()  # the deadline has answered it
-            if waiting:
-                self._send(connection, waiting)
-            else:
-                del self._waiting[connection]
 
-        self.ask_leader(request, answered)
+        unsent = errors.NOT_PROPOSED if is_write else errors.NO_READ
+        slot = DeferredSlot(connection, request, self._turn.now, unsent, send)
+        slot.then = partial(self._resume, connection, slot)
+        connection.is_ahead = True
+        connection.stop_serving()
+        connection.owe(slot)
+        connection.touch()
+        self._deadlines.owe(slot)
+
+    def _resume(self, connection: ClientConnection, slot: DeferredSlot, reply: Reply) -> Reply:
+        """Serve the connection's next requests if this is its last one for the leader."""
+        if not any(
+            isinstance(other, DeferredSlot) and other is not slot and other.is_open()
+            for other in reversed(connection.owed)
+        ):
+            connection.go_on_serving()
+            if reply == slot.late:  # the next requests have waited as long
+                self._deadlines.count_from(slot.since, connection)
+        return reply
 
     # --- at the leader -----------------------------------------------------------------------
 

@@ -401,3 +401,26 @@ class OrderSlot(Slot):
         if self.encoded is None:
             self.encoded = encoded
             self.connection.touch()
+
+
+class DeferredSlot(OrderSlot):
+    """A request that `start` begins only when all earlier requests of the client are answered."""
+
+    __slots__ = ("_start",)
+
+    def __init__(
+        self,
+        connection: Requester,
+        request: Request,
+        since: Micros,
+        late: ErrorReply,
+        start: Callable[[], None],
+    ) -> None:
+        super().__init__(connection, request, since, late)
+        self._start: Callable[[], None] | None = start
+
+    def have_turn(self) -> None:
+        """Begin the request, unless it has begun."""
+        start, self._start = self._start, None
+        if start is not None:
+            start()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto.resp import OK, Simple
+from leto.resp import OK, Simple, encode_requests
 from leto.server import WriteMode
 from leto.server.log import errors
 from leto.server.world import DiskRoomMeasured
@@ -78,3 +78,64 @@ def test_after_readonly_a_client_reads_nothing_older_than_it_has_seen(world, mac
 
     assert [OK, b"old"] == ask(world, world.client(follower), "READONLY", "GET a")
     assert [b"new", OK, b"new"] == ask(world, world.client(follower), "GET a", "READONLY", "GET a")
+
+
+@pytest.fixture
+def forwarding(world):
+    """A leader, and a follower that forwards writes, with the list `a` of three elements."""
+    leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
+    assert 3 == world.client(leader).ask("RPUSH a 1 2 3")
+    world.run(100)
+    return leader, follower
+
+
+def test_a_write_waits_for_earlier_requests_when_the_disk_has_space_again(world, forwarding):
+    _, follower = forwarding
+    follower.tell(DiskRoomMeasured(0))
+    world.run(500)
+    client = world.client(follower)
+    client.end.other.receive(encode_requests([(b"LLEN", b"a")] * 50))
+
+    follower.tell(DiskRoomMeasured(1 << 40))
+
+    assert [*[3] * 50, 4] == ask(world, client, "RPUSH a 4")
+
+
+def test_a_transaction_sees_the_earlier_writes_that_the_leader_has_served(world, forwarding):
+    _, follower = forwarding
+    follower.tell(DiskRoomMeasured(0))
+    world.run(500)
+    client = world.client(follower)
+
+    replies = ask(world, client, "LPOP a", "LPOP a", "MULTI", "LLEN a", "EXEC")
+    follower.tell(DiskRoomMeasured(1 << 40))
+    world.run(1_000)
+
+    assert [b"1", b"2", OK, Simple("QUEUED"), (1,)] == replies + client.received()
+
+
+def test_a_write_waits_for_a_read_from_before_the_disk_was_full(world, forwarding):
+    _, follower = forwarding
+    client = world.client(follower)
+    follower.loses_all = True  # so the read has to ask the leader again later
+    client.send("LLEN a")
+    follower.tell(DiskRoomMeasured(0))
+    world.settle()
+    follower.loses_all = False
+
+    client.send("LPOP a")
+    follower.tell(DiskRoomMeasured(1 << 40))
+    world.run(1_000)
+
+    assert [3, b"1"] == client.received()
+
+
+def test_a_lost_leader_does_not_add_up_the_timeouts_of_a_pipeline(world, machines):
+    leader, follower = machines
+    client = world.client(follower)
+    leader.is_frozen = True
+
+    client.send("GET a", "STRLEN a", "EXISTS a")
+    world.run(4_500)
+
+    assert 3 == len(client.received())
