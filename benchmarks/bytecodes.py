@@ -124,7 +124,7 @@ def measure(level_name: str, seeds: int, functions: int) -> Bytecodes:
         return execute
 
     for seed in range(FIRST_SEED, FIRST_SEED + seeds):
-        course = level.begin(level.draw(seed, nodes=NODES[level_name], events_max=EVENTS))
+        course = level.create_run(level.draw(seed, nodes=NODES[level_name], events_max=EVENTS))
         sys.settrace(call)
         result = course.run()
         sys.settrace(None)

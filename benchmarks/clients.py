@@ -112,7 +112,7 @@ def _freeze(cluster: Cluster) -> None:
 
 
 def _transfer(cluster: Cluster) -> None:
-    cluster.leader.ask("RAFT", "TRANSFER")
+    cluster.leader.execute("RAFT", "TRANSFER")
 
 
 FAULTS: Final[Mapping[str, Callable[[Cluster], None]]] = {
@@ -169,7 +169,7 @@ def _writers(
             writer.start()
         for writer in writers:
             has_begun = partial(_has_written, writer)
-            wait_until(f"{writer.name} writes", has_begun, within_s=READY_WITHIN_S)
+            wait_until(f"{writer.name} writes", has_begun, timeout_s=READY_WITHIN_S)
         yield writers
         for writer in writers:
             writer.check_alive()

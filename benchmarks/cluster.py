@@ -38,7 +38,7 @@ class Node:
         """A new connection to it."""
         return Client(self.port)
 
-    def ask(self, *arguments: str) -> object | None:
+    def execute(self, *arguments: str) -> object | None:
         """One command on a connection of its own; None when it has no answer to it now."""
         try:
             with Client(self.port, timeout_s=ASK_WITHIN_S) as client:
@@ -49,13 +49,13 @@ class Node:
     @property
     def leads(self) -> bool:
         """Does it say that it is the leader?"""
-        reply = self.ask("ROLE")
+        reply = self.execute("ROLE")
         return reply is not None and elements(reply)[0] == "master"
 
     @property
     def serves(self) -> bool:
         """Does it answer a linearizable read? Then it hears a leader and has caught up with it."""
-        return self.ask("EXISTS", "") == 0
+        return self.execute("EXISTS", "") == 0
 
     @property
     def term(self) -> int:
@@ -92,7 +92,7 @@ class Cluster:
 
     def wait_ready(self) -> None:
         """Wait until one leads, two follow it as voters, and all serve."""
-        wait_until("three nodes that serve", self._is_ready, within_s=READY_WITHIN_S)
+        wait_until("three nodes that serve", self._is_ready, timeout_s=READY_WITHIN_S)
 
     def _is_ready(self) -> bool:
         for node in self.nodes:
@@ -102,7 +102,7 @@ class Cluster:
     def has_voters(self, count: int) -> bool:
         """Does the leader know of so many voters?"""
         leader = next((node for node in self.nodes if node.leads), None)
-        reply = leader.ask("INFO", "raft") if leader is not None else None
+        reply = leader.execute("INFO", "raft") if leader is not None else None
         return reply is not None and len(voters(fields(reply))) == count
 
     @property
@@ -114,7 +114,7 @@ class Cluster:
             leading.extend(node for node in self.nodes if node.leads)
             return bool(leading)
 
-        wait_until("a leader", somebody_leads, within_s=READY_WITHIN_S)
+        wait_until("a leader", somebody_leads, timeout_s=READY_WITHIN_S)
         return leading[0]
 
     @property
@@ -160,7 +160,7 @@ def three_nodes(scratch: Path, *flags: str, leto: Path | None = None) -> Generat
     cluster = Cluster(nodes)
     try:
         nodes[0].program.start()
-        wait_until("the first node serves", lambda: nodes[0].serves, within_s=READY_WITHIN_S)
+        wait_until("the first node serves", lambda: nodes[0].serves, timeout_s=READY_WITHIN_S)
         for node in nodes[1:]:
             node.program.start()
         cluster.wait_ready()
@@ -180,7 +180,7 @@ def one_node(scratch: Path, leto: Path | None = None) -> Generator[Node]:
     node = _node("id1", port, peer_port, port, scratch, _command(leto))
     node.program.start()
     try:
-        wait_until("the node serves", lambda: node.serves, within_s=READY_WITHIN_S)
+        wait_until("the node serves", lambda: node.serves, timeout_s=READY_WITHIN_S)
         yield node
     finally:
         node.program.stop()
@@ -216,12 +216,14 @@ def with_learners(
             nodes.append(node)
             node.program.start()
             wait_until(
-                f"{node.name} serves", lambda node=node: node.serves, within_s=READY_WITHIN_S
+                f"{node.name} serves", lambda node=node: node.serves, timeout_s=READY_WITHIN_S
             )
             wait_until(
                 f"{node.name} is a learner",
-                lambda node=node: cluster.leader.ask("RAFT", "ROLE", node.name, "LEARNER") == "OK",
-                within_s=READY_WITHIN_S,
+                lambda node=node: (
+                    cluster.leader.execute("RAFT", "ROLE", node.name, "LEARNER") == "OK"
+                ),
+                timeout_s=READY_WITHIN_S,
             )
         yield nodes
 
@@ -268,7 +270,7 @@ def redis_server(scratch: Path, *, syncs: bool = True) -> Generator[RedisServer]
     program = Program(name="redis-server", command=command, log=scratch / "redis.log")
     program.start()
     try:
-        wait_until("redis-server answers", lambda: _answers(port), within_s=READY_WITHIN_S)
+        wait_until("redis-server answers", lambda: _answers(port), timeout_s=READY_WITHIN_S)
         yield RedisServer(port, program)
     finally:
         program.stop()

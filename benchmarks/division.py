@@ -137,9 +137,9 @@ def measure(parent: Path | None, *, rounds: int, keys: int, leto: Path | None) -
         before = _dumps(old.leader)
         for node in nodes:
             wait_until(
-                f"{node.name} serves", lambda node=node: node.serves, within_s=READY_WITHIN_S
+                f"{node.name} serves", lambda node=node: node.serves, timeout_s=READY_WITHIN_S
             )
-            node.ask("SAVE")
+            node.execute("SAVE")
         for node in nodes:
             node.program.stop()
             shutil.copytree(node.directory, scratch / f"{node.name}.before")
@@ -172,12 +172,12 @@ def _start_again(old: Cluster, new: Cluster, scratch: Path, *, is_killed: bool) 
         node.program.command = command
         node.program.start()
     for node in (*old.nodes, *new.nodes):
-        wait_until(f"{node.name} serves", lambda node=node: node.serves, within_s=READY_WITHIN_S)
+        wait_until(f"{node.name} serves", lambda node=node: node.serves, timeout_s=READY_WITHIN_S)
     first = old.nodes[0]
     wait_until(
         f"{first.name} leads",
-        lambda: old.leader.ask("RAFT", "TRANSFER", first.name) == "OK" and first.leads,
-        within_s=READY_WITHIN_S,
+        lambda: old.leader.execute("RAFT", "TRANSFER", first.name) == "OK" and first.leads,
+        timeout_s=READY_WITHIN_S,
     )
 
 
@@ -201,7 +201,7 @@ def _divide_under_load(
                     wait_until(
                         "a first request",
                         lambda one=program: one.log.stat().st_size > 0,
-                        within_s=60,
+                        timeout_s=60,
                     )
                 time.sleep(CALM_S)
                 killing = (
@@ -291,7 +291,7 @@ def _lines_of(program: Program) -> list[list]:
     """Stop a client, which first waits for its jobs; return what it has printed."""
     program.check_alive()
     program.process.terminate()
-    wait_until(f"{program.name} ends", lambda: program.process.poll() is not None, within_s=120)
+    wait_until(f"{program.name} ends", lambda: program.process.poll() is not None, timeout_s=120)
     if program.process.returncode:
         raise Failure(f"{program.name} has failed:\n{program.last_lines()}")
     return [json.loads(line) for line in program.log.read_text().splitlines() if line[:1] == "["]

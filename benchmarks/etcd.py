@@ -130,7 +130,7 @@ def three_etcd_nodes(scratch: Path) -> Generator[Sequence[EtcdNode]]:
         wait_until(
             "three etcd nodes that serve",
             lambda: all(node.serves for node in nodes),
-            within_s=READY_WITHIN_S,
+            timeout_s=READY_WITHIN_S,
         )
         yield nodes
     finally:

@@ -92,7 +92,9 @@ def _kill_leader(cluster: Cluster) -> Sequence[Node]:
     leader = cluster.leader
     leader.program.kill()
     survivors = [node for node in cluster.nodes if node is not leader]
-    wait_until("the survivors serve", lambda: all(node.serves for node in survivors), within_s=30.0)
+    wait_until(
+        "the survivors serve", lambda: all(node.serves for node in survivors), timeout_s=30.0
+    )
     return survivors
 
 

@@ -16,7 +16,7 @@ import attrs
 
 from benchmarks.client import Client, NotSent, Refused, Unknown, elements, number
 from benchmarks.cluster import Cluster, Node, scratch_directory, three_nodes
-from benchmarks.ledger import Fate, Found, Ledger, merged, value_of, violations
+from benchmarks.ledger import Found, Ledger, RequestOutcome, merged, value_of, violations
 from benchmarks.processes import Failure
 from benchmarks.report import middle, parser, run, seconds, table
 
@@ -77,29 +77,31 @@ class Writer:
 
     def _write_while_acknowledged(self, client: Client) -> None:
         """Write on this connection until it is of no more use, or its node does not lead."""
-        while not self.crowd.stop.is_set() and self._write_one(client) is Fate.ACKNOWLEDGED:
+        while (
+            not self.crowd.stop.is_set() and self._write_one(client) is RequestOutcome.ACKNOWLEDGED
+        ):
             pass
 
-    def _write_one(self, client: Client) -> Fate:
+    def _write_one(self, client: Client) -> RequestOutcome:
         key = f"{self.name}:{self.attempts}"
         self.attempts += 1
         # If this thread dies before there is an answer, nobody knows.
-        self.ledger.fates[key] = Fate.UNKNOWN
+        self.ledger.fates[key] = RequestOutcome.UNKNOWN
         began_s = time.monotonic()
         self.ledger.fates[key] = fate = self._send(client, key)
-        if fate is Fate.ACKNOWLEDGED:
+        if fate is RequestOutcome.ACKNOWLEDGED:
             self.crowd.stopwatch.acknowledged(began_s)
         return fate
 
-    def _send(self, client: Client, key: str) -> Fate:
+    def _send(self, client: Client, key: str) -> RequestOutcome:
         try:
             client.call("SET", key, value_of(key))
         except Refused as refusal:
             self.refusals[str(refusal)] = self.refusals.get(str(refusal), 0) + 1
-            return Fate.REFUSED
+            return RequestOutcome.REFUSED
         except Unknown:
-            return Fate.UNKNOWN
-        return Fate.ACKNOWLEDGED
+            return RequestOutcome.UNKNOWN
+        return RequestOutcome.ACKNOWLEDGED
 
 
 @attrs.frozen(kw_only=True)
@@ -154,9 +156,9 @@ def measure(parent: Path | None, *, kills: int, writers: int) -> Failover:
         ]
     return Failover(
         writers=writers,
-        acknowledged=ledger.count(Fate.ACKNOWLEDGED),
-        refused=ledger.count(Fate.REFUSED),
-        unknown=ledger.count(Fate.UNKNOWN),
+        acknowledged=ledger.count(RequestOutcome.ACKNOWLEDGED),
+        refused=ledger.count(RequestOutcome.REFUSED),
+        unknown=ledger.count(RequestOutcome.UNKNOWN),
         refusals=_summed(team),
         from_kill_to_write_s=tuple(times_s),
         keys_found={found.node: found.keys for found in founds},

@@ -135,7 +135,7 @@ class Machine:
 class Application:
     """Appends numbers to a stream of its own, by way of any node, and knows which were acknowledged."""
 
-    ask: Callable[..., object]
+    execute: Callable[..., object]
     acknowledged: set[int] = attrs.field(factory=set[int])
     has_to_stop: threading.Event = attrs.field(factory=threading.Event)
     has_to_pause: threading.Event = attrs.field(factory=threading.Event)
@@ -148,7 +148,7 @@ class Application:
                 continue
             number += 1
             with contextlib.suppress(redis.RedisError):
-                self.ask("RPUSH", "numbers", str(number))
+                self.execute("RPUSH", "numbers", str(number))
                 self.acknowledged.add(number)
 
     def missing(self) -> set[int]:
@@ -157,7 +157,7 @@ class Application:
 
         def look() -> bool:
             with contextlib.suppress(redis.RedisError):
-                found.append(self.ask("LRANGE", "numbers", "0", "-1"))
+                found.append(self.execute("LRANGE", "numbers", "0", "-1"))
             return bool(found)
 
         if not wait_until(look, HEALS_WITHIN_S):
@@ -263,7 +263,7 @@ class Operator:
 
     def wait_until_well(self, within_s: float = HEALS_WITHIN_S) -> None:
         """`until leto status; do sleep 1; done`."""
-        if not wait_until(lambda: self.leto("status").returncode == 0, within_s=within_s):
+        if not wait_until(lambda: self.leto("status").returncode == 0, timeout_s=within_s):
             status = self.leto("status")
             raise Failure(f"leto status goes on saying:\n{status.stdout}{status.stderr}")
 
@@ -283,13 +283,13 @@ class Operator:
         began = time.monotonic()
         yield
         self.wait_until_well()
-        if alerts and not wait_until(lambda: not firing() & set(alerts), within_s=HEALS_WITHIN_S):
+        if alerts and not wait_until(lambda: not firing() & set(alerts), timeout_s=HEALS_WITHIN_S):
             raise Failure(f"{what}: still firing: {firing()}")
         self.days.append((what, time.monotonic() - began, ", ".join(alerts) or "none"))
 
     def await_alerts(self, *alerts: str, within_s: float = 60) -> None:
         """Prometheus tells all of them."""
-        if not wait_until(lambda: set(alerts) <= firing(), within_s=within_s):
+        if not wait_until(lambda: set(alerts) <= firing(), timeout_s=within_s):
             raise Failure(f"{set(alerts) - firing()} do not fire, but {firing()}")
 
 
@@ -361,7 +361,7 @@ def _fill_the_disks(operator: Operator, application: Application) -> None:
         def fill() -> bool:
             """Write more, until the alert fires: a snapshot may have made room again."""
             with contextlib.suppress(redis.RedisError):
-                application.ask("SET", f"large {next(numbers)}", "x" * MIB)
+                application.execute("SET", f"large {next(numbers)}", "x" * MIB)
             return alert in firing()
 
         if not wait_until(fill, FILLS_WITHIN_S):
@@ -376,11 +376,11 @@ def _let_a_certificate_end(operator: Operator, _application: Application) -> Non
     addresses = [each.host.address for each in operator.machines]
     alerts = ("LetoCertificateEnds", "LetoNodeIsDown")
     with operator.accident("a certificate ends while its node is down", *alerts):
-        lasts, certs._LASTS = certs._LASTS, timedelta(seconds=100)  # noqa: SLF001 - no user can
+        lasts, certs._CERTIFICATE_VALIDITY = certs._CERTIFICATE_VALIDITY, timedelta(seconds=100)  # noqa: SLF001 - no user can
         try:
-            certs.make(operator.cluster, addresses)
+            certs.create_certificates(operator.cluster, addresses)
         finally:
-            certs._LASTS = lasts  # noqa: SLF001
+            certs._CERTIFICATE_VALIDITY = lasts  # noqa: SLF001
         ends_at = time.monotonic() + 100
         machine.install(operator.cluster)
         operator.await_alerts("LetoCertificateEnds", within_s=90)
@@ -485,7 +485,7 @@ def _insist(application: Application, *words: str) -> None:
 
 def _is_done(application: Application, *words: str) -> bool:
     with contextlib.suppress(redis.RedisError):
-        return application.ask(*words) is not None
+        return application.execute(*words) is not None
     return False
 
 

@@ -111,7 +111,7 @@ def _wait_whole(system: System) -> None:
         serving = sum(node.serves for node in system.nodes)
         return serving == NODES and sum(node.leads for node in system.nodes) == 1
 
-    wait_until(f"three nodes of {system.name} that serve", is_whole, within_s=READY_WITHIN_S)
+    wait_until(f"three nodes of {system.name} that serve", is_whole, timeout_s=READY_WITHIN_S)
 
 
 async def _first_acknowledgement(system: System, ports: Sequence[int]) -> float:

@@ -18,7 +18,7 @@ import attrs
 SHOWN_MAX = 5  # examples in one sentence
 
 
-class Fate(Enum):
+class RequestOutcome(Enum):
     """What a writer was told about one attempt."""
 
     ACKNOWLEDGED = "acknowledged"
@@ -30,13 +30,13 @@ class Fate(Enum):
 class Ledger:
     """Every attempt of one writer and what it was told; the writer writes it."""
 
-    fates: dict[str, Fate] = attrs.Factory(dict[str, Fate])
+    fates: dict[str, RequestOutcome] = attrs.Factory(dict[str, RequestOutcome])
 
-    def count(self, fate: Fate) -> int:
+    def count(self, fate: RequestOutcome) -> int:
         """How often it was told this."""
         return sum(told is fate for told in self.fates.values())
 
-    def keys(self, fate: Fate) -> list[str]:
+    def keys(self, fate: RequestOutcome) -> list[str]:
         """The keys of the attempts that ended so."""
         return [key for key, told in self.fates.items() if told is fate]
 
@@ -62,7 +62,10 @@ def merged(ledgers: Iterable[Ledger]) -> Ledger:
 
 def violations(ledger: Ledger, founds: Sequence[Found]) -> list[str]:
     """The rules that were broken, a sentence for each rule and node."""
-    acknowledged, refused = ledger.keys(Fate.ACKNOWLEDGED), ledger.keys(Fate.REFUSED)
+    acknowledged, refused = (
+        ledger.keys(RequestOutcome.ACKNOWLEDGED),
+        ledger.keys(RequestOutcome.REFUSED),
+    )
     sentences: list[str] = []
     for found in founds:
         lost = [key for key in acknowledged if key not in found.values]

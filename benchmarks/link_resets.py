@@ -17,7 +17,7 @@ from leto.raft.types import Micros
 from leto_sim.result import RunResult
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.key_value_run import KeyValueRun
-from leto_sim.server_level.redis_client import Manners
+from leto_sim.server_level.redis_client import ClientBehaviour
 from leto_sim.server_level.requests import Workload
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.world.randomness import stream
@@ -106,7 +106,7 @@ def course(
         events_max=_EVENTS_MAX,
         duration_us=duration_us,
         workload=Workload(keys=50, expiring=0.0),
-        manners=Manners(think_us=500_000, leave_chance=0.2),
+        manners=ClientBehaviour(think_us=500_000, leave_chance=0.2),
     )
     world = KeyValueRun(scenario)
     for at_us in resets:

@@ -136,14 +136,14 @@ def time_limit(seconds: int) -> Generator[None]:
         signal.alarm(0)
 
 
-def wait_until(what: str, holds: Callable[[], bool], *, within_s: float) -> None:
+def wait_until(what: str, holds: Callable[[], bool], *, timeout_s: float) -> None:
     """Ask again and again.
 
     Raises:
         Failure: it did not come true in time.
     """
-    give_up_at = time.monotonic() + within_s
+    give_up_at = time.monotonic() + timeout_s
     while not holds():
         if time.monotonic() > give_up_at:
-            raise Failure(f"after {within_s:g} s, not yet: {what}")
+            raise Failure(f"after {timeout_s:g} s, not yet: {what}")
         time.sleep(POLL_S)

@@ -118,7 +118,7 @@ def measure(parent, applications, *, fault, times):
                 program.start()
                 programs.callback(program.kill)
         for name, (_, worker) in halves.items():
-            wait_until(f"{name} works", lambda w=worker: said(w, "done"), within_s=READY_WITHIN_S)
+            wait_until(f"{name} works", lambda w=worker: said(w, "done"), timeout_s=READY_WITHIN_S)
         for _ in range(times):
             lead(cluster, victim)
             time.sleep(CALM_S)
@@ -135,7 +135,7 @@ def measure(parent, applications, *, fault, times):
             wait_until(
                 "all jobs",
                 lambda: not any(map(missing, halves.values())),
-                within_s=LAST_JOBS_WITHIN_S,
+                timeout_s=LAST_JOBS_WITHIN_S,
             )
         return Report(
             fault=fault, times=times, work={name: judged(*both) for name, both in halves.items()}
@@ -148,10 +148,10 @@ def lead(cluster, node):
     def does_lead():
         if node.leads:
             return True
-        cluster.leader.ask("RAFT", "TRANSFER", node.name)
+        cluster.leader.execute("RAFT", "TRANSFER", node.name)
         return False
 
-    wait_until(f"{node.name} leads", does_lead, within_s=READY_WITHIN_S)
+    wait_until(f"{node.name} leads", does_lead, timeout_s=READY_WITHIN_S)
 
 
 def said(program, word):

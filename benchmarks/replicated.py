@@ -37,7 +37,7 @@ class Found:
 
 
 @attrs.frozen
-class Comparison:
+class ConsistencyCheck:
     """All of them."""
 
     found: list[Found]
@@ -144,14 +144,14 @@ def main() -> int:
     flags.add_argument("--seconds", type=float, default=10, help="of counting undisturbed")
     chosen = flags.parse_args()
 
-    def compare() -> Comparison:
+    def compare() -> ConsistencyCheck:
         if importlib.util.find_spec("pysyncobj") is None:
             raise Failure("PySyncObj is missing: pip install pysyncobj==0.3.17")
         found = []
         for library in LIBRARIES:
             with tempfile.TemporaryDirectory(dir=chosen.directory) as root:
                 found.append(measure(library, Path(root), chosen.seconds))
-        return Comparison(found)
+        return ConsistencyCheck(found)
 
     return report.run(compare, as_json=chosen.json, within_s=WITHIN_S)
 

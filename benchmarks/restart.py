@@ -115,7 +115,7 @@ def _restart(cluster: Cluster) -> float:
     began_s = time.monotonic()
     for node in cluster.nodes:
         node.program.start()
-    wait_until("a read", lambda: any(n.serves for n in cluster.nodes), within_s=READY_WITHIN_S)
+    wait_until("a read", lambda: any(n.serves for n in cluster.nodes), timeout_s=READY_WITHIN_S)
     return time.monotonic() - began_s
 
 
@@ -127,10 +127,10 @@ def _join(cluster: Cluster, scratch: Path, leto: Path | None) -> Iterator[Wait]:
         def vote() -> None:
             new.program.start()
             has_joined = lambda: cluster.has_voters(NODES + 1)  # noqa: E731 - a condition
-            wait_until("a new voter", has_joined, within_s=JOINED_WITHIN_S)
+            wait_until("a new voter", has_joined, timeout_s=JOINED_WITHIN_S)
 
         def serve() -> None:
-            wait_until("a read of it", lambda: new.serves, within_s=JOINED_WITHIN_S)
+            wait_until("a read of it", lambda: new.serves, timeout_s=JOINED_WITHIN_S)
 
         yield _wait(leader, "a new node, until it votes", vote)
         yield _wait(leader, "then, until it can be read", serve)

@@ -18,7 +18,7 @@ import attrs
 
 from benchmarks import detangle_peer
 from benchmarks.report import parser, run, table
-from leto_sim.habits import Habits
+from leto_sim.habits import ClientProfile
 from leto_sim.levels import level_named, run_scenario
 from leto_sim.node_level.scenario import Scenario
 
@@ -27,7 +27,7 @@ EVENTS = 5_000
 NODE_EVENTS_A_SECOND = 100_000
 SERVER_EVENTS_A_SECOND = 15_000
 RUNS_A_SECOND = 15
-_BUSY = Habits(clients=1, thinking_us=10_000)
+_BUSY = ClientProfile(clients=1, thinking_us=10_000)
 
 
 @attrs.frozen(kw_only=True)
@@ -95,7 +95,7 @@ def drawn(level_name: str, nodes: int, first_seed: int = 1) -> Iterator[int]:
     level = level_named(level_name)
     for seed in count(first_seed):
         scenario = level.draw(seed, nodes=nodes, events_max=EVENTS)
-        result = level.begin(scenario).run()
+        result = level.create_run(scenario).run()
         if result.violation is not None:
             raise RuntimeError(f"seed {seed}: {result.violation}")
         yield result.events

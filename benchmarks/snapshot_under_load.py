@@ -195,7 +195,7 @@ def wait_until_idle(client: Client) -> None:
     wait_until(
         "the end of a snapshot",
         lambda: client.information("persistence").get("rdb_bgsave_in_progress") == 0,
-        within_s=SNAPSHOT_WITHIN_S,
+        timeout_s=SNAPSHOT_WITHIN_S,
     )
 
 

@@ -79,16 +79,16 @@ class Sample:
 
 @attrs.frozen(kw_only=True)
 class System:
-    """What is asked: `ask` runs one load of one command."""
+    """What is asked: `execute` runs one load of one command."""
 
-    ask: Callable[[str, Load], Sample]
+    execute: Callable[[str, Load], Sample]
     asked: Program
     others: Sequence[Program] = ()
 
     def measure(self, command: str, load: Load) -> Sample:
         """One run, and what it took of the processors."""
         before = self._processor_s()
-        sample = self.ask(command, load)
+        sample = self.execute(command, load)
         leader, *followers = (
             (after - earlier) * 1e6 / load.requests
             for after, earlier in zip(self._processor_s(), before, strict=True)
@@ -101,7 +101,7 @@ class System:
 
 
 @attrs.frozen(kw_only=True)
-class Comparison:
+class ConsistencyCheck:
     """The median round of each system under one load."""
 
     command: str
@@ -114,7 +114,7 @@ class Comparison:
 class Throughput:
     """All comparisons."""
 
-    comparisons: tuple[Comparison, ...]
+    comparisons: tuple[ConsistencyCheck, ...]
     rounds: int
     fdatasync_ms: float  # the median time of one on this disk, before anything ran
     missing: str = ""  # what would have been measured, too
@@ -177,12 +177,12 @@ def measure(
                 folder = running.enter_context(scratch_directory(parent))
                 systems[name] = _leto(running.enter_context(three_nodes(folder, leto=program)))
         redis = running.enter_context(redis_server(scratch))
-        systems[REDIS] = System(ask=partial(redis_benchmark, redis.port), asked=redis.program)
+        systems[REDIS] = System(execute=partial(redis_benchmark, redis.port), asked=redis.program)
         if has_etcd() and any(command in COMMANDS for command in commands):
             nodes = running.enter_context(etcd.three_etcd_nodes(scratch))
             leader = next(node for node in nodes if node.leads)
             systems[ETCD] = System(
-                ask=partial(_ask_etcd, leader.port),
+                execute=partial(_ask_etcd, leader.port),
                 asked=leader.program,
                 others=[node.program for node in nodes if node is not leader],
             )
@@ -200,13 +200,15 @@ def measure(
 def _leto(cluster: Cluster) -> System:
     leader = cluster.leader
     return System(
-        ask=partial(redis_benchmark, leader.port),
+        execute=partial(redis_benchmark, leader.port),
         asked=leader.program,
         others=[node.program for node in cluster.nodes if node is not leader],
     )
 
 
-def _compare(systems: Mapping[str, System], command: str, load: Load, rounds: int) -> Comparison:
+def _compare(
+    systems: Mapping[str, System], command: str, load: Load, rounds: int
+) -> ConsistencyCheck:
     asked = {
         name: system
         for name, system in systems.items()
@@ -219,7 +221,7 @@ def _compare(systems: Mapping[str, System], command: str, load: Load, rounds: in
     ]
     samples = {name: _median([samples[name] for samples in in_turns]) for name in asked}
     reference = samples[REDIS].requests_per_s
-    return Comparison(
+    return ConsistencyCheck(
         command=command,
         load=load.label,
         samples=samples,

@@ -42,7 +42,7 @@ class Machine:
     host: Host
     scratch: Path
     program: Program | None = None
-    last_error: str = ""  # why it had no answer to `ask`; written there
+    last_error: str = ""  # why it had no answer to `execute`; written there
 
     @property
     def name(self) -> str:
@@ -73,7 +73,7 @@ class Machine:
         assert self.program.process is not None, "it runs"
         self.program.process.send_signal(number)
 
-    def ask(self, *arguments: str) -> object | None:
+    def execute(self, *arguments: str) -> object | None:
         """One command; None if it has no answer now."""
         try:
             with Client(PORT, host=self.host.address, timeout_s=5) as client:
@@ -121,13 +121,13 @@ class Torture:
         for machine in self.machines:
             wait_until(
                 f"{machine.name} serves",
-                lambda machine=machine: machine.ask("EXISTS", "") == 0,
-                within_s=SERVES_WITHIN_S,
+                lambda machine=machine: machine.execute("EXISTS", "") == 0,
+                timeout_s=SERVES_WITHIN_S,
             )
-        wait_until("all vote", self._do_all_vote, within_s=SERVES_WITHIN_S)
+        wait_until("all vote", self._do_all_vote, timeout_s=SERVES_WITHIN_S)
 
     def _do_all_vote(self) -> bool:
-        reports = [machine.ask("INFO", "raft") for machine in self.machines]
+        reports = [machine.execute("INFO", "raft") for machine in self.machines]
         return all(
             report is not None and len(voters(fields(report))) == len(self.machines)
             for report in reports
@@ -260,11 +260,11 @@ class Torture:
             f"{victim.name} has left",
             lambda: any(
                 # It may have left when the answer was lost.
-                machine.ask("LEAVE", victim.name) or "no such member" in machine.last_error
+                machine.execute("LEAVE", victim.name) or "no such member" in machine.last_error
                 for machine in self.machines
                 if machine is not victim
             ),
-            within_s=SERVES_WITHIN_S,
+            timeout_s=SERVES_WITHIN_S,
         )
         victim.host.empty_disk()
         self._start(victim)

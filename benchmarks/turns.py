@@ -220,7 +220,9 @@ class Cluster:
             for machine in self.machines.values():
                 machine.take_turn(self.now)
 
-    def ask(self, asked: Machine, command: Request, clients: int, *counted: Machine) -> Executed:
+    def execute(
+        self, asked: Machine, command: Request, clients: int, *counted: Machine
+    ) -> Executed:
         """Have so many clients ask a machine, several times; return what these have executed."""
         connections = [asked.accept(Port.CLIENT) for _ in range(clients)]
         executed: Executed = Counter()
@@ -258,9 +260,9 @@ def measure() -> Turns:
     bytecodes: dict[str, dict[str, float]] = {}
     for command in (SET, GET, EVALSHA):
         if command is EVALSHA:
-            cluster.ask(cluster.leader, (b"SCRIPT", b"LOAD", SCRIPT.encode()), 1)
+            cluster.execute(cluster.leader, (b"SCRIPT", b"LOAD", SCRIPT.encode()), 1)
         for clients in CLIENTS:
-            executed = cluster.ask(cluster.leader, command, clients, cluster.leader)
+            executed = cluster.execute(cluster.leader, command, clients, cluster.leader)
             label = f"{command[0].decode()}, {_clients(clients)}"
             bytecodes[label] = _by_part(executed, clients * _rounds(clients))
     bytecodes["propose"] = _by_part(Cluster(WriteMode.REFUSE, Length).propose(), ROUNDS)
@@ -276,7 +278,7 @@ def measure() -> Turns:
 
 def _both(cluster: Cluster, asked: Machine, clients: int) -> Both:
     both, commands = (cluster.leader, cluster.follower), clients * _rounds(clients)
-    executed = cluster.ask(asked, SET, clients, *both)
+    executed = cluster.execute(asked, SET, clients, *both)
     return Both(
         bytecodes=_by_part(executed, commands)["together"],
         received=sum(machine.counts[BytesReceived] for machine in both) / commands,

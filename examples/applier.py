@@ -11,8 +11,8 @@ from leto_adapters.driving.applier import (
     now_us,
     proposal,
     seconds_until,
-    whoever_can,
-    whoever_can_now,
+    try_each_node,
+    try_each_node_blocking,
 )
 
 __all__ = [
@@ -26,6 +26,13 @@ __all__ = [
     "now_us",
     "proposal",
     "seconds_until",
+    "try_each_node",
+    "try_each_node_blocking",
     "whoever_can",
     "whoever_can_now",
 ]
+
+
+# Names from earlier releases.
+whoever_can = try_each_node
+whoever_can_now = try_each_node_blocking

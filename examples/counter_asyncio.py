@@ -25,9 +25,9 @@ from leto_adapters.driving.applier import (
     now_us,
     proposal,
     seconds_until,
-    whoever_can,
+    try_each_node,
 )
-from leto_adapters.driving.disk import Disk, Done, found
+from leto_adapters.driving.disk import Disk, Done, bootstrap
 
 
 class CounterNode:
@@ -40,7 +40,9 @@ class CounterNode:
         self.applier = Applier(Counter())
         self.events = asyncio.Queue[ev.Event | Done]()
         self.loop = asyncio.get_running_loop()
-        self.outboxes = {m.node_id: asyncio.Queue[bytes](1_000) for m in peers.others(self.raft)}
+        self.outboxes = {
+            m.node_id: asyncio.Queue[bytes](1_000) for m in peers.other_members(self.raft)
+        }
 
     async def add(self, number: int) -> int:
         """Add to the counter, on the leader; its new value, once a majority has it on disk."""
@@ -96,11 +98,11 @@ class CounterNode:
         """Serve until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                for member in peers.others(self.raft):
+                for member in peers.other_members(self.raft):
                     tasks.create_task(self.send_to(member))
                 server = await asyncio.start_server(
                     lambda reader, writer: tasks.create_task(self.receive(reader, writer)),
-                    *peers.where(self.raft),
+                    *peers.listen_address(self.raft),
                 )
                 with contextlib.closing(server):  # not `async with`: it waits until others hang up
                     await self.drive()
@@ -131,20 +133,20 @@ class CounterNode:
 
 async def main(root: Path) -> None:
     """Count to twenty; at ten the leader is killed, and comes back at the end."""
-    found(root, {name: peers.free_address() for name in ("a", "b", "c")})
+    bootstrap(root, {name: peers.free_address() for name in ("a", "b", "c")})
     nodes = [CounterNode(root / name) for name in ("a", "b", "c")]
     runs = {node.disk.name: asyncio.create_task(node.run()) for node in nodes}
     for _ in range(10):
-        await whoever_can(nodes, lambda node: node.add(1), asyncio.sleep)
+        await try_each_node(nodes, lambda node: node.add(1), asyncio.sleep)
     killed = next(node for node in nodes if peers.is_leading(node.raft))
     runs[killed.disk.name].cancel()
     await asyncio.wait([runs[killed.disk.name]])
     nodes.remove(killed)
     for _ in range(10):
-        await whoever_can(nodes, lambda node: node.add(1), asyncio.sleep)
+        await try_each_node(nodes, lambda node: node.add(1), asyncio.sleep)
     again = CounterNode(root / killed.disk.name)
     runs[again.disk.name] = asyncio.create_task(again.run())
-    total = await whoever_can([again], lambda node: node.value(), asyncio.sleep)
+    total = await try_each_node([again], lambda node: node.value(), asyncio.sleep)
     print(f"{again.disk.name} led, was killed, is back from its disk, and counts {total}")
     for run in runs.values():
         run.cancel()

@@ -22,7 +22,7 @@ from leto.raft import actions as act
 from leto.raft import events as ev
 from leto.raft.types import NodeId
 from leto_adapters.driving.applier import Applier, NotDone, Request, now_us, proposal
-from leto_adapters.driving.disk import Disk, Done, found
+from leto_adapters.driving.disk import Disk, Done, bootstrap
 
 FRAME_S = 1 / 60
 
@@ -119,7 +119,7 @@ class Game:
 
 def main(root: Path) -> None:
     """Count to twenty; at ten the leader is killed, and comes back at the end."""
-    found(root, {name: f"mailbox-{name}" for name in ("a", "b", "c")})
+    bootstrap(root, {name: f"mailbox-{name}" for name in ("a", "b", "c")})
     network: Mailboxes = {}
     game = Game(CounterNode(root / name, network) for name in ("a", "b", "c"))
     for _ in range(10):

@@ -26,9 +26,9 @@ from leto_adapters.driving.applier import (
     now_us,
     proposal,
     seconds_until,
-    whoever_can_now,
+    try_each_node_blocking,
 )
-from leto_adapters.driving.disk import Disk, Done, Order, found
+from leto_adapters.driving.disk import Disk, Done, Order, bootstrap
 
 
 class CounterNode:
@@ -40,10 +40,14 @@ class CounterNode:
         self.applier = Applier(Counter())
         self.events = queue.SimpleQueue[ev.Event | Done]()
         self.disk_orders = queue.SimpleQueue[Order | None]()  # None: there will be no more
-        self.outboxes = {m.node_id: queue.Queue[bytes](1_000) for m in peers.others(self.raft)}
+        self.outboxes = {
+            m.node_id: queue.Queue[bytes](1_000) for m in peers.other_members(self.raft)
+        }
         self.stopped = Event()
         self.threads = [Thread(target=job) for job in (self.drive, self.use_disk, self.listen)]
-        self.threads += [Thread(target=self.send_to, args=(m,)) for m in peers.others(self.raft)]
+        self.threads += [
+            Thread(target=self.send_to, args=(m,)) for m in peers.other_members(self.raft)
+        ]
         for thread in self.threads:
             thread.start()
 
@@ -108,7 +112,7 @@ class CounterNode:
 
     def listen(self) -> None:
         """Take in whoever dials us, each in a thread."""
-        with socket.create_server(peers.where(self.raft)) as listener:
+        with socket.create_server(peers.listen_address(self.raft)) as listener:
             listener.settimeout(0.1)
             while not self.stopped.is_set():
                 with contextlib.suppress(TimeoutError):
@@ -135,17 +139,17 @@ class CounterNode:
 
 def main(root: Path) -> None:
     """Count to twenty; at ten the leader is killed, and comes back at the end."""
-    found(root, {name: peers.free_address() for name in ("a", "b", "c")})
+    bootstrap(root, {name: peers.free_address() for name in ("a", "b", "c")})
     nodes = [CounterNode(root / name) for name in ("a", "b", "c")]
     for _ in range(10):
-        whoever_can_now(nodes, lambda node: node.add(1))
+        try_each_node_blocking(nodes, lambda node: node.add(1))
     killed = next(node for node in nodes if peers.is_leading(node.raft))
     killed.stop()
     nodes.remove(killed)
     for _ in range(10):
-        whoever_can_now(nodes, lambda node: node.add(1))
+        try_each_node_blocking(nodes, lambda node: node.add(1))
     nodes.append(again := CounterNode(root / killed.disk.name))
-    total = whoever_can_now([again], lambda node: node.value())
+    total = try_each_node_blocking([again], lambda node: node.value())
     print(f"{again.disk.name} led, was killed, is back from its disk, and counts {total}")
     for node in nodes:
         node.stop()

@@ -23,9 +23,9 @@ from leto_adapters.driving.applier import (
     now_us,
     proposal,
     seconds_until,
-    whoever_can,
+    try_each_node,
 )
-from leto_adapters.driving.disk import Disk, Done, Order, found
+from leto_adapters.driving.disk import Disk, Done, Order, bootstrap
 
 
 class CounterNode:
@@ -38,7 +38,7 @@ class CounterNode:
         self.power = trio.CancelScope()
         self.tell, self.events = trio.open_memory_channel[ev.Event | Done](math.inf)
         self.order_disk, self.disk_orders = trio.open_memory_channel[Order](math.inf)
-        ids = [member.node_id for member in peers.others(self.raft)]
+        ids = [member.node_id for member in peers.other_members(self.raft)]
         self.outboxes = {to: trio.open_memory_channel[bytes](1_000) for to in ids}
 
     async def add(self, number: int) -> int:
@@ -92,9 +92,9 @@ class CounterNode:
         try:
             with self.power:
                 async with trio.open_nursery() as tasks:
-                    for member in peers.others(self.raft):
+                    for member in peers.other_members(self.raft):
                         tasks.start_soon(self.send_to, member)
-                    host, port = peers.where(self.raft)
+                    host, port = peers.listen_address(self.raft)
                     tasks.start_soon(partial(trio.serve_tcp, self.receive, port, host=host))
                     tasks.start_soon(self.use_disk)
                     await self.drive()
@@ -131,21 +131,21 @@ class CounterNode:
 
 async def main(root: Path) -> None:
     """Count to twenty; at ten the leader is killed, and comes back at the end."""
-    found(root, {name: peers.free_address() for name in ("a", "b", "c")})
+    bootstrap(root, {name: peers.free_address() for name in ("a", "b", "c")})
     nodes = [CounterNode(root / name) for name in ("a", "b", "c")]
     async with trio.open_nursery() as cluster:
         for node in nodes:
             cluster.start_soon(node.run)
         for _ in range(10):
-            await whoever_can(nodes, lambda node: node.add(1), trio.sleep)
+            await try_each_node(nodes, lambda node: node.add(1), trio.sleep)
         killed = next(node for node in nodes if peers.is_leading(node.raft))
         killed.power.cancel()
         nodes.remove(killed)
         for _ in range(10):
-            await whoever_can(nodes, lambda node: node.add(1), trio.sleep)
+            await try_each_node(nodes, lambda node: node.add(1), trio.sleep)
         again = CounterNode(root / killed.disk.name)
         cluster.start_soon(again.run)
-        total = await whoever_can([again], lambda node: node.value(), trio.sleep)
+        total = await try_each_node([again], lambda node: node.value(), trio.sleep)
         print(f"{again.disk.name} led, was killed, is back from its disk, and counts {total}")
         cluster.cancel_scope.cancel()
 

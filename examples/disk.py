@@ -5,7 +5,18 @@ from leto_adapters.driving.disk import (
     Disk,
     Done,
     Order,
-    found,
+    bootstrap,
 )
 
-__all__ = ["Content", "Disk", "Done", "Order", "found"]
+__all__ = [
+    "Content",
+    "Disk",
+    "Done",
+    "Order",
+    "bootstrap",
+    "found",
+]
+
+
+# Names from earlier releases.
+found = bootstrap

@@ -7,8 +7,8 @@ from leto_adapters.driving.peers import (
     hello,
     host_and_port,
     is_leading,
-    others,
-    where,
+    listen_address,
+    other_members,
 )
 
 __all__ = [
@@ -18,6 +18,13 @@ __all__ = [
     "hello",
     "host_and_port",
     "is_leading",
+    "listen_address",
+    "other_members",
     "others",
     "where",
 ]
+
+
+# Names from earlier releases.
+others = other_members
+where = listen_address

@@ -12,7 +12,7 @@ _ONE: Final = 1 << 31
 _BITS_PER_BYTE: Final = 8
 
 
-class Summed:
+class Checksummed:
     """A long string whose CRC-32 is known."""
 
     __slots__ = ("checksum", "data")
@@ -25,30 +25,30 @@ class Summed:
         return len(self.data)
 
 
-Part: TypeAlias = bytes | Summed
+Part: TypeAlias = bytes | Checksummed
 
 
-def sum_up(parts: Iterable[Part], checksum: int = 0) -> int:
+def crc32_of_parts(parts: Iterable[Part], checksum: int = 0) -> int:
     """The CRC-32 of all of these, behind what has that `checksum`."""
     for part in parts:
-        if isinstance(part, Summed):
-            checksum = combine(checksum, part.checksum, len(part))
+        if isinstance(part, Checksummed):
+            checksum = crc32_combine(checksum, part.checksum, len(part))
         else:
             checksum = crc32(part, checksum)
     return checksum
 
 
-def join(parts: list[Part]) -> bytes:
+def join_parts(parts: list[Part]) -> bytes:
     """The string that short parts are together: only long ones are summed up before."""
     return b"".join(cast("list[bytes]", parts))
 
 
-def strings(parts: Iterable[Part]) -> list[bytes]:
+def raw_parts(parts: Iterable[Part]) -> list[bytes]:
     """The parts themselves."""
-    return [part.data if isinstance(part, Summed) else part for part in parts]
+    return [part.data if isinstance(part, Checksummed) else part for part in parts]
 
 
-def combine(first: int, second: int, second_bytes: int) -> int:
+def crc32_combine(first: int, second: int, second_bytes: int) -> int:
     """The CRC-32 of two strings, by those of each: the first one is moved up by the second's length."""
     factor, power = _ONE, _ONE >> 1  # x to the power of 0, and of 1
     bits = second_bytes * _BITS_PER_BYTE

@@ -13,15 +13,15 @@ COMMAND_LEVEL: Final = 6
 """The level of this version: every command of `leto.kv`, as it is there.
 
 A write that comes after a release begins a new level; so does an option of an older command
-(`leto.kv.level_of`), and whatever a write stores or answers otherwise.
+(`leto.kv.required_command_level`), and whatever a write stores or answers otherwise.
 """
 
-SERVER_WORDS_LEVEL: Final = 2
+CONTROL_COMMANDS_LEVEL: Final = 2
 """The level of the nodes that know the requests which servers make: these words, `FORWARDED`, `AS`, transactions
 and the words of `leto.kv.machine`.
 """
 
-GROUPS_LEVEL: Final = 5
+SHARDING_LEVEL: Final = 5
 """The level of the nodes that know groups: see `leto.kv.groups`."""
 
 SESSION_OWNERS_LEVEL: Final = 6
@@ -38,16 +38,16 @@ LEVEL: Final = b"LEVEL"
 CLOCK: Final = b"CLOCK"
 
 
-def internal(*words: bytes) -> tuple[bytes, ...]:
+def control_command(*words: bytes) -> tuple[bytes, ...]:
     """A request of the server's own, which no client can send."""
     return (DATABASE, b"0", *words)
 
 
-def reach_level(level: int) -> tuple[bytes, ...]:
+def level_command(level: int) -> tuple[bytes, ...]:
     """Say that every node follows this command level."""
-    return internal(LEVEL, b"%d" % level)
+    return control_command(LEVEL, b"%d" % level)
 
 
-def correct_clock(correction_ms: int) -> tuple[bytes, ...]:
+def clock_command(correction_ms: int) -> tuple[bytes, ...]:
     """Say by how much Unix time is more than the stamps."""
-    return internal(CLOCK, b"%d" % correction_ms)
+    return control_command(CLOCK, b"%d" % correction_ms)

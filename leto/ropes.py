@@ -9,14 +9,14 @@ from io import BytesIO
 from typing import Final, TypeAlias
 from zlib import crc32
 
-from leto.checksums import Summed
+from leto.checksums import Checksummed
 from leto.steps import Steps
 
 LONG_BYTES: Final = 1 << 20
 """A string with more of them is copied in steps, if at all."""
 
 _STEP_BYTES: Final = 512 << 10
-_PROMISED_MAX: Final = 64  # bytes for each that has come
+_PREALLOCATION_RATIO_MAX: Final = 64  # bytes for each that has come
 
 
 class Rope:
@@ -45,9 +45,9 @@ class Rope:
         """The string."""
         return b"".join(self.parts)
 
-    def joined_in_steps(self) -> Steps[Summed]:
+    def join_in_steps(self) -> Steps[Checksummed]:
         """Join the parts of a long string in steps, and compute its checksum."""
-        growing = Growing(self._size_bytes)
+        growing = FixedSizeBuffer(self._size_bytes)
         checksum = taken_bytes = 0  # of these in this step
         for part in self.parts:
             for at in range(0, len(part), _STEP_BYTES):
@@ -58,33 +58,33 @@ class Rope:
                 if taken_bytes >= _STEP_BYTES:
                     taken_bytes = 0
                     yield
-        return Summed(growing.whole(), checksum)
+        return Checksummed(growing.getvalue(), checksum)
 
 
 Body: TypeAlias = bytes | Rope
 """Some bytes; if there are many, perhaps in parts."""
 
 
-class Growing:
+class FixedSizeBuffer:
     """A string of a known length that comes in pieces: each is copied once, as it comes.
 
     The memory for all of it is asked for when a small part is there: so a sender cannot take it by only announcing a size.
     """
 
-    __slots__ = ("_buffer", "_first", "_size_bytes", "missing_bytes")
+    __slots__ = ("_buffer", "_early_chunks", "_size_bytes", "missing_bytes")
 
     def __init__(self, size_bytes: int) -> None:
         self.missing_bytes = size_bytes
         self._size_bytes = size_bytes
-        self._first: list[bytes] = []
+        self._early_chunks: list[bytes] = []
         self._buffer: BytesIO | None = None
 
     @property
-    def held_bytes(self) -> int:
+    def received_bytes(self) -> int:
         """How many of its bytes have come."""
         return self._size_bytes - self.missing_bytes
 
-    def take_from(self, data: bytes) -> bytes:
+    def consume(self, data: bytes) -> bytes:
         """Take in what of this belongs to the string; return what comes behind it."""
         missing_bytes = self.missing_bytes
         if len(data) <= missing_bytes:
@@ -99,15 +99,15 @@ class Growing:
         if self._buffer is not None:
             self._buffer.write(piece)
             return
-        self._first.append(piece)
-        if self.held_bytes * _PROMISED_MAX >= self._size_bytes:
+        self._early_chunks.append(piece)
+        if self.received_bytes * _PREALLOCATION_RATIO_MAX >= self._size_bytes:
             # Zeros take no memory before something is written over them. `BytesIO` does so in
             # place, since no other object refers to them, and hands out the very object in the end.
             self._buffer = BytesIO(bytes(self._size_bytes))
-            self._buffer.writelines(self._first)
-            self._first.clear()
+            self._buffer.writelines(self._early_chunks)
+            self._early_chunks.clear()
 
-    def whole(self) -> bytes:
+    def getvalue(self) -> bytes:
         """The string, when nothing is missing."""
         assert self._buffer is not None, "all of it has come"
         return self._buffer.getvalue()

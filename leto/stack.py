@@ -11,7 +11,7 @@ from typing import TypeVar
 ResultT = TypeVar("ResultT")
 
 
-def with_whole_stack(do: Callable[[], ResultT]) -> ResultT:
+def call_with_full_stack(do: Callable[[], ResultT]) -> ResultT:
     """Do something with the stack that a new thread would have.
 
     That is more than any node has left when a command comes. So what went through on one of them goes through

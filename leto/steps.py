@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 try:
     from ctypes import py_object, pythonapi
 except ImportError:  # not every Python has it
-    _hide: Callable[[object], None] | None = None
+    _gc_untrack: Callable[[object], None] | None = None
 else:
-    _hide = pythonapi.PyObject_GC_UnTrack
-    _hide.argtypes, _hide.restype = (py_object,), None
+    _gc_untrack = pythonapi.PyObject_GC_UnTrack
+    _gc_untrack.argtypes, _gc_untrack.restype = (py_object,), None
 
 if TYPE_CHECKING:
     from _typeshed import SupportsRichComparison
@@ -50,7 +50,7 @@ class EarlyResult(Exception):
         self.result = result
 
 
-class Long(Generic[Result]):
+class Incremental(Generic[Result]):
     """Stands for a result that takes several steps more."""
 
     __slots__ = ("steps",)
@@ -67,17 +67,17 @@ def _with_early_result(steps: Steps[Result]) -> Steps[Result]:
         return result
 
 
-def unseen(container: Container) -> Container:
+def untrack_gc(container: Container) -> Container:
     """Hide a container from Python's garbage collector, and return the container.
 
     That takes up to 100 ms for a million elements, each time. None of them may lead back to it.
     """
-    if _hide is not None:
-        _hide(container)
+    if _gc_untrack is not None:
+        _gc_untrack(container)
     return container
 
 
-def finish(steps: Generator[object, None, Result]) -> Result:
+def run_steps(steps: Generator[object, None, Result]) -> Result:
     """Take all steps at once."""
     while True:
         try:
@@ -87,52 +87,52 @@ def finish(steps: Generator[object, None, Result]) -> Result:
             return result
 
 
-def whole(result: Result | Long[Result]) -> Result:
+def run_to_end(result: Result | Incremental[Result]) -> Result:
     """Take all steps at once, if there are any."""
-    return finish(result.steps) if isinstance(result, Long) else result
+    return run_steps(result.steps) if isinstance(result, Incremental) else result
 
 
-def begin(steps: Steps[Result]) -> Result | Long[Result]:
+def start_steps(steps: Steps[Result]) -> Result | Incremental[Result]:
     """The result, if it takes a single step."""
     try:
         next(steps)
     except StopIteration as end:
         result: Result = end.value
         return result
-    return Long(steps)
+    return Incremental(steps)
 
 
-def in_steps(steps: Steps[Result], count: int) -> Result | Long[Result]:
+def run_or_defer(steps: Steps[Result], count: int) -> Result | Incremental[Result]:
     """The result of steps that go through so many elements, unless that would take long."""
-    return finish(steps) if count <= ELEMENTS_AT_ONCE else Long(steps)
+    return run_steps(steps) if count <= ELEMENTS_AT_ONCE else Incremental(steps)
 
 
 def sort_in_steps(elements: Iterable[Sortable]) -> Steps[list[Sortable]]:
     """Bring elements into their order."""
-    return (yield from sort_parts(pieces(elements)))
+    return (yield from sort_chunks(iter_chunks(elements)))
 
 
-def sort_parts(parts: Iterable[list[Sortable]]) -> Steps[list[Sortable]]:
+def sort_chunks(parts: Iterable[list[Sortable]]) -> Steps[list[Sortable]]:
     """Bring the elements of all parts into their order."""
-    runs: list[list[Sortable]] = [unseen([])]
+    runs: list[list[Sortable]] = [untrack_gc([])]
     for part in parts:
         runs[-1] += part
         if len(runs[-1]) >= _SORTED_AT_ONCE:
             runs[-1].sort()
-            runs.append(unseen([]))
+            runs.append(untrack_gc([]))
         yield
     runs[-1].sort()
-    return (yield from collect(merge(*map(let_go, runs))))
+    return (yield from collect(merge(*map(release, runs))))
 
 
-def let_go(elements: list[Element]) -> Iterator[Element]:
+def release(elements: list[Element]) -> Iterator[Element]:
     """List elements, and forget each: to free a million of them at once takes long."""
     elements.reverse()
     while elements:
         yield elements.pop()
 
 
-def parts_of(steps: Steps[list[Element]]) -> Iterator[list[Element]]:
+def iter_result_chunks(steps: Steps[list[Element]]) -> Iterator[list[Element]]:
     """List what steps result in, so many elements at a time; before that, nothing in each step."""
     found: list[Element] | None = None
     while found is None:
@@ -142,25 +142,27 @@ def parts_of(steps: Steps[list[Element]]) -> Iterator[list[Element]]:
             found = end.value
         else:
             yield []
-    yield from pieces(let_go(found))
+    yield from iter_chunks(release(found))
 
 
-def pieces(elements: Iterable[Element], size: int = ELEMENTS_AT_ONCE) -> Iterator[list[Element]]:
+def iter_chunks(
+    elements: Iterable[Element], size: int = ELEMENTS_AT_ONCE
+) -> Iterator[list[Element]]:
     """Cut elements, so many for a step."""
     rest = iter(elements)
     while piece := list(islice(rest, size)):
         yield piece
 
 
-def small_pieces(elements: Iterable[Element]) -> Iterator[list[Element]]:
+def iter_small_chunks(elements: Iterable[Element]) -> Iterator[list[Element]]:
     """Cut elements into the smaller pieces that a set or a sorted set handles in one step."""
-    return pieces(elements, ELEMENTS_PER_STEP)
+    return iter_chunks(elements, ELEMENTS_PER_STEP)
 
 
 def collect(elements: Iterable[Element]) -> Steps[list[Element]]:
     """List elements each of which takes a moment to be made."""
-    collected: list[Element] = unseen([])
-    for piece in pieces(elements):
+    collected: list[Element] = untrack_gc([])
+    for piece in iter_chunks(elements):
         collected += piece
         yield
     return collected

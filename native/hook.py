@@ -117,18 +117,18 @@ class NativeHook(BuildHookInterface[Any]):
         folder = Path(self.directory).resolve() / "native"
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
-        objection = _what_is_missing()
-        if not objection:
+        rejection = _what_is_missing()
+        if not rejection:
             try:
                 self._compile(folder)
             except Exception as error:  # noqa: BLE001 - a plain wheel is better than none
-                objection = f"it could not be compiled: {error}"
-        if objection and os.environ.get("HATCH_BUILD_HOOK_ENABLE_CUSTOM") == "true":
-            raise RuntimeError(objection)  # somebody wants a compiled one and no other
-        if objection:
-            self.app.display_warning(f"this wheel is not compiled: {objection}")
+                rejection = f"it could not be compiled: {error}"
+        if rejection and os.environ.get("HATCH_BUILD_HOOK_ENABLE_CUSTOM") == "true":
+            raise RuntimeError(rejection)  # somebody wants a compiled one and no other
+        if rejection:
+            self.app.display_warning(f"this wheel is not compiled: {rejection}")
             told = folder / "not_compiled.txt"  # `leto_adapters.version` reads it
-            told.write_text(objection, "utf-8")
+            told.write_text(rejection, "utf-8")
             build_data["force_include"][str(told)] = f"leto/{told.name}"
             return
         for library in sorted(folder.glob("*.so")) + sorted(folder.glob("leto*/**/*.so")):

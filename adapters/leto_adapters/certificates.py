@@ -74,23 +74,23 @@ class Tls:
             TlsUnusable: the files cannot be used; the earlier certificates stay in use.
         """
         files = self._files
-        _look_at("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")
-        _look_at("-tls-key", files.key, b"PRIVATE KEY-----", "private key")
-        _look_at("-tls-ca", files.authority, b"CERTIFICATE-----", "certificate")
-        dialling = _context(files, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
-        peers = _context(files, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
-        clients = _context(files, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients])
+        _check_pem_file("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")
+        _check_pem_file("-tls-key", files.key, b"PRIVATE KEY-----", "private key")
+        _check_pem_file("-tls-ca", files.authority, b"CERTIFICATE-----", "certificate")
+        dialling = _create_context(files, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
+        peers = _create_context(files, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
+        clients = _create_context(files, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients])
         # The last step that can fail: until it is done, the old contexts stay in use.
-        self._expires_at = _rehearse(files, dialling, peers)  # Unix time
-        self.dialling = dialling  # for connections to other nodes
-        self._accepting = {Port.PEER: peers, Port.CLIENT: clients}
+        self._expires_at = _verify_by_self_handshake(files, dialling, peers)  # Unix time
+        self.dial_context = dialling  # for connections to other nodes
+        self._accept_contexts = {Port.PEER: peers, Port.CLIENT: clients}
 
     @property
     def has_changed(self) -> bool:
         """Whether there are other files since they were read; not while one is missing."""
         return self._files.changed_at() not in ([], self._changed_at)
 
-    def renew(self) -> bool:
+    def try_reload(self) -> bool:
         """Read the files again, and log whether they are used."""
         self._changed_at = self._files.changed_at()
         try:
@@ -101,12 +101,12 @@ class Tls:
         logs.log(LogLevel.INFO, "certificates read again", days_left=self.days_left)
         return True
 
-    def accepting(self, port: Port) -> ssl.SSLContext:
+    def accept_context(self, port: Port) -> ssl.SSLContext:
         """For connections from nodes and clients."""
-        return self._accepting[port]
+        return self._accept_contexts[port]
 
     @property
-    def ends_ms(self) -> int:
+    def expires_at_ms(self) -> int:
         """The Unix time from which on other nodes refuse the certificate."""
         return int(self._expires_at * 1000)
 
@@ -125,7 +125,7 @@ _CERT_MODES: Final = {
 }
 
 
-def _look_at(flag: str, path: Path, mark: bytes, content: str) -> None:
+def _check_pem_file(flag: str, path: Path, mark: bytes, content: str) -> None:
     """Find what OpenSSL has only numbers for."""
     try:
         is_pem = mark in path.read_bytes()
@@ -135,7 +135,7 @@ def _look_at(flag: str, path: Path, mark: bytes, content: str) -> None:
         raise TlsUnusable(f"{flag} {path} holds no {content} in PEM (-----BEGIN ...)")
 
 
-def _context(files: TlsFiles, protocol: int, mode: ssl.VerifyMode) -> ssl.SSLContext:
+def _create_context(files: TlsFiles, protocol: int, mode: ssl.VerifyMode) -> ssl.SSLContext:
     def ask_for_password() -> NoReturn:  # otherwise OpenSSL asks at the terminal
         raise TlsUnusable(
             f"-tls-key {files.key} is encrypted, and a node starts without being asked: decrypt it"
@@ -152,12 +152,14 @@ def _context(files: TlsFiles, protocol: int, mode: ssl.VerifyMode) -> ssl.SSLCon
         if error.reason == "KEY_VALUES_MISMATCH":
             reason = f"-tls-key {files.key} is not the key of -tls-cert {files.certificate}"
         else:
-            reason = f"-tls-cert {files.certificate}, -tls-key {files.key}: {in_words(error)}"
+            reason = (
+                f"-tls-cert {files.certificate}, -tls-key {files.key}: {describe_ssl_error(error)}"
+            )
         raise TlsUnusable(reason) from error
     try:
         context.load_verify_locations(files.authority)
     except ssl.SSLError as error:
-        raise TlsUnusable(f"-tls-ca {files.authority}: {in_words(error)}") from error
+        raise TlsUnusable(f"-tls-ca {files.authority}: {describe_ssl_error(error)}") from error
     return context
 
 
@@ -168,16 +170,18 @@ _REMEDIES: Final = {
 }
 
 
-def _rehearse(files: TlsFiles, dialling: ssl.SSLContext, accepting: ssl.SSLContext) -> float:
+def _verify_by_self_handshake(
+    files: TlsFiles, dialling: ssl.SSLContext, accepting: ssl.SSLContext
+) -> float:
     """Have the node shake hands with itself, as others will; when the certificate expires."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = dialling.wrap_bio(to_client, to_server)
     server = accepting.wrap_bio(to_server, to_client, server_side=True)
     try:
-        while not (_is_done(client) & _is_done(server)):  # both, each time
+        while not (_advance_handshake(client) & _advance_handshake(server)):  # both, each time
             pass
     except ssl.SSLError as error:
-        reason = in_words(error)
+        reason = describe_ssl_error(error)
         remedy = _REMEDIES.get(reason, f"it must be signed by -tls-ca {files.authority}")
         raise TlsUnusable(
             f"-tls-cert {files.certificate}: {reason}, so other nodes would refuse it: {remedy}"
@@ -187,7 +191,7 @@ def _rehearse(files: TlsFiles, dialling: ssl.SSLContext, accepting: ssl.SSLConte
     return ssl.cert_time_to_seconds(str(theirs["notAfter"]))
 
 
-def _is_done(side: ssl.SSLObject) -> bool:
+def _advance_handshake(side: ssl.SSLObject) -> bool:
     try:
         side.do_handshake()
     except ssl.SSLWantReadError:
@@ -195,21 +199,23 @@ def _is_done(side: ssl.SSLObject) -> bool:
     return True
 
 
-_EXTENDED_KEY_USAGE: Final = bytes.fromhex("0603551d25")  # object identifiers, as X.509 has them
-_FOR_SERVERS: Final = bytes.fromhex("06082b06010505070301")
+_EXTENDED_KEY_USAGE_OID: Final = bytes.fromhex(
+    "0603551d25"
+)  # object identifiers, as X.509 has them
+_SERVER_AUTH_OID: Final = bytes.fromhex("06082b06010505070301")
 
 
-def is_for_clients_alone(tls: ssl.SSLObject) -> bool:
+def is_client_only_certificate(tls: ssl.SSLObject) -> bool:
     """Whether the other side's certificate says that it is none of a server, so of no node.
 
     Where a node dials, OpenSSL looks at that itself. The CA has signed every byte, so that it is
     enough to find the identifiers.
     """
     certificate = tls.getpeercert(binary_form=True) or b""
-    return _EXTENDED_KEY_USAGE in certificate and _FOR_SERVERS not in certificate
+    return _EXTENDED_KEY_USAGE_OID in certificate and _SERVER_AUTH_OID not in certificate
 
 
-_REASONS: Final = {  # what OpenSSL says, and what it means here
+_OPENSSL_REASON_TEXTS: Final = {  # what OpenSSL says, and what it means here
     "unable to get local issuer certificate": "the certificate is of another CA",
     "self-signed certificate in certificate chain": "the certificate is of another CA",
     "self-signed certificate": "the certificate is of no CA",
@@ -221,10 +227,10 @@ _REASONS: Final = {  # what OpenSSL says, and what it means here
 }
 
 
-def in_words(error: ssl.SSLError) -> str:
+def describe_ssl_error(error: ssl.SSLError) -> str:
     """The cause, without numbers and lines of C."""
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = error.verify_message
     else:
         reason = error.reason or "unknown error"
-    return _REASONS.get(reason, reason.replace("_", " ").lower())
+    return _OPENSSL_REASON_TEXTS.get(reason, reason.replace("_", " ").lower())

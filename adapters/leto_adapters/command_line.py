@@ -32,22 +32,22 @@ import attrs
 
 from leto.server import Server, Settings
 from leto.server.addresses import Address
-from leto.server.world import Log, LogLevel, Port, Stop
+from leto.server.world import LogLevel, LogLine, Port, Stop
 from leto_adapters.certificates import Tls, TlsUnusable
 from leto_adapters.clock import monotonic_us
 from leto_adapters.commands import COMMANDS
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import SWITCH_INTERVAL_S
-from leto_adapters.garbage import collected_between_turns
+from leto_adapters.garbage import collect_garbage_between_turns
 from leto_adapters.listening import CannotListen, listen
-from leto_adapters.logs import LogThread, last_words, say_last, write
+from leto_adapters.logs import LogThread, format_exit_message, write, write_exit_message
 from leto_adapters.option_values import (
     FileMissing,
     WrongOption,
-    bytes_in,
     http_address,
     log_style,
-    secrets_in,
+    parse_size,
+    read_cluster_secrets,
     settings_from,
     watchdog_s,
 )
@@ -60,16 +60,25 @@ from leto_adapters.options import (
     unknown_variables,
     usage,
 )
-from leto_adapters.renewal import ReadSecrets, Renewal
+from leto_adapters.renewal import ReadSecrets, Reloader
 from leto_adapters.resources import raise_file_limit
 from leto_adapters.runtime import Listeners, Runtime, process_use
-from leto_adapters.version import running_version, why_not_compiled
+from leto_adapters.version import not_compiled_reason, running_version
 from leto_adapters.watchdog import Watchdog
 
 # Programs that start nodes have found the first four here since before `options` had them.
-__all__ = ["FLAGS", "bytes_in", "main", "parse_flags", "run_node", "settings_from", "usage"]
+__all__ = [
+    "FLAGS",
+    "bytes_in",
+    "main",
+    "parse_flags",
+    "parse_size",
+    "run_node",
+    "settings_from",
+    "usage",
+]
 
-EXIT_NOT_NOW = 1  # which the unit repeats, as it does not 2, 4 and 5
+EXIT_TEMPORARY_FAILURE = 1  # which the unit repeats, as it does not 2, 4 and 5
 EXIT_WRONG_FLAGS = 2
 EXIT_PORT_USED = 3
 EXIT_DIRECTORY_UNUSABLE = 4
@@ -77,7 +86,7 @@ EXIT_BUG = 70  # EX_SOFTWARE of sysexits.h
 EXIT_INTERRUPTED_TWICE = 130  # what a shell reports of a process that SIGINT ended
 
 
-DESCRIPTORS_KEPT: Final = 128  # for files, other nodes, and clients that are being sent away
+RESERVED_DESCRIPTORS: Final = 128  # for files, other nodes, and clients that are being sent away
 
 
 class CannotStart(Exception):
@@ -117,19 +126,23 @@ def run_node(
         pages = _listen("-http", http, held) if http else []
         directory = held.enter_context(closing(_open_directory(raftdir)))
         if log[0] == "text":
-            print(_banner(settings, directory, tls), flush=True)
+            print(_format_banner(settings, directory, tls), flush=True)
         held.enter_context(closing(LogThread(*log)))
         if log[0] != "text":  # programs read that
-            write(Log(LogLevel.INFO, "process begins", _described(settings, directory)))
+            write(LogLine(LogLevel.INFO, "process begins", _banner_fields(settings, directory)))
         for name, hint in unknown_variables(os.environ).items():
             fields = (("name", name), ("remedy", hint))
-            write(Log(LogLevel.WARNING, "unknown environment variable is ignored", fields))
+            write(LogLine(LogLevel.WARNING, "unknown environment variable is ignored", fields))
         runner = held.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
         serving = _serve(settings, directory, listeners, pages, tls, read_secrets)
-        return runner.run(_watched(serving, watchdog_s, log[0]) if watchdog_s else serving)
+        return runner.run(
+            _run_with_watchdog(serving, watchdog_s, log[0]) if watchdog_s else serving
+        )
 
 
-async def _watched(serving: Coroutine[None, None, Stop], silence_max_s: float, form: str) -> Stop:
+async def _run_with_watchdog(
+    serving: Coroutine[None, None, Stop], silence_max_s: float, form: str
+) -> Stop:
     with closing(Watchdog(silence_max_s, form)):
         return await serving
 
@@ -145,15 +158,15 @@ async def _serve(
     rng = random.Random(os.urandom(32))  # ids and jitter, no keys
     server = Server(settings, rng, process_use=process_use, clock=monotonic_us)
     runtime = Runtime(server, directory, listeners, tls)
-    stopper = Stopper(runtime)
+    stopper = SignalHandler(runtime)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopper.on_signal, number)
-    renewal = Renewal(tls, read_secrets or (lambda: settings.secrets), runtime.tell)
-    loop.add_signal_handler(signal.SIGHUP, renewal.read_again)
+    renewal = Reloader(tls, read_secrets or (lambda: settings.secrets), runtime.post_fact)
+    loop.add_signal_handler(signal.SIGHUP, renewal.reload_all)
     renewal.watch(loop)
     with ExitStack() as held:
-        held.enter_context(collected_between_turns(loop))
+        held.enter_context(collect_garbage_between_turns(loop))
         if pages:
             from leto_adapters.http import HttpPort  # noqa: PLC0415 - other nodes start sooner
 
@@ -161,7 +174,7 @@ async def _serve(
         return await runtime.run()
 
 
-class Stopper:
+class SignalHandler:
     """Stops the node at the first signal; exits at once when SIGINT follows."""
 
     def __init__(self, runtime: Runtime) -> None:
@@ -186,7 +199,7 @@ def _listen(flag: str, address: Address, held: ExitStack) -> Sequence[socket.soc
     try:
         return [held.enter_context(opened) for opened in listen(address)]
     except CannotListen as error:
-        code = EXIT_NOT_NOW if error.may_pass else EXIT_WRONG_FLAGS
+        code = EXIT_TEMPORARY_FAILURE if error.may_pass else EXIT_WRONG_FLAGS
         code = EXIT_PORT_USED if error.in_use else code
         raise CannotStart(f"{error}; choose another {flag}", code) from error
 
@@ -199,23 +212,25 @@ def _open_directory(path: Path) -> DataDirectory:
         raise CannotStart(str(error), code) from error
 
 
-def _banner(settings: Settings, directory: DataDirectory, tls: Tls | None) -> str:
+def _format_banner(settings: Settings, directory: DataDirectory, tls: Tls | None) -> str:
     address = settings.listen_address
-    host = f" -h {address.host}" if address.names_a_host else ""
+    host = f" -h {address.host}" if address.has_specific_host else ""
     encrypted = f" --tls --cacert {tls.authority}" if tls is not None else ""
-    objection = why_not_compiled()
+    rejection = not_compiled_reason()
     return "\n".join(
         (
             f"leto {settings.version}: node {settings.name}, process {os.getpid()}",
             f"clients on {address}, peers on {settings.peer_bind_address}",
             f"data in {directory.path.resolve()}",
             f"try: redis-cli{host} -p {address.port}{encrypted}",
-            *([f"at half the speed of a compiled Leto: {objection}"] if objection else []),
+            *([f"at half the speed of a compiled Leto: {rejection}"] if rejection else []),
         )
     )
 
 
-def _described(settings: Settings, directory: DataDirectory) -> tuple[tuple[str, str | int], ...]:
+def _banner_fields(
+    settings: Settings, directory: DataDirectory
+) -> tuple[tuple[str, str | int], ...]:
     """The facts of the banner, as fields of a JSON log line."""
     return (
         ("version", settings.version),
@@ -241,16 +256,16 @@ def _prepare_process() -> None:
     raise_file_limit()  # a file descriptor a client
 
 
-def _with_room_for_files(settings: Settings) -> Settings:
+def _limit_clients_to_descriptors(settings: Settings) -> Settings:
     """Keep some of the descriptors from clients: without them the node could write nothing."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if descriptors == resource.RLIM_INFINITY:
         descriptors = sys.maxsize
-    possible = max(1, descriptors - DESCRIPTORS_KEPT)
+    possible = max(1, descriptors - RESERVED_DESCRIPTORS)
     return attrs.evolve(settings, limits=attrs.evolve(settings.limits, clients_possible=possible))
 
 
-def _tell(text: str) -> int:
+def _print_output(text: str) -> int:
     """Print what was asked for; the exit code."""
     try:
         print(text, flush=True)
@@ -268,50 +283,50 @@ def main() -> int:
     try:
         options = read_options(arguments, os.environ)
         if not HELP.isdisjoint(options.values):
-            return _tell(_help())
+            return _print_output(_format_help())
         if "version" in options.values:
-            return _tell(f"leto {running_version()}")
+            return _print_output(f"leto {running_version()}")
         if "show-settings" in options.values:
-            return _show(options)
+            return _print_settings(options)
         log = log_style(options.values)
         settings = options.settings()
         tls_files = options.tls_files()
         _prepare_process()
-        settings = _with_room_for_files(settings)
+        settings = _limit_clients_to_descriptors(settings)
         http = http_address(options.values)
         tls = Tls(tls_files) if tls_files is not None else None
         stop = run_node(
             *(settings, Path(options.values["raftdir"]), http, tls, log),
-            read_secrets=lambda: secrets_in(options.values),
+            read_secrets=lambda: read_cluster_secrets(options.values),
             watchdog_s=watchdog_s(options.values),
         )
     except (WrongOption, TlsUnusable, CannotStart) as refusal:
-        print(last_words(log[0], str(refusal)), end="", file=sys.stderr)
+        print(format_exit_message(log[0], str(refusal)), end="", file=sys.stderr)
         if isinstance(refusal, TlsUnusable | FileMissing):
-            return EXIT_NOT_NOW  # files are renewed, and mounted late
+            return EXIT_TEMPORARY_FAILURE  # files are renewed, and mounted late
         return refusal.exit_code if isinstance(refusal, CannotStart) else EXIT_WRONG_FLAGS
     except Exception as error:  # noqa: BLE001 - the last door: the process ends here
         words = (
             f"ended by a bug of its own ({type(error).__name__}): what was acknowledged is on the"
             " disk; please report the lines above, then start it again"
         )
-        return _end(EXIT_BUG, words, log[0], traceback.format_exc())
-    return _end(stop.exit_code, stop.message, log[0])
+        return _report_exit(EXIT_BUG, words, log[0], traceback.format_exc())
+    return _report_exit(stop.exit_code, stop.message, log[0])
 
 
-def _end(exit_code: int, words: str, form: str, trace: str = "") -> int:
+def _report_exit(exit_code: int, words: str, form: str, trace: str = "") -> int:
     """The exit code, once the last words are said; a terminal that hangs does not hold it up."""
-    if not say_last(last_words(form, words, trace) if words else ""):
+    if not write_exit_message(format_exit_message(form, words, trace) if words else ""):
         os._exit(exit_code)
     return exit_code
 
 
-def _show(options: Options) -> int:
+def _print_settings(options: Options) -> int:
     """Print all settings, then what is wrong with them; the exit code.
 
     That is done before a node is installed, too: it may have no name yet, nor its secrets.
     """
-    _tell(options.as_file())
+    _print_output(options.format_as_toml())
     for name, hint in unknown_variables(os.environ).items():
         print(f"leto: {name} is not a setting and is ignored: {hint}", file=sys.stderr)
     unknown = {"requirepass": "", "secret": "", "id": options.values["id"] or "any"}
@@ -328,7 +343,7 @@ def _show(options: Options) -> int:
     return 0
 
 
-def _help() -> str:
+def _format_help() -> str:
     commands = [f"  leto {name:<10} {summary}" for name, summary in COMMANDS.items()]
     return "\n".join([usage(), "", "Commands, each with a -h of its own:", *commands])
 
@@ -344,3 +359,7 @@ def _run_command(name: str, *arguments: str) -> int:
 
 if __name__ == "__main__":
     sys.exit(main())
+
+
+# Names from earlier releases.
+bytes_in = parse_size

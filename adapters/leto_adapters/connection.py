@@ -31,13 +31,13 @@ from leto.server.world import (
 from leto_adapters.dialling import host_of
 from leto_adapters.lingering import Lingering
 
-Opened: TypeAlias = Callable[["Connection", str, str], None]
+OpenedCallback: TypeAlias = Callable[["Connection", str, str], None]
 """Told of a new connection with its local and its remote address."""
 
 ConnectionOrder: TypeAlias = PauseReading | ResumeReading | Close
 
 # How long a silence is, how long it is between two probes, how many are sent: as Redis has them.
-_PROBES: Final = (
+_KEEPALIVE_OPTIONS: Final = (
     getattr(socket, "TCP_KEEPIDLE", 0x10),  # macOS has it under another name
     socket.TCP_KEEPINTVL,
     socket.TCP_KEEPCNT,
@@ -49,7 +49,7 @@ SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
 
 # Behind a piece of this size there is more: uvloop would read up to 32 of them in one round.
-LARGE_PIECE_BYTES: Final = 128 << 10
+LARGE_READ_BYTES: Final = 128 << 10
 
 # More output than this leaves in parts: to encrypt all of it at once would keep others waiting.
 LARGE_OUTPUT_BYTES: Final = 1 << 20
@@ -63,13 +63,13 @@ class Connection(asyncio.Protocol):
 
     __slots__ = (
         "_has_input_ended",
+        "_is_client",
         "_is_lingering",
         "_is_paused",
         "_keepalive_s",
-        "_later",
-        "_of_client",
-        "_opened",
-        "_tell",
+        "_on_fact",
+        "_on_opened",
+        "_pending_output",
         "id",
         "transport",
     )
@@ -79,21 +79,21 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         identity: ConnectionId,
-        opened: Opened,
-        tell: Callable[[Fact], None],
+        on_opened: OpenedCallback,
+        on_fact: Callable[[Fact], None],
         *,
         keepalive_s: int,
-        of_client: bool = False,
+        is_client: bool = False,
     ) -> None:
         self.id = identity
-        self._opened = opened
-        self._tell = tell
+        self._on_opened = on_opened
+        self._on_fact = on_fact
         self._keepalive_s = keepalive_s
-        self._of_client = of_client
+        self._is_client = is_client
         self._has_input_ended = False
         self._is_lingering = False
         self._is_paused = False  # by the server
-        self._later: deque[memoryview] = deque()  # the parts of long output that wait
+        self._pending_output: deque[memoryview] = deque()  # the parts of long output that wait
 
     @property
     def _is_open(self) -> bool:
@@ -106,36 +106,36 @@ class Connection(asyncio.Protocol):
         self.transport.set_write_buffer_limits(high=0)
         opened: socket.socket = transport.get_extra_info("socket")
         with suppress(OSError):  # the other side is gone, and the transport will report that
-            _keep_alive(opened, self._keepalive_s)
-        self._opened(self, self._end("sockname"), self._end("peername"))
+            _enable_keepalive(opened, self._keepalive_s)
+        self._on_opened(self, self._format_endpoint("sockname"), self._format_endpoint("peername"))
 
     def data_received(self, data: bytes) -> None:
         """Pass on what arrived; behind a large piece others have their turn, and the server its say."""
-        if len(data) >= LARGE_PIECE_BYTES and self._is_open:
+        if len(data) >= LARGE_READ_BYTES and self._is_open:
             self.transport.pause_reading()
-            asyncio.get_running_loop().call_soon(self._read_on)
-        self._tell(BytesReceived(self.id, data))
+            asyncio.get_running_loop().call_soon(self._resume_reading)
+        self._on_fact(BytesReceived(self.id, data))
 
     def eof_received(self) -> bool:
         """Keep a client's connection open for its replies."""
         self._has_input_ended = True
-        if self._of_client:
-            self._tell(InputEnded(self.id))
+        if self._is_client:
+            self._on_fact(InputEnded(self.id))
             return True
         return False
 
     def resume_writing(self) -> None:
         """Tell that the output has left, if it is all; how much waits is told at each write."""
-        if self._later:
-            self._send_on()
+        if self._pending_output:
+            self._send_next_chunk()
         else:
-            self._tell(OutputBacklog(self.id, 0))
+            self._on_fact(OutputBacklog(self.id, 0))
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Tell the end, in words for a log."""
-        self._tell(ConnectionClosed(self.id, str(exc) if exc else "closed"))
+        self._on_fact(ConnectionClosed(self.id, str(exc) if exc else "closed"))
 
-    def hold_back(self) -> None:
+    def cork(self) -> None:
         """Let the last output leave together with the end: some clients use a connection again at once."""
         if _CORK is not None and self._is_open:
             opened: socket.socket = self.transport.get_extra_info("socket")
@@ -146,19 +146,19 @@ class Connection(asyncio.Protocol):
         """Send; tell what could not leave at once."""
         if not self._is_open:
             return
-        if self._later or len(data) > LARGE_OUTPUT_BYTES:
-            is_first = not self._later
+        if self._pending_output or len(data) > LARGE_OUTPUT_BYTES:
+            is_first = not self._pending_output
             for at in range(0, len(data), LARGE_OUTPUT_BYTES):
-                self._later.append(memoryview(data)[at : at + LARGE_OUTPUT_BYTES])
+                self._pending_output.append(memoryview(data)[at : at + LARGE_OUTPUT_BYTES])
             if is_first:
-                self._send_on()
+                self._send_next_chunk()
         else:
             self._write(data)
         unsent_bytes = self.transport.get_write_buffer_size()
-        if self._later:
-            unsent_bytes += sum(map(len, self._later))
+        if self._pending_output:
+            unsent_bytes += sum(map(len, self._pending_output))
         if unsent_bytes:
-            self._tell(OutputBacklog(self.id, unsent_bytes))
+            self._on_fact(OutputBacklog(self.id, unsent_bytes))
 
     def perform(self, order: ConnectionOrder) -> None:
         """Do what else the server wants of this connection."""
@@ -168,7 +168,7 @@ class Connection(asyncio.Protocol):
                 self.transport.pause_reading()
             case ResumeReading():
                 self._is_paused = False
-                self._read_on()
+                self._resume_reading()
             case Close(abort=abort):
                 self.close(abort=abort)
             case _:
@@ -179,14 +179,14 @@ class Connection(asyncio.Protocol):
         if abort:
             self.transport.abort()
         else:
-            self._send_all()
+            self._flush_pending_output()
             self.transport.close()
 
     def linger(self) -> None:
         """End it behind what waits to be sent, and so that a client that still sends can read it."""
         if self._is_lingering:
             return
-        self._send_all()
+        self._flush_pending_output()
         self._is_lingering = True
         transport = self.transport
         if self._has_input_ended or transport.is_closing():
@@ -194,25 +194,25 @@ class Connection(asyncio.Protocol):
         else:
             Lingering(transport, self.connection_lost)
 
-    def _send_on(self) -> None:
+    def _send_next_chunk(self) -> None:
         """Send the next part of long output, if the last one has left."""
         transport = self.transport
-        if not self._later or not self._is_open or transport.get_write_buffer_size():
+        if not self._pending_output or not self._is_open or transport.get_write_buffer_size():
             return
-        self._write(self._later.popleft())
+        self._write(self._pending_output.popleft())
         if transport.get_write_buffer_size():
             return  # `resume_writing` is called when that has left
-        if self._later:
-            asyncio.get_running_loop().call_soon(self._send_on)
+        if self._pending_output:
+            asyncio.get_running_loop().call_soon(self._send_next_chunk)
         else:
-            self._tell(OutputBacklog(self.id, 0))
+            self._on_fact(OutputBacklog(self.id, 0))
 
-    def _send_all(self) -> None:
+    def _flush_pending_output(self) -> None:
         """Have the transport send all that waits: it ends behind that."""
-        for part in self._later:
+        for part in self._pending_output:
             if self._is_open:  # each write may find that the other side is gone
                 self._write(part)
-        self._later.clear()
+        self._pending_output.clear()
 
     def _write(self, data: bytes | memoryview) -> None:
         try:
@@ -220,19 +220,21 @@ class Connection(asyncio.Protocol):
         except OSError:
             self.transport.abort()
 
-    def _read_on(self) -> None:
+    def _resume_reading(self) -> None:
         if not self._is_paused and self._is_open:
             self.transport.resume_reading()
 
-    def _end(self, which: str) -> str:
+    def _format_endpoint(self, which: str) -> str:
         """One of the connection's two addresses, `host:port`; the other side may be gone."""
         address = cast("SocketAddress | None", self.transport.get_extra_info(which))
         return str(Address(host_of(address), address[1])) if address else "unknown:0"
 
 
-def _keep_alive(opened: socket.socket, after_s: int) -> None:
+def _enable_keepalive(opened: socket.socket, after_s: int) -> None:
     """Have a connection end whose other side has vanished, about twice so long after."""
     if after_s:
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in zip(_PROBES, (after_s, max(1, after_s // 3), 3), strict=True):
+        for option, value in zip(
+            _KEEPALIVE_OPTIONS, (after_s, max(1, after_s // 3), 3), strict=True
+        ):
             opened.setsockopt(socket.IPPROTO_TCP, option, value)

@@ -27,14 +27,14 @@ PORTS: Final = (5379, 6379, 7379)
 PEER_PORT_OFFSET = 10_000
 DIRECTORY: Final = Path("demo-data")
 
-READY_WITHIN_S = 60.0
-LOOK_EVERY_S = 0.2
+READY_TIMEOUT_S = 60.0
+POLL_INTERVAL_S = 0.2
 EXIT_NOT_READY = 1
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
-_NOTABLE: Final = re.compile(rb"\S+Z (INFO|WARNING|ERROR) |leto: ")  # not the banner
+_LOG_LINE_PATTERN: Final = re.compile(rb"\S+Z (INFO|WARNING|ERROR) |leto: ")  # not the banner
 
-_NO_CLIENT: Final = """
+_NO_REDIS_CLI_TEXT: Final = """
 redis-cli is not installed. Install it with: apt-get install redis-tools
 (Debian, Ubuntu) or brew install redis (macOS)."""
 _ADVICE: Final = """
@@ -49,18 +49,18 @@ class LogTail:
     """Prints the lines that a node appends to its log."""
 
     node: NodeProcess
-    shown_bytes: int  # the part of the log that has been printed; written by show
+    printed_bytes: int  # the part of the log that has been printed; written by show
 
-    def show(self) -> None:
+    def print_new_lines(self) -> None:
         """Print the new complete lines, each after the node's name."""
         if not self.node.log.exists():
             return
         with self.node.log.open("rb") as log:
-            log.seek(self.shown_bytes)
+            log.seek(self.printed_bytes)
             new, newline, _ = log.read().rpartition(b"\n")
-        self.shown_bytes += len(new + newline)
+        self.printed_bytes += len(new + newline)
         for line in new.splitlines():
-            if _NOTABLE.match(line):
+            if _LOG_LINE_PATTERN.match(line):
                 print(f"{self.node.name} | {line.decode(errors='replace')}", flush=True)
 
 
@@ -69,14 +69,14 @@ class Demo:
 
     def __init__(self, directory: Path, ports: Sequence[int]) -> None:
         self._directory = directory
-        self._wanted, self._ports = ports, [*_free_ports(ports)]
-        self._nodes = [self._node(number) for number in range(1, len(ports) + 1)]
+        self._wanted_ports, self._ports = ports, [*_free_ports(ports)]
+        self._nodes = [self._create_node(number) for number in range(1, len(ports) + 1)]
         self._tails = [LogTail(node, _size_bytes(node.log)) for node in self._nodes]
         self._stop = threading.Event()
 
     def run(self) -> int:
         """Start, show, and stop when a signal comes; the exit code."""
-        for wanted, port in zip(self._wanted, self._ports, strict=True):
+        for wanted, port in zip(self._wanted_ports, self._ports, strict=True):
             if port != wanted:
                 print(
                     f"port {wanted} is in use by another process: using {port} instead", flush=True
@@ -93,38 +93,40 @@ class Demo:
     def _serve(self) -> int:
         # Nodes with data need a quorum of them before they serve. Nodes without data can only
         # join a cluster that serves.
-        old = [node for node in self._nodes if node is self._nodes[0] or _data(node).exists()]
+        old = [
+            node for node in self._nodes if node is self._nodes[0] or _data_directory(node).exists()
+        ]
         new = [node for node in self._nodes if node not in old]
-        if not (self._start(old) and self._start(new)):
+        if not (self._start_nodes(old) and self._start_nodes(new)):
             if self._stop.is_set():
                 return 0
             print(f"the cluster did not start: see {self._directory}/*.log", file=sys.stderr)
             return EXIT_NOT_READY
-        print(self._introduction(), flush=True)
-        self._watch()
+        print(self._format_introduction(), flush=True)
+        self._watch_nodes()
         return 0
 
-    def _start(self, nodes: Sequence[NodeProcess]) -> bool:
+    def _start_nodes(self, nodes: Sequence[NodeProcess]) -> bool:
         """Start these nodes; whether all are ready in time and no signal has stopped the demo."""
         for node in nodes:
             node.start()
-        patience_ends = time.monotonic() + READY_WITHIN_S
+        patience_ends = time.monotonic() + READY_TIMEOUT_S
         while not all(node.is_ready() for node in nodes):
-            if time.monotonic() > patience_ends or self._stop.wait(LOOK_EVERY_S):
+            if time.monotonic() > patience_ends or self._stop.wait(POLL_INTERVAL_S):
                 return False
-            self._show_logs()
+            self._print_logs()
             if any(node.exit_code is not None for node in nodes):
                 return False
         return True
 
-    def _watch(self) -> None:
+    def _watch_nodes(self) -> None:
         """Print the logs until a signal stops the demo or all nodes have ended."""
         running = list(self._nodes)
-        while running and not self._stop.wait(LOOK_EVERY_S):
-            self._show_logs()
+        while running and not self._stop.wait(POLL_INTERVAL_S):
+            self._print_logs()
             for node in [node for node in running if node.exit_code is not None]:
                 running.remove(node)
-                print(_obituary(node), flush=True)
+                print(_describe_exit(node), flush=True)
 
     def _stop_nodes(self) -> None:
         print("\nstopping ...", flush=True)
@@ -133,16 +135,16 @@ class Demo:
             node.signal(signal.SIGTERM)
         for node in running:
             node.wait()
-        self._show_logs()
+        self._print_logs()
         print(f"stopped; the data stays in {self._directory}", flush=True)
 
-    def _show_logs(self) -> None:
+    def _print_logs(self) -> None:
         for tail in self._tails:
-            tail.show()
+            tail.print_new_lines()
 
     # --- what is started, and what is said about it ----------------------------------------
 
-    def _node(self, number: int) -> NodeProcess:
+    def _create_node(self, number: int) -> NodeProcess:
         name, port = f"id{number}", self._ports[number - 1]
         listen_at, peers_at = _addresses(port)
         flags = ["-id", name, "-raftdir", str(self._directory / name)]
@@ -151,13 +153,15 @@ class Demo:
             flags += ["-join", str(_addresses(self._ports[0])[0])]
         return NodeProcess(name, tuple(flags), port, log=self._directory / f"{name}.log")
 
-    def _introduction(self) -> str:
+    def _format_introduction(self) -> str:
         lines = ["", "The cluster is ready. Talk to any node with redis-cli:", ""]
         for node in self._nodes:
             role = "leader" if node.is_leading() else "follower"
-            lines.append(f"    redis-cli -p {node.port}    # {node.name}, {role}, {_process(node)}")
-        lines += [_ADVICE] if shutil.which("redis-cli") else [_NO_CLIENT, _ADVICE]
-        lines += [f"    {_data(node)}    # log: {node.log}" for node in self._nodes]
+            lines.append(
+                f"    redis-cli -p {node.port}    # {node.name}, {role}, {_describe_process(node)}"
+            )
+        lines += [_ADVICE] if shutil.which("redis-cli") else [_NO_REDIS_CLI_TEXT, _ADVICE]
+        lines += [f"    {_data_directory(node)}    # log: {node.log}" for node in self._nodes]
         return "\n".join([*lines, ""])
 
 
@@ -187,16 +191,16 @@ def _is_free(address: Address) -> bool:
     return True
 
 
-def _process(node: NodeProcess) -> str:
+def _describe_process(node: NodeProcess) -> str:
     assert node.process is not None, "started"
     return f"process {node.process.pid}"
 
 
-def _data(node: NodeProcess) -> Path:
+def _data_directory(node: NodeProcess) -> Path:
     return node.log.with_suffix("")
 
 
-def _obituary(node: NodeProcess) -> str:
+def _describe_exit(node: NodeProcess) -> str:
     leto = Path(sys.executable).parent / "leto"
     return (
         f"\n{node.name} has ended (exit code {node.exit_code}). The cluster works as long as two"

@@ -40,7 +40,7 @@ async def connect(
         raise CannotConnect(f"no answer within {DIAL_TIMEOUT_S:g} s") from error
     except OSError as error:
         refused = isinstance(error, ConnectionRefusedError)
-        raise CannotConnect(_in_words(error), refused=refused) from error
+        raise CannotConnect(_describe_os_error(error), refused=refused) from error
     except HandshakeFailed as error:
         raise CannotConnect(str(error)) from error
 
@@ -57,7 +57,7 @@ async def _connect(address: str, protocol: Callable[[], asyncio.Protocol], tls: 
     failures: list[OSError] = []
     for *_, where in found:
         try:
-            await _open(protocol, host_of(where), int(where[1]), tls)
+            await _open_connection(protocol, host_of(where), int(where[1]), tls)
         except OSError as error:
             failures.append(error)
         else:
@@ -75,24 +75,24 @@ def host_of(where: tuple[str | int | bytes, ...]) -> str:
     return f"{host}%{socket.if_indextoname(scope)}" if scope else host
 
 
-async def _open(
+async def _open_connection(
     protocol: Callable[[], asyncio.Protocol], host: str, port: int, tls: Tls | None
 ) -> None:
     loop = asyncio.get_running_loop()
     if tls is not None:
-        stream = DialledStream(protocol(), tls.dialling)
+        stream = DialledStream(protocol(), tls.dial_context)
         await loop.create_connection(lambda: stream, host, port)
         try:
             await stream.handshake()
         except HandshakeFailed as failure:
-            if not (tls.is_optional and failure.is_plain):
+            if not (tls.is_optional and failure.is_unencrypted):
                 raise
         else:
             return
     await loop.create_connection(protocol, host, port)
 
 
-def _in_words(error: OSError) -> str:
+def _describe_os_error(error: OSError) -> str:
     """The system's words; a resolver's errors have negative numbers, and words of their own."""
     if error.errno is not None and error.errno > 0:
         return os.strerror(error.errno)

@@ -18,7 +18,7 @@ from typing import Final
 from leto.server.world import FileFound
 
 LOCK_FILE = "LOCK"
-_FINAL: Final = frozenset({errno.EACCES, errno.EEXIST, errno.ENOTDIR, errno.EPERM})
+_PERMANENT_ERRNOS: Final = frozenset({errno.EACCES, errno.EEXIST, errno.ENOTDIR, errno.EPERM})
 
 
 class DirectoryUnusable(Exception):
@@ -46,7 +46,7 @@ class DataDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path
         try:
-            _make(path.resolve())
+            _create_durably(path.resolve())
             self.descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
             self._lock = os.open(LOCK_FILE, flags, 0o600, dir_fd=self.descriptor)
@@ -55,7 +55,7 @@ class DataDirectory:
             reason = "it is a file" if is_file else error.strerror
             raise DirectoryUnusable(
                 f"cannot use the data directory {path}: {reason}; choose another -raftdir",
-                may_pass=error.errno not in _FINAL,
+                may_pass=error.errno not in _PERMANENT_ERRNOS,
             ) from error
         self._take_lock()
 
@@ -90,11 +90,11 @@ class DataDirectory:
             os.pwrite(self._lock, b"%d\n" % os.getpid(), 0)
 
 
-def _make(path: Path) -> None:
+def _create_durably(path: Path) -> None:
     """Make the directory and its parents, each durable in the one that holds it."""
     if path.is_dir():
         return
-    _make(path.parent)
+    _create_durably(path.parent)
     path.mkdir(mode=0o700, exist_ok=True)
     sync_directory(path.parent)
 

@@ -27,14 +27,21 @@ from queue import Empty, SimpleQueue
 from threading import Event, Thread
 from typing import Final, TypeAlias, assert_never
 
-from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskRoomMeasured, Log, LogLevel
+from leto.server.world import (
+    DiskJob,
+    DiskJobDone,
+    DiskJobFailed,
+    DiskSpaceMeasured,
+    LogLevel,
+    LogLine,
+)
 from leto.wal import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto_adapters import logs
 
-Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskRoomMeasured
+Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskSpaceMeasured
 
-NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-NO_DESCRIPTOR: Final = frozenset({errno.EMFILE, errno.ENFILE})
+NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+NO_DESCRIPTOR_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 RETRY_S = 0.1  # how soon a step that found no room is tried again
 
 MEASURE_BUSY_S = 0.25  # how often the room is measured while there are jobs
@@ -59,8 +66,8 @@ class Files:
 
     def __init__(self, directory: int) -> None:
         self._directory = directory  # a descriptor, owned by the caller
-        self._open: dict[str, int] = {}
-        self._durable: set[str] = set()  # files without a change since they were synced
+        self._descriptors: dict[str, int] = {}
+        self._synced_files: set[str] = set()  # files without a change since they were synced
         self._write_flags = WRITE_DURABLY  # 0 once the system has refused them
         self.written_bytes = 0  # ever
 
@@ -78,21 +85,21 @@ class Files:
                 is_to_be_synced = isinstance(following, SyncFile) and following.file == file
                 is_durable = (
                     is_to_be_synced
-                    and file in self._durable
+                    and file in self._synced_files
                     and self._write_durably(file, offset, data)
                 )
                 if not is_durable:
                     self._write(file, offset, data)
             case SyncFile(file=file):
-                if file not in self._durable:
+                if file not in self._synced_files:
                     _sync(self._descriptor(file), data_only=True)
-                    self._durable.add(file)
+                    self._synced_files.add(file)
             case SyncDirectory():
                 _sync(self._directory)
             case Rename(file=file, to=to):
                 self._rename(file, to)
             case Truncate(file=file, size_bytes=size_bytes):
-                self._durable.discard(file)
+                self._synced_files.discard(file)
                 os.ftruncate(self._descriptor(file), size_bytes)
             case Delete(file=file):
                 self._delete(file)
@@ -104,26 +111,26 @@ class Files:
 
     def close(self) -> None:
         """Close every file."""
-        for file in list(self._open):
-            self._forget(file)
+        for file in list(self._descriptors):
+            self._close_file(file)
 
     def _descriptor(self, file: str, *, create: bool = False) -> int:
-        descriptor = self._open.get(file)
+        descriptor = self._descriptors.get(file)
         if descriptor is None:
             assert file == os.path.basename(file), f"a plain name (contract 5): {file!r}"  # noqa: PTH119
             flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
             descriptor = os.open(file, flags, 0o600, dir_fd=self._directory)
-            self._open[file] = descriptor
+            self._descriptors[file] = descriptor
         return descriptor
 
-    def _forget(self, file: str) -> None:
-        self._durable.discard(file)
-        descriptor = self._open.pop(file, None)
+    def _close_file(self, file: str) -> None:
+        self._synced_files.discard(file)
+        descriptor = self._descriptors.pop(file, None)
         if descriptor is not None:
             os.close(descriptor)
 
     def _write(self, file: str, offset: int, data: bytes) -> None:
-        self._durable.discard(file)
+        self._synced_files.discard(file)
         descriptor = self._descriptor(file, create=True)
         self.written_bytes += len(data)
         written = os.pwrite(descriptor, data, offset)
@@ -156,34 +163,34 @@ class Files:
 
     def _rename(self, file: str, to: str) -> None:
         os.rename(file, to, src_dir_fd=self._directory, dst_dir_fd=self._directory)
-        self._forget(to)
-        if file in self._open:
-            self._open[to] = self._open.pop(file)
-        self._durable.discard(file)
+        self._close_file(to)
+        if file in self._descriptors:
+            self._descriptors[to] = self._descriptors.pop(file)
+        self._synced_files.discard(file)
 
     def _delete(self, file: str) -> None:
-        self._forget(file)
+        self._close_file(file)
         with contextlib.suppress(FileNotFoundError):
             os.unlink(file, dir_fd=self._directory)
 
 
-class RoomGauge:
+class FreeSpaceMonitor:
     """Measures how much room there is beside the node's files; used by one thread."""
 
     def __init__(self, directory: int) -> None:
         self._directory = directory
-        self._due_s = 0.0
-        self._due_bytes = 0
+        self._next_measurement_at_s = 0.0
+        self._next_measurement_at_bytes = 0
 
-    def reading(self, written_bytes: int) -> DiskRoomMeasured | None:
+    def measure_if_due(self, written_bytes: int) -> DiskSpaceMeasured | None:
         """A measurement, if one is due when so much has ever been written."""
         now = time.monotonic()
-        if now < self._due_s and written_bytes < self._due_bytes:
+        if now < self._next_measurement_at_s and written_bytes < self._next_measurement_at_bytes:
             return None
-        self._due_s = now + MEASURE_BUSY_S
-        self._due_bytes = written_bytes + MEASURE_BYTES
+        self._next_measurement_at_s = now + MEASURE_BUSY_S
+        self._next_measurement_at_bytes = written_bytes + MEASURE_BYTES
         system = os.fstatvfs(self._directory)
-        return DiskRoomMeasured(system.f_bavail * system.f_frsize)
+        return DiskSpaceMeasured(system.f_bavail * system.f_frsize)
 
 
 class _Closing(Exception):
@@ -195,25 +202,25 @@ class Disk:
 
     Args:
         directory: the descriptor of the node's directory; owned by the caller.
-        wake: called from the disk thread when there is something to `take`; it has the
-            owner's thread call `take` soon.
+        wake: called from the disk thread when there is something to `pop_outcome`; it has the
+            owner's thread call `pop_outcome` soon.
     """
 
     def __init__(self, directory: int, wake: Callable[[], None]) -> None:
         self._files = Files(directory)
-        self._gauge = RoomGauge(directory)
+        self._space_monitor = FreeSpaceMonitor(directory)
         self._wake = wake
         self._jobs: SimpleQueue[DiskJob | None] = SimpleQueue()
         self._outcomes: deque[Outcome | Exception] = deque()
         self._is_closing = Event()
-        self._worker = Thread(target=self._work, name="leto-disk", daemon=True)
+        self._worker = Thread(target=self._run_worker, name="leto-disk", daemon=True)
         self._worker.start()
 
     def submit(self, job: DiskJob) -> None:
         """Have the job performed after those submitted before."""
         self._jobs.put(job)
 
-    def take(self) -> Outcome | None:
+    def pop_outcome(self) -> Outcome | None:
         """Return the next outcome, in the order of the jobs, if there is one.
 
         Raises:
@@ -232,22 +239,22 @@ class Disk:
         self._jobs.put(None)
         self._worker.join()
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         """The thread: until told to end, or until a job fails."""
         is_well = True
         while is_well and (job := self._next_job()) is not None:
-            outcome = self._outcome_of(job)
+            outcome = self._run_job(job)
             if outcome is not None:
-                self._tell(outcome)
+                self._post_outcome(outcome)
             is_well = isinstance(outcome, DiskJobDone)
         self._files.close()
 
     def _next_job(self) -> DiskJob | None:
         """Wait for it, and measure the room meanwhile; None: there will be no other."""
         while True:
-            measured = self._gauge.reading(self._files.written_bytes)
+            measured = self._space_monitor.measure_if_due(self._files.written_bytes)
             if measured is not None:
-                self._tell(measured)
+                self._post_outcome(measured)
             try:
                 job = self._jobs.get(timeout=MEASURE_IDLE_S)
             except Empty:
@@ -255,42 +262,46 @@ class Disk:
             else:
                 return job
 
-    def _tell(self, outcome: Outcome | Exception) -> None:
+    def _post_outcome(self, outcome: Outcome | Exception) -> None:
         self._outcomes.append(outcome)
         if len(self._outcomes) == 1:  # else the owner has yet to come for an earlier one
             self._wake()
 
-    def _outcome_of(self, job: DiskJob) -> Outcome | Exception | None:
+    def _run_job(self, job: DiskJob) -> Outcome | Exception | None:
         """None: it waits for room, and must not any longer."""
         results: list[bytes] = []
         last = len(job.steps) - 1
         for number, step in enumerate(job.steps):
             following = job.steps[number + 1] if number < last else None
             try:
-                result = self._perform(step, following)
+                result = self._perform_with_retry(step, following)
             except _Closing:
                 return None
             except OSError as error:
-                return DiskJobFailed(job.job, f"{_in_words(step)}: {error.strerror}")
+                return DiskJobFailed(job.job, f"{_describe_step(step)}: {error.strerror}")
             except Exception as error:  # noqa: BLE001 - ours to fix: the owner raises it again
                 return error
             if result is not None:
                 results.append(result)
         return DiskJobDone(job.job, tuple(results))
 
-    def _perform(self, step: Step, following: Step | None) -> bytes | None:
+    def _perform_with_retry(self, step: Step, following: Step | None) -> bytes | None:
         has_warned = False
         while True:
             try:
                 return self._files.perform(step, following)
             except OSError as error:
-                if error.errno in NO_DESCRIPTOR:  # nothing was done: the file was to be opened
+                if (
+                    error.errno in NO_DESCRIPTOR_ERRNOS
+                ):  # nothing was done: the file was to be opened
                     if not has_warned:
-                        fields = (("file", _in_words(step)), ("reason", str(error.strerror)))
-                        logs.write(Log(LogLevel.ERROR, "the disk waits: no file opens", fields))
+                        fields = (("file", _describe_step(step)), ("reason", str(error.strerror)))
+                        logs.write(LogLine(LogLevel.ERROR, "the disk waits: no file opens", fields))
                         has_warned = True
-                elif error.errno in NO_ROOM and not isinstance(step, SyncFile | SyncDirectory):
-                    self._tell(DiskRoomMeasured(0))
+                elif error.errno in NO_SPACE_ERRNOS and not isinstance(
+                    step, SyncFile | SyncDirectory
+                ):
+                    self._post_outcome(DiskSpaceMeasured(0))
                 else:
                     raise
             if self._is_closing.wait(RETRY_S):
@@ -306,7 +317,7 @@ def _sync(descriptor: int, *, data_only: bool = False) -> None:
         os.fsync(descriptor)
 
 
-def _in_words(step: Step) -> str:
+def _describe_step(step: Step) -> str:
     """The step without its data, for a message."""
     file = "" if isinstance(step, SyncDirectory) else f" {step.file}"
     return type(step).__name__ + file

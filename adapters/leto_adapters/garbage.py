@@ -7,7 +7,7 @@ sorted set, whenever a quarter more is there. So what was there when it has look
 its sight (`gc.freeze`). That is done between two turns, when no script is running: its interpreter
 would stay in memory for good.
 
-A reply of a million elements is new, and looked at twice. `NEW_OBJECTS` is more than a turn makes
+A reply of a million elements is new, and looked at twice. `GEN0_THRESHOLD` is more than a turn makes
 while such a reply is written, and less than 200 scripts leave behind, which take 17 MB.
 """
 
@@ -17,15 +17,17 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-NEW_OBJECTS: Final = 10_000  # after which Python looks for garbage among them
-_LOOKS: Final = 2  # at new objects, after more of which it looks at those of all these looks again
-_YOUNG: Final = 1  # the generation whose survivors are old
-_OLD: Final = 2
-_NEVER: Final = 2**31 - 1  # the greatest threshold
+GEN0_THRESHOLD: Final = 10_000  # after which Python looks for garbage among them
+_GEN1_THRESHOLD: Final = (
+    2  # at new objects, after more of which it looks at those of all these looks again
+)
+_YOUNG_GENERATION: Final = 1  # the generation whose survivors are old
+_OLD_GENERATION: Final = 2
+_THRESHOLD_MAX: Final = 2**31 - 1  # the greatest threshold
 
 
 @contextmanager
-def collected_between_turns(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+def collect_garbage_between_turns(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     """Look for old garbage in this loop's rounds only, and only in what is new."""
     thresholds = gc.get_threshold()
     is_ordered = False
@@ -33,8 +35,13 @@ def collected_between_turns(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     def look_when_due(phase: str, info: Mapping[str, int]) -> None:
         """Called by whichever thread Python has just looked for garbage in."""
         nonlocal is_ordered
-        is_due = gc.get_count()[_OLD] > _LOOKS
-        if phase == "stop" and info["generation"] == _YOUNG and is_due and not is_ordered:
+        is_due = gc.get_count()[_OLD_GENERATION] > _GEN1_THRESHOLD
+        if (
+            phase == "stop"
+            and info["generation"] == _YOUNG_GENERATION
+            and is_due
+            and not is_ordered
+        ):
             is_ordered = True
             loop.call_soon_threadsafe(look)
 
@@ -45,7 +52,7 @@ def collected_between_turns(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
         is_ordered = False
 
     look()  # so that modules and classes are not looked at again
-    gc.set_threshold(NEW_OBJECTS, _LOOKS, _NEVER)
+    gc.set_threshold(GEN0_THRESHOLD, _GEN1_THRESHOLD, _THRESHOLD_MAX)
     gc.callbacks.append(look_when_due)
     try:
         yield

@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 ResultT = TypeVar("ResultT")
 
 TTL_MIN_S: Final = 0.5
-_RENEWALS: Final = 3  # in the time of a lease
+_RENEWALS_PER_TTL: Final = 3  # in the time of a lease
 
 
 class LeaseLost(Exception):
@@ -27,10 +27,10 @@ class LeaseLost(Exception):
 
 
 # One block of this process at a time asks for a lease: else all would ask whenever one block ends.
-_turns: WeakValueDictionary[tuple[int, str, int], asyncio.Lock] = WeakValueDictionary()
+_local_locks: WeakValueDictionary[tuple[int, str, int], asyncio.Lock] = WeakValueDictionary()
 
 
-class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
+class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
     """The block, which is given what it has.
 
     Args:
@@ -38,7 +38,7 @@ class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
         is_one: there is one to be had, and not one after the other.
     """
 
-    def __init__(self, ttl_s: float, owner: object, name: str, *, is_one: bool) -> None:
+    def __init__(self, ttl_s: float, owner: object, name: str, *, is_exclusive: bool) -> None:
         if ttl_s < TTL_MIN_S:
             raise ValueError(
                 f"ttl_s={ttl_s}: what is held for less than {TTL_MIN_S} s is soon lost"
@@ -47,45 +47,47 @@ class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
         self._ttl_ms = round(ttl_s * 1000)
         self._key = secrets.token_hex(8)
         self._owner = owner
-        self._lease = name
-        self._is_one = is_one
+        self._lease_name = name
+        self._is_exclusive = is_exclusive
 
     @abstractmethod
-    async def _take(self) -> ResultT | None:
+    async def _try_acquire(self) -> ResultT | None:
         """Take the lease; None if another block holds it."""
 
     @abstractmethod
-    async def _keep(self, held: ResultT) -> bool:
+    async def _try_renew(self, held: ResultT) -> bool:
         """Renew the lease; False if another block may have held it meanwhile."""
 
     @abstractmethod
-    async def _wait(self) -> None:
+    async def _wait_until_free(self) -> None:
         """Wait until the lease may be free."""
 
     @abstractmethod
-    async def _give_back(self, *, has_failed: bool) -> None:
+    async def _release(self, *, has_failed: bool) -> None:
         """Release the lease."""
 
     async def __aenter__(self) -> ResultT:
         loop = asyncio.get_running_loop()
-        self._turn = _turns.setdefault((id(self._owner), self._lease, id(loop)), asyncio.Lock())
-        await self._turn.acquire()
+        self._local_lock = _local_locks.setdefault(
+            (id(self._owner), self._lease_name, id(loop)), asyncio.Lock()
+        )
+        await self._local_lock.acquire()
         try:
             until = loop.time() + self._ttl_s
-            while (held := await self._take()) is None:
-                await self._wait()
+            while (held := await self._try_acquire()) is None:
+                await self._wait_until_free()
                 until = loop.time() + self._ttl_s
         except BaseException:  # it may have been given to this one all the same
             try:
-                await self._end(has_failed=True)
+                await self._try_release(has_failed=True)
             finally:
-                self._turn.release()
+                self._local_lock.release()
             raise
-        if not self._is_one:
-            self._turn.release()
-        self._limit = asyncio.timeout_at(until)
-        await self._limit.__aenter__()
-        self._renewing = asyncio.create_task(self._renew(held))
+        if not self._is_exclusive:
+            self._local_lock.release()
+        self._lease_timeout = asyncio.timeout_at(until)
+        await self._lease_timeout.__aenter__()
+        self._renewal_task = asyncio.create_task(self._renew_periodically(held))
         return held
 
     async def __aexit__(
@@ -94,34 +96,34 @@ class Held(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._renewing.cancel()
+        self._renewal_task.cancel()
         try:
-            await self._limit.__aexit__(kind, error, trace)
+            await self._lease_timeout.__aexit__(kind, error, trace)
         except TimeoutError as late:
             raise LeaseLost(f"it was not renewed within {self._ttl_s:g} s") from late
         finally:
             try:
-                await self._end(has_failed=kind is not None)
+                await self._try_release(has_failed=kind is not None)
             finally:
-                if self._is_one:
-                    self._turn.release()
+                if self._is_exclusive:
+                    self._local_lock.release()
 
-    async def _end(self, *, has_failed: bool) -> None:
+    async def _try_release(self, *, has_failed: bool) -> None:
         """Release the lease; if that fails, the lease ends when its time is up."""
         with contextlib.suppress(Exception):  # whatever keeps it from being said
             async with asyncio.timeout(self._ttl_s):
-                await self._give_back(has_failed=has_failed)
+                await self._release(has_failed=has_failed)
 
-    async def _renew(self, held: ResultT) -> None:
+    async def _renew_periodically(self, held: ResultT) -> None:
         """Move the end of the block away, again and again."""
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(self._ttl_s / _RENEWALS)
+            await asyncio.sleep(self._ttl_s / _RENEWALS_PER_TTL)
             began, has_it = loop.time(), None
             with contextlib.suppress(Exception):  # it is tried again until the time is up
-                has_it = await self._keep(held)
+                has_it = await self._try_renew(held)
             if has_it:  # counted from before it was asked for: so it ends here first
-                self._limit.reschedule(began + self._ttl_s)
+                self._lease_timeout.reschedule(began + self._ttl_s)
             elif has_it is not None:
-                self._limit.reschedule(began)
+                self._lease_timeout.reschedule(began)
                 return

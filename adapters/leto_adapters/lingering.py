@@ -10,18 +10,18 @@ from collections.abc import Callable
 from typing import Final
 
 QUIET_S: Final = 3.0
-_QUIETS_MAX: Final = 5  # so many times later it is closed, whatever still comes
+_QUIET_PERIODS_MAX: Final = 5  # so many times later it is closed, whatever still comes
 
 
 class Lingering(asyncio.Protocol):
     """Takes a connection's place, and closes it; `ended` is called as `connection_lost` is."""
 
     def __init__(
-        self, transport: asyncio.Transport, ended: Callable[[Exception | None], None]
+        self, transport: asyncio.Transport, on_closed: Callable[[Exception | None], None]
     ) -> None:
         self._transport = transport
-        self._ended = ended
-        self._has_heard = False
+        self._on_closed = on_closed
+        self._has_received_data = False
         transport.set_protocol(self)
         try:
             transport.write_eof()
@@ -30,19 +30,19 @@ class Lingering(asyncio.Protocol):
             return
         if not transport.is_reading():
             transport.resume_reading()
-        self._close_when_quiet(_QUIETS_MAX)
+        self._close_when_quiet(_QUIET_PERIODS_MAX)
 
     def data_received(self, _data: bytes) -> None:
         """Drop it."""
-        self._has_heard = True
+        self._has_received_data = True
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Tell that it is over."""
-        self._ended(exc)
+        self._on_closed(exc)
 
     def _close_when_quiet(self, rounds: int) -> None:
-        if rounds == _QUIETS_MAX or (self._has_heard and rounds):
-            self._has_heard = False
+        if rounds == _QUIET_PERIODS_MAX or (self._has_received_data and rounds):
+            self._has_received_data = False
             asyncio.get_running_loop().call_later(QUIET_S, self._close_when_quiet, rounds - 1)
         else:
             self._transport.close()

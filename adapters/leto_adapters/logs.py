@@ -21,10 +21,10 @@ from queue import Full, Queue
 from threading import Thread
 from typing import Final
 
-from leto.server.world import Log, LogLevel
+from leto.server.world import LogLevel, LogLine
 
 PENDING_LINES_MAX = 10_000
-END_WITHIN_S = 2.0  # what has not been read by then is lost
+FLUSH_TIMEOUT_S = 2.0  # what has not been read by then is lost
 
 LOGGER: Final = logging.getLogger("leto")
 
@@ -34,30 +34,30 @@ _LEVELS: Final = {
     LogLevel.WARNING: logging.WARNING,
     LogLevel.ERROR: logging.ERROR,
 }
-_PLAIN: Final = re.compile(r"[\w.:/@+\[\]-]+")
+_UNQUOTED_PATTERN: Final = re.compile(r"[\w.:/@+\[\]-]+")
 
 
-def write(order: Log) -> None:
+def write(order: LogLine) -> None:
     """Hand one event to the logger `leto`."""
     level = _LEVELS[order.level]
     if LOGGER.isEnabledFor(level):
         said = {"event": order.event, "fields": order.fields}
-        LOGGER.log(level, "%s", in_words(order.event, order.fields), extra=said)
+        LOGGER.log(level, "%s", format_event(order.event, order.fields), extra=said)
 
 
 def log(level: LogLevel, event: str, /, **fields: str | int) -> None:
     """Write an event of the adapters themselves."""
-    write(Log(level, event, tuple(fields.items())))
+    write(LogLine(level, event, tuple(fields.items())))
 
 
-def in_words(event: str, fields: Sequence[tuple[str, str | int]]) -> str:
+def format_event(event: str, fields: Sequence[tuple[str, str | int]]) -> str:
     """Put the event before its fields; a value is quoted unless it is one plain word."""
-    return " ".join([event, *(f"{name}={_value(value)}" for name, value in fields)])
+    return " ".join([event, *(f"{name}={_format_value(value)}" for name, value in fields)])
 
 
-def _value(value: str | int) -> str:
+def _format_value(value: str | int) -> str:
     text = str(value)
-    return text if _PLAIN.fullmatch(text) else json.dumps(text, ensure_ascii=False)
+    return text if _UNQUOTED_PATTERN.fullmatch(text) else json.dumps(text, ensure_ascii=False)
 
 
 class LineFormatter(logging.Formatter):
@@ -98,15 +98,15 @@ class DroppingHandler(QueueHandler):
         """Queue the line, and before it how many are missing."""
         try:
             if self._dropped:
-                self._lines.put_nowait(_dropped_lines(self._dropped))
+                self._lines.put_nowait(_dropped_lines_record(self._dropped))
                 self._dropped = 0
             self._lines.put_nowait(record)
         except Full:
             self._dropped += 1
 
 
-def _dropped_lines(count: int) -> logging.LogRecord:
-    text = in_words("log lines were dropped: their reader is too slow", (("count", count),))
+def _dropped_lines_record(count: int) -> logging.LogRecord:
+    text = format_event("log lines were dropped: their reader is too slow", (("count", count),))
     return LOGGER.makeRecord(LOGGER.name, logging.WARNING, "", 0, text, (), None)
 
 
@@ -118,11 +118,11 @@ class LogThread:
         level: the least important one of `LEVELS` that is written.
     """
 
-    def __init__(self, form: str = "text", level: str = "info") -> None:
-        self._formatter = FORMATS[form]()
+    def __init__(self, log_format: str = "text", level: str = "info") -> None:
+        self._formatter = FORMATS[log_format]()
         self._lines: Queue[logging.LogRecord | None] = Queue(PENDING_LINES_MAX)
         self._handler = DroppingHandler(self._lines)
-        self._thread = Thread(target=self._write, name="leto-log", daemon=True)
+        self._thread = Thread(target=self._write_lines, name="leto-log", daemon=True)
         LOGGER.addHandler(self._handler)
         LOGGER.setLevel(LEVELS[level])
         LOGGER.propagate = False
@@ -132,16 +132,16 @@ class LogThread:
         """Write the lines that wait, as far as they are read in time, and end."""
         LOGGER.removeHandler(self._handler)
         with suppress(Full):
-            self._lines.put(None, timeout=END_WITHIN_S)
-            self._thread.join(END_WITHIN_S)
+            self._lines.put(None, timeout=FLUSH_TIMEOUT_S)
+            self._thread.join(FLUSH_TIMEOUT_S)
 
-    def _write(self) -> None:
+    def _write_lines(self) -> None:
         # No `StreamHandler`: `logging` waits for its lock when the interpreter ends.
         while (line := self._lines.get()) is not None:
-            _say(f"{self._formatter.format(line)}\n")
+            _write_stderr(f"{self._formatter.format(line)}\n")
 
 
-def last_words(form: str, words: str, trace: str = "") -> str:
+def format_exit_message(form: str, words: str, trace: str = "") -> str:
     """Why the process ends, and where it was, if that was a bug; for people or for programs."""
     if form == "text":
         return f"{trace}leto: {words}\n"
@@ -150,18 +150,18 @@ def last_words(form: str, words: str, trace: str = "") -> str:
     return f"{FORMATS[form]().format(record)}\n"
 
 
-def say_last(words: str) -> bool:
+def write_exit_message(words: str) -> bool:
     """Write the last lines to standard error; False if its reader does not take them in time.
 
     Then the interpreter must not end in its own way, which would wait for that reader.
     """
-    thread = Thread(target=_say, args=(words,), daemon=True)
+    thread = Thread(target=_write_stderr, args=(words,), daemon=True)
     thread.start()
-    thread.join(END_WITHIN_S)
+    thread.join(FLUSH_TIMEOUT_S)
     return not thread.is_alive()
 
 
-def _say(words: str) -> None:
+def _write_stderr(words: str) -> None:
     with suppress(OSError):  # its reader is gone
         sys.stderr.write(words)
         sys.stderr.flush()

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from leto.server import InvalidSettings, Limits, ReadMode, Settings, WriteMode
-from leto.server.addresses import Address, complete_address
+from leto.server.addresses import Address, parse_partial_address
 from leto.server.settings import CLIENT_PORT, PEER_PORT
 from leto_adapters.certificates import AuthClients, TlsFiles
 from leto_adapters.logs import FORMATS, LEVELS
@@ -21,7 +21,7 @@ from leto_adapters.version import running_version
 
 HTTP_PORT: Final = 9379
 WATCHDOG_MIN_US: Final = 5_000_000
-_IN_FILE: Final = "file:"
+_FILE_PREFIX: Final = "file:"
 
 ChoiceT = TypeVar("ChoiceT", bound=Enum)
 
@@ -40,8 +40,11 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
     Raises:
         WrongOption: a value makes no sense.
     """
-    reads, writes = _choice(flags, "reads", ReadMode), _choice(flags, "writes", WriteMode)
-    secrets = secrets_in(flags)
+    reads, writes = (
+        _parse_choice(flags, "reads", ReadMode),
+        _parse_choice(flags, "writes", WriteMode),
+    )
+    secrets = read_cluster_secrets(flags)
     try:
         settings = Settings(
             name=flags["id"],
@@ -55,11 +58,11 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             writes=writes,
             secret=secrets[0] if secrets else "",
             also_secrets=secrets[1:],
-            secret_optional=_is_yes(flags, "secret-optional"),
-            protected_mode=_is_yes(flags, "protected-mode"),
-            requirepass=secret_in(flags, "requirepass"),
+            secret_optional=_parse_yes_no(flags, "secret-optional"),
+            protected_mode=_parse_yes_no(flags, "protected-mode"),
+            requirepass=read_secret(flags, "requirepass"),
             version=running_version(),
-            pass_over=indexes_in(flags["pass-over"]),
+            pass_over=parse_indexes(flags["pass-over"]),
             limits=_limits_from(flags),
         )
     except InvalidSettings as error:
@@ -77,27 +80,27 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
     return settings
 
 
-def _choice(flags: Mapping[str, str], name: str, choices: type[ChoiceT]) -> ChoiceT:
+def _parse_choice(flags: Mapping[str, str], name: str, choices: type[ChoiceT]) -> ChoiceT:
     known = [choice.value for choice in choices]
     if flags[name] not in known:
         raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(known)}")
     return choices(flags[name])
 
 
-def _is_yes(flags: Mapping[str, str], name: str) -> bool:
+def _parse_yes_no(flags: Mapping[str, str], name: str) -> bool:
     if flags[name] not in {"yes", "no"}:
         raise WrongOption(f"-{name} {flags[name]!r} is neither yes nor no")
     return flags[name] == "yes"
 
 
-def _size(flags: Mapping[str, str], name: str, examples: str) -> int:
-    size_bytes = bytes_in(flags[name])
+def _parse_size_flag(flags: Mapping[str, str], name: str, examples: str) -> int:
+    size_bytes = parse_size(flags[name])
     if size_bytes is None:
         raise WrongOption(f"-{name} {flags[name]!r} is not a size: write it as {examples}")
     return size_bytes
 
 
-def indexes_in(text: str) -> tuple[int, ...]:
+def parse_indexes(text: str) -> tuple[int, ...]:
     """Places in the log.
 
     Raises:
@@ -110,29 +113,29 @@ def indexes_in(text: str) -> tuple[int, ...]:
     return tuple(map(int, indexes))
 
 
-def secret_in(flags: Mapping[str, str], name: str) -> str:
+def read_secret(flags: Mapping[str, str], name: str) -> str:
     """A secret as it is given, or the first line of the file that is named.
 
     Raises:
         WrongOption: the file cannot be read, or has none.
     """
-    return _lines_in(flags, name)[0]
+    return _read_value_lines(flags, name)[0]
 
 
-def secrets_in(flags: Mapping[str, str]) -> tuple[str, ...]:
+def read_cluster_secrets(flags: Mapping[str, str]) -> tuple[str, ...]:
     """The cluster's secrets: the one that the node proves, and those that it believes besides.
 
     Raises:
         WrongOption: the file cannot be read, or begins with none.
     """
-    return tuple([line for line in _lines_in(flags, "secret") if line])
+    return tuple([line for line in _read_value_lines(flags, "secret") if line])
 
 
-def _lines_in(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
+def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
     text = flags[name]
-    if not text.startswith(_IN_FILE):
+    if not text.startswith(_FILE_PREFIX):
         return (text,)
-    path = Path(text.removeprefix(_IN_FILE))
+    path = Path(text.removeprefix(_FILE_PREFIX))
     try:
         lines = path.read_text("utf-8-sig").splitlines()
     except (OSError, UnicodeDecodeError) as error:
@@ -149,7 +152,7 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
     Raises:
         WrongOption: a value makes no sense.
     """
-    leader_wait_us = microseconds_in(flags["leader-wait"])
+    leader_wait_us = parse_duration_us(flags["leader-wait"])
     if leader_wait_us is None or leader_wait_us > Limits().reply_within_us:
         raise WrongOption(
             f"-leader-wait {flags['leader-wait']!r} is not a time up to 4s: write it as 500ms or 3s"
@@ -158,21 +161,23 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
     if not clients_max.isdecimal() or not int(clients_max):
         raise WrongOption(f"-maxclients {clients_max!r} is not a number of clients")
     timeout = flags["timeout"].strip()
-    idle_us = microseconds_in(f"{timeout}s" if timeout.isdecimal() else timeout)
+    idle_us = parse_duration_us(f"{timeout}s" if timeout.isdecimal() else timeout)
     if idle_us is None:
         raise WrongOption(f"-timeout {timeout!r} is not a time: write it as 300s or 5min, or 0")
     is_auto = flags["maxmemory"].strip().lower() == "auto"
-    memory_max_bytes = 0 if is_auto else _size(flags, "maxmemory", "512mb or 2gb, or auto")
+    memory_max_bytes = (
+        0 if is_auto else _parse_size_flag(flags, "maxmemory", "512mb or 2gb, or auto")
+    )
     percent, sign, rest = flags["maxmemory-clients"].strip().partition("%")
     if sign and percent.isdecimal() and not rest:
         client_memory_max_bytes = memory_bytes() * int(percent) // 100
     else:
-        client_memory_max_bytes = _size(flags, "maxmemory-clients", "512mb or 25%")
+        client_memory_max_bytes = _parse_size_flag(flags, "maxmemory-clients", "512mb or 25%")
     return Limits(
         client_memory_max_bytes=client_memory_max_bytes,
         clients_max=int(clients_max),
         derives_memory_max=is_auto,
-        disk_reserve_bytes=_size(flags, "diskreserve", "512mb or 2gb"),
+        disk_reserve_bytes=_parse_size_flag(flags, "diskreserve", "512mb or 2gb"),
         idle_client_s=-(-idle_us // 1_000_000),
         leader_wait_us=leader_wait_us,
         memory_max_bytes=memory_max_bytes,
@@ -198,7 +203,7 @@ def watchdog_s(flags: Mapping[str, str]) -> float:
         WrongOption: the value is not a time, or a busy machine could take as long.
     """
     text = flags["watchdog"].strip()
-    silence_us = microseconds_in(f"{text}s" if text.isdecimal() else text)
+    silence_us = parse_duration_us(f"{text}s" if text.isdecimal() else text)
     if silence_us is None or 0 < silence_us < WATCHDOG_MIN_US:
         raise WrongOption(
             f"-watchdog {text!r} is not a time from 5s: use a value such as 30s or 2min, or 0"
@@ -213,11 +218,11 @@ def http_address(flags: Mapping[str, str]) -> Address | None:
         WrongOption: it is not an address, or another port has it.
     """
     text = flags["http"]
-    address = complete_address(text, HTTP_PORT) if text else None
+    address = parse_partial_address(text, HTTP_PORT) if text else None
     if text and (address is None or not address.port):
         raise WrongOption(f"-http {text!r} is not host:port or :port")
     for name, port in (("listen", CLIENT_PORT), ("raftbind", PEER_PORT)):
-        if address is not None and address == complete_address(flags[name], port):
+        if address is not None and address == parse_partial_address(flags[name], port):
             raise WrongOption(f"-{name} and -http are both {address}: choose two ports")
     return address
 
@@ -230,8 +235,8 @@ def tls_files_from(flags: Mapping[str, str]) -> TlsFiles | None:
     """
     names = ("tls-cert", "tls-key", "tls-ca")
     missing = [name for name in names if not flags[name]]
-    auth_clients = _choice(flags, "tls-auth-clients", AuthClients)
-    is_optional = _is_yes(flags, "tls-optional")
+    auth_clients = _parse_choice(flags, "tls-auth-clients", AuthClients)
+    is_optional = _parse_yes_no(flags, "tls-optional")
     if len(missing) == len(names):
         return None
     if missing:
@@ -266,17 +271,17 @@ _TIME_UNITS_US: Final = {
 }
 
 
-def bytes_in(size: str) -> int | None:
+def parse_size(size: str) -> int | None:
     """A size as Redis's configuration spells it, 100, 1k, 1kb, 5 MB, 2GiB; None if it is none."""
-    return _measured(size, _SIZE_UNITS)
+    return _parse_quantity(size, _SIZE_UNITS)
 
 
-def microseconds_in(time: str) -> int | None:
+def parse_duration_us(time: str) -> int | None:
     """A short time such as 500ms, 3s or 1.5 min; None if it is none."""
-    return _measured(time, _TIME_UNITS_US)
+    return _parse_quantity(time, _TIME_UNITS_US)
 
 
-def _measured(text: str, units: Mapping[str, int]) -> int | None:
+def _parse_quantity(text: str, units: Mapping[str, int]) -> int | None:
     number = text.strip().rstrip(string.ascii_letters)
     unit = units.get(text.strip()[len(number) :].lower())
     if unit is None or not set(number.strip()) <= set(string.digits + "."):
@@ -285,3 +290,7 @@ def _measured(text: str, units: Mapping[str, int]) -> int | None:
         return int(Decimal(number.strip()) * unit)
     except InvalidOperation:
         return None
+
+
+# Names from earlier releases.
+bytes_in = parse_size

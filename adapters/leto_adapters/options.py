@@ -24,15 +24,15 @@ from leto_adapters.certificates import TlsFiles
 from leto_adapters.option_values import WrongOption, settings_from, tls_files_from
 
 VARIABLE_PREFIX: Final = "LETO_"
-FLAG: Final = "flag"
-DEFAULT: Final = "default"
+SOURCE_FLAG: Final = "flag"
+SOURCE_DEFAULT: Final = "default"
 
 # Kubernetes sets these variables in every pod, for each service whose name begins with "leto".
-_OF_KUBERNETES: Final = re.compile(
+_KUBERNETES_VARIABLE_PATTERN: Final = re.compile(
     r"\w+_(SERVICE_HOST=|SERVICE_PORT\w*=|PORT_\d+_\w+=|PORT=(tcp|udp|sctp)://)"
 )
 
-MeaningT = TypeVar("MeaningT")
+ParsedT = TypeVar("ParsedT")
 
 
 @attrs.frozen
@@ -40,7 +40,7 @@ class Flag:
     """An option: what it means, and what it is when not given."""
 
     name: str
-    meaning: str
+    description: str
     default: str = ""
     is_secret: bool = False  # never shown
 
@@ -135,7 +135,7 @@ class Options:
         Raises:
             WrongOption: a value makes no sense; the message names the place, unless it is a flag.
         """
-        return self._understood(settings_from)
+        return self._parse_with(settings_from)
 
     def tls_files(self) -> TlsFiles | None:
         """The files for TLS, if it is on.
@@ -143,19 +143,19 @@ class Options:
         Raises:
             WrongOption: as for `settings`.
         """
-        return self._understood(tls_files_from)
+        return self._parse_with(tls_files_from)
 
-    def _understood(self, meaning: Callable[[Mapping[str, str]], MeaningT]) -> MeaningT:
+    def _parse_with(self, meaning: Callable[[Mapping[str, str]], ParsedT]) -> ParsedT:
         try:
             return meaning(self.values)
         except WrongOption as error:
             complaint = str(error)
-            source = self.sources.get(complaint.partition(" ")[0].removeprefix("-"), FLAG)
-            if source in {FLAG, DEFAULT}:
+            source = self.sources.get(complaint.partition(" ")[0].removeprefix("-"), SOURCE_FLAG)
+            if source in {SOURCE_FLAG, SOURCE_DEFAULT}:
                 raise
             raise WrongOption(f"{source}: {complaint}") from error
 
-    def as_file(self) -> str:
+    def format_as_toml(self) -> str:
         """All settings as `-config` reads them; what is secret is left out."""
         lines = []
         for flag in FLAGS:
@@ -176,7 +176,7 @@ def read_options(arguments: Sequence[str], environment: Mapping[str, str]) -> Op
     Raises:
         WrongOption: a flag or the file makes no sense.
     """
-    given = _parse(arguments)
+    given = _parse_arguments(arguments)
     variables = {
         flag.name: environment[flag.variable] for flag in FLAGS if environment.get(flag.variable)
     }
@@ -184,23 +184,23 @@ def read_options(arguments: Sequence[str], environment: Mapping[str, str]) -> Op
     in_file = read_file(Path(path)) if path else {}
     return Options(
         values={flag.name: flag.default for flag in FLAGS} | in_file | variables | given,
-        sources={flag.name: DEFAULT for flag in FLAGS}
+        sources={flag.name: SOURCE_DEFAULT for flag in FLAGS}
         | dict.fromkeys(in_file, str(path))
         | {flag.name: flag.variable for flag in FLAGS if flag.name in variables}
-        | dict.fromkeys(given, FLAG),
+        | dict.fromkeys(given, SOURCE_FLAG),
     )
 
 
 def unknown_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """The variables `LETO_...` that are not settings, each with a hint for the operator."""
     known = {flag.variable for flag in FLAGS}
-    variables = {_letters(flag.name): flag.variable for flag in FLAGS}
+    variables = {_normalize_name(flag.name): flag.variable for flag in FLAGS}
     return {
-        name: _hint(name[len(VARIABLE_PREFIX) :], variables)
+        name: _suggest_name(name[len(VARIABLE_PREFIX) :], variables)
         for name, value in sorted(environment.items())
         if name.upper().startswith(VARIABLE_PREFIX)
         and name not in known
-        and not _OF_KUBERNETES.match(f"{name}={value}")
+        and not _KUBERNETES_VARIABLE_PATTERN.match(f"{name}={value}")
     }
 
 
@@ -212,10 +212,10 @@ def parse_flags(arguments: Sequence[str]) -> Mapping[str, str]:
     Raises:
         WrongOption: a flag that does not exist, one without its value, or something else.
     """
-    return {flag.name: flag.default for flag in FLAGS} | _parse(arguments)
+    return {flag.name: flag.default for flag in FLAGS} | _parse_arguments(arguments)
 
 
-def _parse(arguments: Sequence[str]) -> dict[str, str]:
+def _parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
     known = {flag.name for flag in FLAGS}
     given: dict[str, str] = {}
     rest = iter(arguments)
@@ -244,7 +244,7 @@ def usage() -> str:
     lines = ["Usage of leto:"]
     for flag in FLAGS:
         default = f' (default "{flag.default}")' if flag.default else ""
-        lines += [f"  -{flag.name} string", f"        {flag.meaning}{default}"]
+        lines += [f"  -{flag.name} string", f"        {flag.description}{default}"]
     for name, meaning in SWITCHES.items():
         lines += [f"  -{name}", f"        {meaning}"]
     return "\n".join(lines)
@@ -252,7 +252,7 @@ def usage() -> str:
 
 # --- the file ------------------------------------------------------------------------------
 
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -267,7 +267,9 @@ def read_file(path: Path) -> dict[str, str]:
     """
     try:
         data = path.read_bytes()
-        encoding = next((name for mark, name in _MARKS if data.startswith(mark)), "utf-8")
+        encoding = next(
+            (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)), "utf-8"
+        )
         text = data.decode(encoding).replace("\r\n", "\n").replace("\r", "\n")
     except OSError as error:
         raise WrongOption(f"-config {path}: {error.strerror}") from error
@@ -276,7 +278,7 @@ def read_file(path: Path) -> dict[str, str]:
             f"-config {path}: byte {error.start} is not UTF-8: save the file as UTF-8"
         ) from error
     try:
-        return _values_in(tomllib.loads(text), path)
+        return _flag_values_from_toml(tomllib.loads(text), path)
     except tomllib.TOMLDecodeError as error:
         raise WrongOption(f'-config {path}: {error}; a line is written name = "value"') from error
     except ValueError:  # Python reads 4,300 digits
@@ -289,35 +291,37 @@ def read_file(path: Path) -> dict[str, str]:
         raise WrongOption(f"-config {path}: its values are nested too deeply") from None
 
 
-def _values_in(entries: Mapping[str, object], path: Path) -> dict[str, str]:
+def _flag_values_from_toml(entries: Mapping[str, object], path: Path) -> dict[str, str]:
     values: dict[str, str] = {}
     for key, value in entries.items():
-        name = _flag_meant(key, path)
+        name = _resolve_flag_name(key, path)
         if name in values:
             raise WrongOption(f"-config {path}: {name} is there twice")
-        values[name] = _text_of(value, f"-config {path}: {key}")
+        values[name] = _to_flag_value(value, f"-config {path}: {key}")
     return values
 
 
-def _flag_meant(key: str, path: Path) -> str:
-    names = {_letters(flag.name): flag.name for flag in FLAGS if flag.name != "config"}
-    name = names.get(_letters(key))
+def _resolve_flag_name(key: str, path: Path) -> str:
+    names = {_normalize_name(flag.name): flag.name for flag in FLAGS if flag.name != "config"}
+    name = names.get(_normalize_name(key))
     if name is None:
-        raise WrongOption(f"-config {path}: there is no setting {key!r}: {_hint(key, names)}")
+        raise WrongOption(
+            f"-config {path}: there is no setting {key!r}: {_suggest_name(key, names)}"
+        )
     return name
 
 
-def _hint(wrong: str, names: Mapping[str, str]) -> str:
-    """Suggest the name that is closest to a wrong one; the keys of `names` are their `_letters`."""
-    near = difflib.get_close_matches(_letters(wrong), names, n=1)
+def _suggest_name(wrong: str, names: Mapping[str, str]) -> str:
+    """Suggest the name that is closest to a wrong one; the keys of `names` are their `_normalize_name`."""
+    near = difflib.get_close_matches(_normalize_name(wrong), names, n=1)
     return f"did you mean {names[near[0]]}?" if near else "leto -h names all"
 
 
-def _letters(name: str) -> str:
+def _normalize_name(name: str) -> str:
     return name.lower().replace("-", "").replace("_", "")
 
 
-def _text_of(value: object, where: str) -> str:
+def _to_flag_value(value: object, where: str) -> str:
     """What would stand behind the flag."""
     match value:
         case bool():
@@ -325,7 +329,7 @@ def _text_of(value: object, where: str) -> str:
         case str() | int() | float():
             return str(value)
         case list():
-            return ",".join(_text_of(each, where) for each in value)
+            return ",".join(_to_flag_value(each, where) for each in value)
         case dict():
             raise WrongOption(f"{where} is a section, and the file has none: leave out its [line]")
         case _:

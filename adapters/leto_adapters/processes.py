@@ -18,9 +18,9 @@ import attrs
 
 from leto.resp import ErrorReply, Reply, ReplyParser, encode_request
 
-ANSWER_WITHIN_S = 6.0  # a node answers within 4 s, if only that it could not
-LOOK_WITHIN_S = 1.0  # for callers that ask again anyway
-STOP_WITHIN_S = 10.0
+REPLY_TIMEOUT_S = 6.0  # a node answers within 4 s, if only that it could not
+POLL_TIMEOUT_S = 1.0  # for callers that ask again anyway
+STOP_TIMEOUT_S = 10.0
 
 
 @attrs.define
@@ -33,7 +33,7 @@ class NodeProcess:
     log: Path  # what it prints is appended to it
     process: subprocess.Popen[bytes] | None = None  # written by start
 
-    _VOTER: ClassVar = rb"member\d+:name=%b,.*role=voter"
+    _VOTER_PATTERN: ClassVar = rb"member\d+:name=%b,.*role=voter"
 
     def start(self) -> None:
         """Start it; that it runs says nothing yet about whether it serves."""
@@ -50,14 +50,14 @@ class NodeProcess:
         assert self.process is not None, "started"
         return self.process.poll()
 
-    def ask(self, *arguments: str, within_s: float = ANSWER_WITHIN_S) -> Reply:
+    def execute(self, *arguments: str, timeout_s: float = REPLY_TIMEOUT_S) -> Reply:
         """Send one command and take its reply.
 
         Raises:
             OSError: no process listens, or nothing came.
         """
         parser = ReplyParser()
-        with socket.create_connection(("127.0.0.1", self.port), within_s) as connection:
+        with socket.create_connection(("127.0.0.1", self.port), timeout_s) as connection:
             connection.sendall(encode_request([argument.encode() for argument in arguments]))
             while not (replies := parser.take(1)):
                 data = connection.recv(65_536)
@@ -69,17 +69,19 @@ class NodeProcess:
     def is_ready(self) -> bool:
         """Whether it is a voter of a cluster that has a leader, and answers current reads."""
         try:
-            raft = self.ask("INFO", "raft", within_s=LOOK_WITHIN_S)
-            value = self.ask("GET", "is it ready", within_s=LOOK_WITHIN_S)
+            raft = self.execute("INFO", "raft", timeout_s=POLL_TIMEOUT_S)
+            value = self.execute("GET", "is it ready", timeout_s=POLL_TIMEOUT_S)
         except OSError:
             return False
-        is_voter = isinstance(raft, bytes) and re.search(self._VOTER % self.name.encode(), raft)
+        is_voter = isinstance(raft, bytes) and re.search(
+            self._VOTER_PATTERN % self.name.encode(), raft
+        )
         return bool(is_voter) and not isinstance(value, ErrorReply)
 
     def is_leading(self) -> bool:
         """Whether it takes itself for the leader."""
         try:
-            role = self.ask("ROLE", within_s=LOOK_WITHIN_S)
+            role = self.execute("ROLE", timeout_s=POLL_TIMEOUT_S)
         except OSError:
             return False
         return isinstance(role, tuple) and role[:1] == (b"master",)
@@ -93,7 +95,7 @@ class NodeProcess:
         """Wait for its end, which is forced if it takes too long; the exit code."""
         assert self.process is not None, "started"
         try:
-            return self.process.wait(STOP_WITHIN_S)
+            return self.process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.process.kill()
             return self.process.wait()
@@ -109,9 +111,9 @@ class NodeProcess:
         self.wait()
 
 
-def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
+def wait_until(condition: Callable[[], bool], timeout_s: float) -> bool:
     """Look again and again; whether it became true in time."""
-    patience_ends = time.monotonic() + within_s
+    patience_ends = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > patience_ends:
             return False

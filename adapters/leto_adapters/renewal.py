@@ -13,12 +13,12 @@ from leto_adapters import logs
 from leto_adapters.certificates import Tls
 from leto_adapters.option_values import WrongOption
 
-LOOK_EVERY_S: Final = 60
+POLL_INTERVAL_S: Final = 60
 
 ReadSecrets = Callable[[], tuple[str, ...]]
 
 
-class Renewal:
+class Reloader:
     """Looks at the files, and tells what they say.
 
     Args:
@@ -28,34 +28,34 @@ class Renewal:
     """
 
     def __init__(
-        self, tls: Tls | None, read_secrets: ReadSecrets, tell: Callable[[FilesRead], None]
+        self, tls: Tls | None, read_secrets: ReadSecrets, on_files_read: Callable[[FilesRead], None]
     ) -> None:
         self._tls = tls
         self._read_secrets = read_secrets
         self._secrets = read_secrets()
-        self._tell = tell
-        self._tell_all()
+        self._on_files_read = on_files_read
+        self._notify_node()
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> None:
         """Look every minute for files that have changed."""
-        self.look()
-        loop.call_later(LOOK_EVERY_S, self.watch, loop)
+        self.reload_if_changed()
+        loop.call_later(POLL_INTERVAL_S, self.watch, loop)
 
-    def look(self) -> None:
+    def reload_if_changed(self) -> None:
         """Read again what has changed."""
-        is_new = self._tls is not None and self._tls.has_changed and self._tls.renew()
-        if self._renew_secrets() or is_new:
-            self._tell_all()
+        is_new = self._tls is not None and self._tls.has_changed and self._tls.try_reload()
+        if self._reload_secrets() or is_new:
+            self._notify_node()
 
-    def read_again(self) -> None:
+    def reload_all(self) -> None:
         """Read all of them: the operator says so."""
         if self._tls is not None:
-            self._tls.renew()
-        if not self._renew_secrets():
+            self._tls.try_reload()
+        if not self._reload_secrets():
             logs.log(LogLevel.INFO, "settings stay as they are until a restart")
-        self._tell_all()
+        self._notify_node()
 
-    def _renew_secrets(self) -> bool:
+    def _reload_secrets(self) -> bool:
         try:
             secrets = self._read_secrets()
         except WrongOption as error:
@@ -67,6 +67,6 @@ class Renewal:
         logs.log(LogLevel.INFO, "secrets read again", count=len(secrets))
         return True
 
-    def _tell_all(self) -> None:
-        ends_ms = None if self._tls is None else self._tls.ends_ms
-        self._tell(FilesRead(secrets=self._secrets, certificate_ends_ms=ends_ms))
+    def _notify_node(self) -> None:
+        ends_ms = None if self._tls is None else self._tls.expires_at_ms
+        self._on_files_read(FilesRead(secrets=self._secrets, certificate_ends_ms=ends_ms))

@@ -18,15 +18,15 @@ _FILES_ON_MACOS: Final = 10_240  # OPEN_MAX: it refuses more, though its hard li
 
 def memory_bytes() -> int:
     """The least of what is said."""
-    return min(_limits())
+    return min(_memory_limits())
 
 
-def _limits() -> Iterator[int]:
+def _memory_limits() -> Iterator[int]:
     yield os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
     if address_space != resource.RLIM_INFINITY:
         yield address_space - _reserved_bytes()
-    for file in limit_files(_OWN_CGROUPS, _CGROUPS):
+    for file in cgroup_limit_files(_OWN_CGROUPS, _CGROUPS):
         with suppress(OSError, ValueError):  # there is none, or it says "max"
             yield int(file.read_text())
 
@@ -40,7 +40,7 @@ def _reserved_bytes() -> int:
     return (pages - resident_pages) * resource.getpagesize()
 
 
-def limit_files(own_cgroups: Path, cgroups: Path) -> Iterator[Path]:
+def cgroup_limit_files(own_cgroups: Path, cgroups: Path) -> Iterator[Path]:
     """Where the limits of this process's control groups may stand, and of those around them.
 
     A line of `own_cgroups` is `0::/system.slice/leto.service` (version 2), or

@@ -29,11 +29,11 @@ from leto.server.world import (
     DialId,
     Fact,
     KeepAlive,
-    Log,
     LogLevel,
+    LogLine,
     PauseReading,
     Port,
-    ProcessUse,
+    ProcessUsage,
     ResumeReading,
     Started,
     Stop,
@@ -41,18 +41,18 @@ from leto.server.world import (
 )
 from leto_adapters import logs
 from leto_adapters.certificates import Tls
-from leto_adapters.connection import Connection, Opened
+from leto_adapters.connection import Connection, OpenedCallback
 from leto_adapters.dialling import CannotConnect, connect
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import BACKLOG
 from leto_adapters.program import DrivenProgram
 from leto_adapters.resources import memory_bytes
-from leto_adapters.tls import AcceptedStream, Handshakes
-from leto_adapters.turns import RareOrder, Turns
+from leto_adapters.tls import AcceptedStream, HandshakeQueue
+from leto_adapters.turns import RareOrder, TurnRunner
 
 _ROUNDS_TO_CLOSE = 4  # accepted, made, told, closed
 LINGERING_MAX = 64  # connections at a time that are kept for their clients to read the last words
-FAREWELL_S = 0.5  # for the last replies to leave, once the program has stopped
+DRAIN_TIMEOUT_S = 0.5  # for the last replies to leave, once the program has stopped
 
 Listeners: TypeAlias = Mapping[Port, Sequence[socket.socket]]
 
@@ -77,9 +77,9 @@ class Runtime:
         self._directory = directory
         self._listeners = listeners
         self._tls = tls
-        self._handshakes = Handshakes()
+        self._handshakes = HandshakeQueue()
         self._loop = asyncio.get_running_loop()
-        self._end: asyncio.Future[Stop] = self._loop.create_future()
+        self._stop_future: asyncio.Future[Stop] = self._loop.create_future()
         self._connections: dict[ConnectionId, Connection] = {}
         self._lingering: set[ConnectionId] = set()
         self._keepalive_s = KEEPALIVE_S
@@ -87,13 +87,13 @@ class Runtime:
         self._has_closed = False
         self._connection_ids = map(ConnectionId, itertools.count(1))
         self._dials: dict[DialId, asyncio.Task[None]] = {}
-        self._turns = Turns(
+        self._turns = TurnRunner(
             program,
             self._loop,
             directory.descriptor,
             connections=self._connections,
             perform=self._perform,
-            fail=self._break,
+            fail=self._fail,
         )
 
     async def run(self) -> Stop:
@@ -105,25 +105,25 @@ class Runtime:
         self._loop.set_exception_handler(self._on_unhandled)
         servers: list[asyncio.Server] = []
         try:
-            self.tell(Started(self._directory.files()))
+            self.post_fact(Started(self._directory.files()))
             for port, sockets in self._listeners.items():
                 for sock in sockets:
                     server = await self._loop.create_server(
-                        self._acceptor(port), sock=sock, backlog=BACKLOG
+                        self._protocol_factory(port), sock=sock, backlog=BACKLOG
                     )
                     servers.append(server)
-            return await self._end
+            return await self._stop_future
         finally:
             await self._stop_listening(servers)
             await self._close_everything()
 
     def request_stop(self, reason: str) -> None:
         """Tell the program that the operator wants it to stop."""
-        self.tell(StopRequested(reason))
+        self.post_fact(StopRequested(reason))
 
-    def tell(self, fact: Fact) -> None:
+    def post_fact(self, fact: Fact) -> None:
         """Have the program take in a fact, with all else that happens in this round of the loop."""
-        self._turns.tell(fact)
+        self._turns.post_fact(fact)
 
     # --- orders --------------------------------------------------------------------------
 
@@ -142,40 +142,40 @@ class Runtime:
                 self._dials[dial] = self._loop.create_task(self._dial(dial, address))
             case KeepAlive(after_s=after_s):
                 self._keepalive_s = after_s
-            case Log():
+            case LogLine():
                 logs.write(order)
             case Stop():
-                self._turns.end()
-                self._end.set_result(order)
+                self._turns.stop()
+                self._stop_future.set_result(order)
             case _:
                 assert_never(order)
 
     # --- connections ---------------------------------------------------------------------
 
-    def _acceptor(self, port: Port) -> Callable[[], asyncio.Protocol]:
+    def _protocol_factory(self, port: Port) -> Callable[[], asyncio.Protocol]:
         """Make the connections that arrive at a port."""
 
         def opened(connection: Connection, local: str, remote: str) -> None:
             self._connections[connection.id] = connection
-            self.tell(ConnectionAccepted(connection.id, port, local, remote))
+            self.post_fact(ConnectionAccepted(connection.id, port, local, remote))
             if self._has_closed:  # it was on its way in when the ports were closed
                 connection.close(abort=True)
 
         def accept() -> Connection:
-            return self._new_connection(opened, of_client=port is Port.CLIENT)
+            return self._new_connection(opened, is_client=port is Port.CLIENT)
 
         tls = self._tls
         if tls is None:
             return accept
         return lambda: AcceptedStream(accept(), tls, port, self._handshakes)
 
-    def _new_connection(self, opened: Opened, *, of_client: bool = False) -> Connection:
+    def _new_connection(self, opened: OpenedCallback, *, is_client: bool = False) -> Connection:
         return Connection(
             next(self._connection_ids),
             opened,
             self._on_connection_fact,
             keepalive_s=self._keepalive_s,
-            of_client=of_client,
+            is_client=is_client,
         )
 
     async def _dial(self, dial: DialId, address: str) -> None:
@@ -184,14 +184,14 @@ class Runtime:
         def opened(connection: Connection, local: str, remote: str) -> None:
             del self._dials[dial]
             self._connections[connection.id] = connection
-            self.tell(ConnectionDialled(dial, connection.id, local, remote))
+            self.post_fact(ConnectionDialled(dial, connection.id, local, remote))
 
         connection = self._new_connection(opened)
         try:
             await connect(address, lambda: connection, self._tls)
         except CannotConnect as failure:
             if self._dials.pop(dial, None) is not None:
-                self.tell(DialFailed(dial, str(failure), refused=failure.refused))
+                self.post_fact(DialFailed(dial, str(failure), refused=failure.refused))
             elif connection.id in self._connections:
                 # The dial timed out as it succeeded: uvloop closes the connection silently.
                 connection.close(abort=True)
@@ -203,14 +203,14 @@ class Runtime:
                 return  # that has been told
             self._lingering.discard(fact.connection)
             self._connection_ended.set()
-        self.tell(fact)
+        self.post_fact(fact)
 
     # --- the end -------------------------------------------------------------------------
 
-    def _break(self, error: Exception) -> None:
-        if not self._end.done():
-            self._turns.end()
-            self._end.set_exception(error)
+    def _fail(self, error: Exception) -> None:
+        if not self._stop_future.done():
+            self._turns.stop()
+            self._stop_future.set_exception(error)
 
     def _on_unhandled(
         self, _loop: asyncio.AbstractEventLoop, context: Mapping[str, object]
@@ -218,10 +218,10 @@ class Runtime:
         """Take what asyncio caught; the operating system's refusals are not a bug of ours."""
         error = context.get("exception")
         if isinstance(error, Exception) and not isinstance(error, OSError):
-            self._break(error)
+            self._fail(error)
         else:
             fields = (("message", str(context.get("message"))), ("error", str(error)))
-            logs.write(Log(LogLevel.WARNING, "trouble with a connection", fields))
+            logs.write(LogLine(LogLevel.WARNING, "trouble with a connection", fields))
 
     async def _stop_listening(self, servers: Sequence[asyncio.Server]) -> None:
         """Close the ports, but only behind connections that have just come in.
@@ -237,14 +237,18 @@ class Runtime:
 
     async def _close_everything(self) -> None:
         """Let the last words leave, unless we are broken; then end connections and disk."""
-        self._turns.end()
+        self._turns.stop()
         for task in list(self._dials.values()):
             task.cancel()
-        stopped = self._end.done() and not self._end.cancelled() and not self._end.exception()
+        stopped = (
+            self._stop_future.done()
+            and not self._stop_future.cancelled()
+            and not self._stop_future.exception()
+        )
         if stopped:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(FAREWELL_S):
-                    await self._say_farewell()
+                async with asyncio.timeout(DRAIN_TIMEOUT_S):
+                    await self._drain_connections()
         self._has_closed = True
         for connection in self._connections.values():
             connection.close(abort=True)
@@ -253,7 +257,7 @@ class Runtime:
         for _ in range(_ROUNDS_TO_CLOSE):
             await asyncio.sleep(0)
 
-    async def _say_farewell(self) -> None:
+    async def _drain_connections(self) -> None:
         for connection in self._connections.values():
             connection.close(abort=False)
         while self._connections:
@@ -261,7 +265,7 @@ class Runtime:
             await self._connection_ended.wait()
 
 
-def process_use() -> ProcessUse:
+def process_use() -> ProcessUsage:
     """What the operating system says of this process; where it has no /proc, the memory's peak."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     try:
@@ -270,7 +274,7 @@ def process_use() -> ProcessUse:
     except OSError:
         resident_bytes = used.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
     thread = resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF))
-    return ProcessUse(
+    return ProcessUsage(
         process_id=os.getpid(),
         resident_bytes=resident_bytes,
         user_us=int(used.ru_utime * 1_000_000),

@@ -15,22 +15,22 @@ from contextlib import suppress
 from typing import Final, cast
 
 from leto.resp import encode_reply
-from leto.server.log.errors import SPEAKS_TLS
-from leto.server.world import Log, LogLevel, Port
+from leto.server.log.errors import TLS_REQUIRED
+from leto.server.world import LogLevel, LogLine, Port
 from leto_adapters import logs
-from leto_adapters.certificates import Tls, in_words, is_for_clients_alone
+from leto_adapters.certificates import Tls, describe_ssl_error, is_client_only_certificate
 
-_TLS_BEGINS: Final = (0x15, 0x16)  # an alert, a handshake; neither RESP nor a frame begins so
+_TLS_FIRST_BYTES: Final = (0x15, 0x16)  # an alert, a handshake; neither RESP nor a frame begins so
 _RECORD_BYTES_MAX: Final = 16_384
-_PLAIN_REFUSED: Final = encode_reply(SPEAKS_TLS, 2)
+_TLS_REQUIRED_REPLY: Final = encode_reply(TLS_REQUIRED, 2)
 
 
 class HandshakeFailed(Exception):
-    """A node was dialled in vain; `is_plain` if it speaks no TLS."""
+    """A node was dialled in vain; `is_unencrypted` if it speaks no TLS."""
 
-    def __init__(self, reason: str, *, is_plain: bool = False) -> None:
+    def __init__(self, reason: str, *, is_unencrypted: bool = False) -> None:
         super().__init__(f"TLS: {reason}")
-        self.is_plain = is_plain
+        self.is_unencrypted = is_unencrypted
 
 
 class TlsStream(asyncio.Protocol, asyncio.Transport):
@@ -46,18 +46,18 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        self._has_heard = False  # the other side's first byte
-        self._is_plain = False
+        self._has_received_data = False  # the other side's first byte
+        self._is_unencrypted = False
         self._is_established = False
-        self._can_hear = False  # from the handshake until the other side ends, or breaks a rule
-        self._can_speak = False  # from the handshake until this side ends
-        self._has_ended = False  # the other side has said that no more comes
+        self._can_receive = False  # from the handshake until the other side ends, or breaks a rule
+        self._can_send = False  # from the handshake until this side ends
+        self._has_peer_closed = False  # the other side has said that no more comes
         self._failure: str | None = None  # why this side has ended the connection
-        self._early: list[bytes] = []  # written before it is known whether to encrypt it
+        self._early_writes: list[bytes] = []  # written before it is known whether to encrypt it
 
     # --- what the two sides do differently ---------------------------------------------------
 
-    def _on_plain(self) -> None:
+    def _on_unencrypted(self) -> None:
         """The other side speaks no TLS."""
         raise NotImplementedError
 
@@ -65,7 +65,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         """The handshake is over."""
         raise NotImplementedError
 
-    def _objection(self) -> str:
+    def _check_peer_certificate(self) -> str:
         """What is wrong with the other side's certificate, though it is of the CA."""
         return ""
 
@@ -77,25 +77,25 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def data_received(self, data: bytes) -> None:
         """Decrypt, and pass on."""
-        if self._can_hear:
+        if self._can_receive:
             self._incoming.write(data)
             self._receive()
             return
-        if not self._has_heard:
-            self._has_heard = True
-            if data[0] not in _TLS_BEGINS:
-                self._on_plain()
-        if self._is_plain:
+        if not self._has_received_data:
+            self._has_received_data = True
+            if data[0] not in _TLS_FIRST_BYTES:
+                self._on_unencrypted()
+        if self._is_unencrypted:
             self._protocol.data_received(data)
         elif self._failure is None and not self._is_established:
             self._incoming.write(data)
-            self._go_on()
+            self._on_handshake_data()
 
     def eof_received(self) -> bool | None:
         """Let the protocol say whether it has more to send."""
-        if not (self._is_plain or self._is_established):
+        if not (self._is_unencrypted or self._is_established):
             return None
-        return self._has_ended or self._protocol.eof_received()
+        return self._has_peer_closed or self._protocol.eof_received()
 
     def resume_writing(self) -> None:
         """Pass it on."""
@@ -105,15 +105,15 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send."""
-        if self._can_speak:
+        if self._can_send:
             sent = self._tls.write(data)
             while sent < len(data):  # a record holds 16 KB, or what little the other side can take
                 sent += self._tls.write(memoryview(data)[sent:])
             self._socket.write(self._outgoing.read())
-        elif self._is_plain:
+        elif self._is_unencrypted:
             self._socket.write(data)
         elif not self._is_established:
-            self._early.append(bytes(data))
+            self._early_writes.append(bytes(data))
 
     def can_write_eof(self) -> bool:
         """Both sides of a connection end by themselves, with TLS as without."""
@@ -121,17 +121,17 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def write_eof(self) -> None:
         """Say that no more comes, behind what waits; what the other side sends still arrives."""
-        self._say_goodbye()
+        self._send_close_notify()
         self._socket.write_eof()
 
     def close(self) -> None:
         """Say that no more comes, and end when that has left."""
-        self._say_goodbye()
+        self._send_close_notify()
         self._socket.close()
 
     def abort(self) -> None:
         """End at once."""
-        self._can_speak = False
+        self._can_send = False
         self._socket.abort()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
@@ -168,24 +168,24 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     # --- inside ------------------------------------------------------------------------------
 
-    def _go_on(self) -> None:
+    def _on_handshake_data(self) -> None:
         """Something of the handshake has come."""
-        self._shake_hands()
+        self._advance_handshake()
 
-    def _shake_hands(self) -> None:
+    def _advance_handshake(self) -> None:
         """Take the handshake's next step, and decrypt what follows it."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
             self._flush()
         except ssl.SSLError as error:
-            self._fail(in_words(error))
+            self._fail(describe_ssl_error(error))
         else:
             self._flush()
-            if objection := self._objection():
-                self._fail(objection)
+            if rejection := self._check_peer_certificate():
+                self._fail(rejection)
                 return
-            self._is_established = self._can_hear = self._can_speak = True
+            self._is_established = self._can_receive = self._can_send = True
             self._on_established()
             self._receive()
 
@@ -199,24 +199,24 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
                 if not (self._incoming.pending or self._tls.pending()):
                     break
             else:
-                self._has_ended = True
+                self._has_peer_closed = True
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLZeroReturnError:
-            self._has_ended = True
+            self._has_peer_closed = True
         except ssl.SSLError as error:
-            self._fail(in_words(error))
+            self._fail(describe_ssl_error(error))
         self._flush()
         if received:
             self._protocol.data_received(b"".join(received))
-        if self._has_ended:
-            self._can_hear = False
+        if self._has_peer_closed:
+            self._can_receive = False
             if not self._protocol.eof_received():
                 self.close()
 
-    def _say_goodbye(self) -> None:
-        if self._can_speak:
-            self._can_speak = False
+    def _send_close_notify(self) -> None:
+        if self._can_send:
+            self._can_send = False
             if not self._socket.is_closing():
                 with suppress(ssl.SSLError):  # the other side has not said it yet
                     self._tls.unwrap()
@@ -224,13 +224,13 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def _fail(self, reason: str) -> None:
         self._failure = reason
-        self._can_hear = self._can_speak = False
+        self._can_receive = self._can_send = False
         self._flush()  # the alert
         if not self._is_established:
             self._on_failure(reason)
         self._socket.close()
 
-    def _cause(self, exc: Exception | None) -> Exception | None:
+    def _close_reason(self, exc: Exception | None) -> Exception | None:
         """Why the connection has ended, if this side has ended it for a reason."""
         return ConnectionError(f"TLS: {self._failure}") if self._failure else exc
 
@@ -239,7 +239,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._socket.write(self._outgoing.read())
 
 
-class Handshakes:
+class HandshakeQueue:
     """Those of all accepted connections, one after the other.
 
     One takes a millisecond and more, and after a failover every client comes at once: what else
@@ -256,12 +256,12 @@ class Handshakes:
         """Call it in its turn."""
         self._waiting.append(step)
         if len(self._waiting) == 1:
-            asyncio.get_running_loop().call_soon(self._go_on)
+            asyncio.get_running_loop().call_soon(self._run_next)
 
-    def _go_on(self) -> None:
+    def _run_next(self) -> None:
         step = self._waiting.popleft()
         if self._waiting:
-            asyncio.get_running_loop().call_soon(self._go_on)
+            asyncio.get_running_loop().call_soon(self._run_next)
         step()
 
     def log(self, level: LogLevel, port: Port, host: str, reason: str) -> None:
@@ -273,21 +273,21 @@ class Handshakes:
         count = self._counts[kind]
         if count.bit_count() == 1:
             fields = (("port", port.value), ("remote", host), ("reason", reason), ("count", count))
-            logs.write(Log(level, "no TLS handshake", fields))
+            logs.write(LogLine(level, "no TLS handshake", fields))
 
 
 class AcceptedStream(TlsStream):
     """A connection from a node or client: the protocol learns of it before the handshake."""
 
     def __init__(
-        self, protocol: asyncio.Protocol, tls: Tls, port: Port, handshakes: Handshakes
+        self, protocol: asyncio.Protocol, tls: Tls, port: Port, handshakes: HandshakeQueue
     ) -> None:
-        super().__init__(protocol, tls.accepting(port), server_side=True)
+        super().__init__(protocol, tls.accept_context(port), server_side=True)
         self._port = port
         self._is_optional = tls.is_optional
         self._handshakes = handshakes
-        self._awaits_turn = False
-        self._ends_early = False
+        self._is_handshake_queued = False
+        self._is_eof_pending = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Pass it on."""
@@ -296,59 +296,59 @@ class AcceptedStream(TlsStream):
 
     def eof_received(self) -> bool | None:
         """Take in first what came before the end."""
-        self._take_turn()
+        self._run_queued_handshake()
         return super().eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Pass it on, with the true cause."""
-        self._protocol.connection_lost(self._cause(exc))
+        self._protocol.connection_lost(self._close_reason(exc))
 
     def write_eof(self) -> None:
         """End this side, as soon as what was written has left."""
-        if self._is_plain or self._is_established:
+        if self._is_unencrypted or self._is_established:
             super().write_eof()
         else:
-            self._ends_early = True
+            self._is_eof_pending = True
 
-    def _on_plain(self) -> None:
+    def _on_unencrypted(self) -> None:
         if self._is_optional:
-            self._is_plain = True
-            self._handshakes.log(LogLevel.INFO, self._port, self._host(), "it speaks none")
-            self._write_early()
+            self._is_unencrypted = True
+            self._handshakes.log(LogLevel.INFO, self._port, self._peer_host(), "it speaks none")
+            self._flush_early_writes()
         else:
             if self._port is Port.CLIENT:
-                self._socket.write(_PLAIN_REFUSED)
+                self._socket.write(_TLS_REQUIRED_REPLY)
             self._fail("it speaks none")
 
-    def _go_on(self) -> None:
-        if not self._awaits_turn:
-            self._awaits_turn = True
-            self._handshakes.add(self._take_turn)
+    def _on_handshake_data(self) -> None:
+        if not self._is_handshake_queued:
+            self._is_handshake_queued = True
+            self._handshakes.add(self._run_queued_handshake)
 
-    def _take_turn(self) -> None:
-        if self._awaits_turn and not self._socket.is_closing():
-            self._awaits_turn = False
-            self._shake_hands()
+    def _run_queued_handshake(self) -> None:
+        if self._is_handshake_queued and not self._socket.is_closing():
+            self._is_handshake_queued = False
+            self._advance_handshake()
 
-    def _objection(self) -> str:
-        is_node = self._port is Port.CLIENT or not is_for_clients_alone(self._tls)
+    def _check_peer_certificate(self) -> str:
+        is_node = self._port is Port.CLIENT or not is_client_only_certificate(self._tls)
         return "" if is_node else "it shows a certificate that is for clients alone"
 
     def _on_established(self) -> None:
-        self._write_early()
+        self._flush_early_writes()
 
     def _on_failure(self, reason: str) -> None:
-        self._handshakes.log(LogLevel.WARNING, self._port, self._host(), reason)
+        self._handshakes.log(LogLevel.WARNING, self._port, self._peer_host(), reason)
 
-    def _host(self) -> str:
+    def _peer_host(self) -> str:
         peer = self.get_extra_info("peername")
         return str(peer[0]) if isinstance(peer, tuple) else "unknown"
 
-    def _write_early(self) -> None:
-        for data in self._early:
+    def _flush_early_writes(self) -> None:
+        for data in self._early_writes:
             self.write(data)
-        self._early.clear()
-        if self._ends_early:
+        self._early_writes.clear()
+        if self._is_eof_pending:
             super().write_eof()
 
 
@@ -374,17 +374,19 @@ class DialledStream(TlsStream):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin the handshake."""
         self._socket = cast("asyncio.Transport", transport)
-        self._shake_hands()
+        self._advance_handshake()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Pass it on, if the protocol knows of the connection."""
         if self._is_established:
-            self._protocol.connection_lost(self._cause(exc))
+            self._protocol.connection_lost(self._close_reason(exc))
         else:  # a plain server may end without a word what it does not understand
-            self._end_handshake(HandshakeFailed("closed", is_plain=not self._has_heard))
+            self._end_handshake(
+                HandshakeFailed("closed", is_unencrypted=not self._has_received_data)
+            )
 
-    def _on_plain(self) -> None:
-        self._end_handshake(HandshakeFailed("it speaks none", is_plain=True))
+    def _on_unencrypted(self) -> None:
+        self._end_handshake(HandshakeFailed("it speaks none", is_unencrypted=True))
         self._fail("it speaks none")
 
     def _on_established(self) -> None:

@@ -23,8 +23,8 @@ from leto.server.world import (
     DiskJob,
     Fact,
     KeepAlive,
-    Log,
     LogLevel,
+    LogLine,
     Order,
     PauseReading,
     ResumeReading,
@@ -40,11 +40,11 @@ LONG_TURN_US: Final = 500_000  # after which the operator is told: soon others e
 
 _TIMER_MAX_MS: Final = 1_000
 
-RareOrder: TypeAlias = Close | PauseReading | ResumeReading | Dial | KeepAlive | Log | Stop
-"""What is left to the owner of `Turns`."""
+RareOrder: TypeAlias = Close | PauseReading | ResumeReading | Dial | KeepAlive | LogLine | Stop
+"""What is left to the owner of `TurnRunner`."""
 
 
-class Turns:
+class TurnRunner:
     """Those of one program, on one event loop.
 
     Args:
@@ -75,22 +75,22 @@ class Turns:
         self._perform = perform
         self._fail = fail
         self._facts: list[Fact] = []  # happened, not handled yet
-        self._has_turn = False  # one will come for them
-        self._is_over = False
+        self._is_turn_scheduled = False  # one will come for them
+        self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_due: Micros = 0
+        self._timer_deadline: Micros = 0
         self._disk = Disk(directory, self._wake)
 
-    def tell(self, fact: Fact) -> None:
+    def post_fact(self, fact: Fact) -> None:
         """Have the program take in a fact, with all else that happens in this round of the loop."""
         self._facts.append(fact)
-        if not self._has_turn:
-            self._has_turn = True
-            self._loop.call_soon(self._take)
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
+            self._loop.call_soon(self._run_turn)
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """There will be no other turn."""
-        self._is_over = True
+        self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
 
@@ -100,15 +100,15 @@ class Turns:
 
     def _wake(self) -> None:
         """Called by the disk thread."""
-        self._loop.call_soon_threadsafe(self._take)
+        self._loop.call_soon_threadsafe(self._run_turn)
 
-    def _take(self) -> None:
+    def _run_turn(self) -> None:
         """Pass in what has happened, and do what is to be done about it."""
-        self._has_turn = False
+        self._is_turn_scheduled = False
         try:
-            while (outcome := self._disk.take()) is not None:
+            while (outcome := self._disk.pop_outcome()) is not None:
                 self._facts.append(outcome)
-            if not self._facts or self._is_over:
+            if not self._facts or self._is_stopped:
                 return
             facts, self._facts = self._facts, []
             began = clock.monotonic_us()
@@ -117,7 +117,7 @@ class Turns:
                     connection = self._connections.get(order.connection)
                     if connection is not None:  # it may have ended, and its id means no other
                         if order.is_last:
-                            connection.hold_back()
+                            connection.cork()
                         connection.transmit(order.data)
                 elif isinstance(order, DiskJob):
                     self._disk.submit(order)
@@ -125,14 +125,14 @@ class Turns:
                     self._perform(order)
             if (taken_us := clock.monotonic_us() - began) > LONG_TURN_US:
                 logs.log(LogLevel.WARNING, "event loop blocked", ms=taken_us // 1000)
-            self._heed_deadline()
+            self._schedule_timer()
         except Exception as error:  # noqa: BLE001 - not swallowed: it ends the process
             self._fail(error)
 
     def _handle_each(self, facts: Iterable[Fact], now: Micros, unix_ms: int) -> Iterator[Order]:
         """Pass in one fact, and the next when what came back has been done."""
         for fact in facts:
-            if self._is_over:
+            if self._is_stopped:
                 return
             try:
                 orders = self._program.handle(fact, now, unix_ms)
@@ -142,25 +142,25 @@ class Turns:
 
     # --- time ----------------------------------------------------------------------------
 
-    def _heed_deadline(self) -> None:
+    def _schedule_timer(self) -> None:
         """Keep the one timer no later than the deadline; one that is early is left alone."""
         deadline = self._program.deadline
-        if deadline is None or self._is_over:
+        if deadline is None or self._is_stopped:
             return
         if self._timer is not None:
-            if self._timer_due <= deadline:
+            if self._timer_deadline <= deadline:
                 return
             self._timer.cancel()
         # Rounded up to a millisecond, as uvloop's timers are: an early one would only spin.
         # The loop's timers stand still while the machine is suspended: none is a long one.
         delay_ms = min(max(0, -((clock.monotonic_us() - deadline) // 1000)), _TIMER_MAX_MS)
-        self._timer_due = deadline
+        self._timer_deadline = deadline
         self._timer = self._loop.call_later(delay_ms / 1000, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
         deadline = self._program.deadline
         if deadline is not None and deadline <= clock.monotonic_us():
-            self.tell(ClockTicked())
+            self.post_fact(ClockTicked())
         else:  # it was moved back since the timer was set
-            self._heed_deadline()
+            self._schedule_timer()

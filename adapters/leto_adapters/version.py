@@ -23,7 +23,7 @@ def running_version() -> str:
     return version_of(_SOURCES)
 
 
-def why_not_compiled() -> str:
+def not_compiled_reason() -> str:
     """Why the build could not compile Leto; empty if it could, or did not try."""
     told = _INSTALLED / "leto" / "not_compiled.txt"
     return told.read_text("utf-8") if told.is_file() else ""
@@ -32,11 +32,11 @@ def why_not_compiled() -> str:
 def version_of(sources: Path = _SOURCES) -> str:
     """What a build of these sources is called, such as `0.2.0.dev0+g8262b3b8`."""
     number: str = runpy.run_path(str(sources / "leto" / "version.py"))["NUMBER"]
-    commit = _commit(sources) if "dev" in number else ""
+    commit = _git_commit(sources) if "dev" in number else ""
     return f"{number}+g{commit}" if commit else number
 
 
-def _commit(sources: Path) -> str:
+def _git_commit(sources: Path) -> str:
     """The commit, with `.modified` if files differ from it; empty if these are not a checkout."""
     if not (sources / ".git").exists():
         return ""  # and git would look in the folders above

@@ -18,11 +18,11 @@ import traceback
 from threading import Event, Thread, main_thread
 from typing import Final
 
-from leto_adapters.logs import last_words, say_last
+from leto_adapters.logs import format_exit_message, write_exit_message
 
-LOOKS: Final = 20
+CHECKS_PER_TIMEOUT: Final = 20
 
-EXIT_STOOD_STILL: Final = 70
+EXIT_STALLED: Final = 70
 
 
 class Watchdog:
@@ -33,10 +33,10 @@ class Watchdog:
         form: how log lines look.
     """
 
-    def __init__(self, silence_max_s: float, form: str = "text") -> None:
-        self._silence_max_s = silence_max_s
-        self._form = form
-        self._interval_s = silence_max_s / LOOKS
+    def __init__(self, timeout_s: float, log_format: str = "text") -> None:
+        self._timeout_s = timeout_s
+        self._log_format = log_format
+        self._interval_s = timeout_s / CHECKS_PER_TIMEOUT
         self._beats = 0  # written by the loop
         self._loop = asyncio.get_running_loop()
         self._next_beat = self._loop.call_soon(self._beat)
@@ -57,19 +57,19 @@ class Watchdog:
     def _watch(self) -> None:
         seen, looks = 0, 0
         while not self._is_closed.wait(self._interval_s):
-            faulthandler.dump_traceback_later(2 * self._silence_max_s, exit=True)
+            faulthandler.dump_traceback_later(2 * self._timeout_s, exit=True)
             looks = looks + 1 if self._beats == seen else 0
             seen = self._beats
-            if looks > LOOKS:
+            if looks > CHECKS_PER_TIMEOUT:
                 self._end_process()
         faulthandler.cancel_dump_traceback_later()
 
     def _end_process(self) -> None:
         words = (
-            f"ended, since its event loop stood still for {self._silence_max_s:g} s: what was"
+            f"ended, since its event loop stood still for {self._timeout_s:g} s: what was"
             " acknowledged is on the disk; please report the lines above, then start it again"
         )
         frame = sys._current_frames().get(main_thread().ident or 0)  # noqa: SLF001 - documented
         trace = "".join(traceback.format_stack(frame))
-        say_last(last_words(self._form, words, trace))
-        os._exit(EXIT_STOOD_STILL)
+        write_exit_message(format_exit_message(self._log_format, words, trace))
+        os._exit(EXIT_STALLED)

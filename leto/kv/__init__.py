@@ -26,21 +26,26 @@ from leto.kv.commands.table import (
 )
 from leto.kv.keys import across, objects, scan, sorting
 from leto.kv.lua import commands as scripting
-from leto.kv.machine import KeyValueMachine, lean
-from leto.kv.requests.blocking import Blocking, has_to_wait, undo_with_expiry
-from leto.kv.requests.effects import dump_in, level_of, may_grow, runs_script
+from leto.kv.machine import KeyValueMachine, deny_growth
+from leto.kv.requests.blocking import BlockingCommand, may_block, undo_with_expiry
+from leto.kv.requests.effects import (
+    may_grow,
+    required_command_level,
+    restore_payload_of,
+    runs_script,
+)
 from leto.kv.requests.envelope import (
     AS_USER,
     CHANGE_SETTINGS,
     CHANGE_USERS,
     FORWARDED,
     WATCH,
-    command_in,
     in_database,
+    unwrap_envelope,
 )
-from leto.kv.requests.transactions import TRANSACTION, requests_in, transaction
+from leto.kv.requests.transactions import TRANSACTION, decode_requests, encode_transaction
 from leto.kv.storage.databases import DATABASE_COUNT
-from leto.kv.storage.keyspace import Noted
+from leto.kv.storage.keyspace import DirtyKeys
 from leto.kv.types import bits, bounded_counters, field_expiry, hyperloglog, matching, subsequences
 from leto.kv.types.sorted_sets import algebra, geo, ranges
 from leto.kv.types.streams import claims, consumer_groups, info
@@ -56,15 +61,20 @@ __all__ = [
     "TRANSACTION",
     "WATCH",
     "Blocking",
+    "BlockingCommand",
     "Command",
     "CommandGroup",
+    "DirtyKeys",
     "KeyValueMachine",
     "Kind",
     "Noted",
     "command_for",
     "command_in",
     "command_reply",
+    "decode_requests",
+    "deny_growth",
     "dump_in",
+    "encode_transaction",
     "find_command",
     "has_to_wait",
     "help_or_error",
@@ -72,10 +82,26 @@ __all__ = [
     "keys_with_flags",
     "lean",
     "level_of",
+    "may_block",
     "may_grow",
     "requests_in",
+    "required_command_level",
+    "restore_payload_of",
     "runs_script",
     "subcommand_for",
     "transaction",
     "undo_with_expiry",
+    "unwrap_envelope",
 ]
+
+
+# Names from earlier releases.
+Blocking = BlockingCommand
+Noted = DirtyKeys
+command_in = unwrap_envelope
+dump_in = restore_payload_of
+has_to_wait = may_block
+lean = deny_growth
+level_of = required_command_level
+requests_in = decode_requests
+transaction = encode_transaction

@@ -8,12 +8,24 @@ from typing import TYPE_CHECKING, Final
 
 from leto.resp import ErrorReply
 
-HAS_DIGESTS: Final = find_spec("xxhash") is not None
-NO_DIGESTS: Final = ErrorReply("ERR this node has no digests, because xxhash is not installed")
+HAS_XXHASH: Final = find_spec("xxhash") is not None
+XXHASH_MISSING: Final = ErrorReply("ERR this node has no digests, because xxhash is not installed")
 
-if TYPE_CHECKING or HAS_DIGESTS:
+if TYPE_CHECKING or HAS_XXHASH:
     from xxhash import xxh3_64_hexdigest, xxh3_128_digest
 else:
     xxh3_64_hexdigest = xxh3_128_digest = None
 
-__all__ = ["HAS_DIGESTS", "NO_DIGESTS", "xxh3_64_hexdigest", "xxh3_128_digest"]
+__all__ = [
+    "HAS_DIGESTS",
+    "HAS_XXHASH",
+    "NO_DIGESTS",
+    "XXHASH_MISSING",
+    "xxh3_64_hexdigest",
+    "xxh3_128_digest",
+]
+
+
+# Names from earlier releases.
+HAS_DIGESTS = HAS_XXHASH
+NO_DIGESTS = XXHASH_MISSING

@@ -15,7 +15,7 @@ class CommandError(EarlyResult):
     """Ends a command with an error reply, from however deep inside its function.
 
     Raise it before the command changes anything. A command's function may also return the reply.
-    `KeyValueMachine` catches the error where it calls that function; `Long` does in the steps of a
+    `KeyValueMachine` catches the error where it calls that function; `Incremental` does in the steps of a
     long command.
     """
 
@@ -24,7 +24,7 @@ class CommandError(EarlyResult):
         self.reply = reply
 
 
-def reply_of(
+def call_or_error_reply(
     perform: Callable[Arguments, Result], *arguments: Arguments.args, **options: Arguments.kwargs
 ) -> Result | ErrorReply:
     """What this answers, or the error with which it ends."""
@@ -44,7 +44,7 @@ def required(value: Value | None, otherwise: ErrorReply) -> Value:
 WRONG_TYPE: Final = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
 SYNTAX: Final = ErrorReply("ERR syntax error")
 NOT_AN_INTEGER: Final = ErrorReply("ERR value is not an integer or out of range")
-NO_C_INTEGER: Final = ErrorReply(
+INT32_OUT_OF_RANGE: Final = ErrorReply(
     "ERR value is out of range, value must between -2147483648 and 2147483647"
 )
 NOT_A_FLOAT: Final = ErrorReply("ERR value is not a valid float")
@@ -60,20 +60,20 @@ SAME_OBJECT: Final = ErrorReply("ERR source and destination objects are the same
 NO_SUCH_DATABASE: Final = ErrorReply("ERR DB index is out of range")
 INVALID_FIRST_DATABASE: Final = ErrorReply("ERR invalid first DB index")
 INVALID_SECOND_DATABASE: Final = ErrorReply("ERR invalid second DB index")
-NEGATIVE_KEYS: Final = ErrorReply("ERR Number of keys can't be negative")
+NEGATIVE_KEY_COUNT: Final = ErrorReply("ERR Number of keys can't be negative")
 INVALID_CURSOR: Final = ErrorReply("ERR invalid cursor")
-NOVALUES_OF_OTHERS: Final = ErrorReply("ERR NOVALUES option can only be used in HSCAN")
+NOVALUES_ONLY_IN_HSCAN: Final = ErrorReply("ERR NOVALUES option can only be used in HSCAN")
 STRING_TOO_BIG: Final = ErrorReply("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 TOO_MANY_KEYS: Final = ErrorReply("ERR Number of keys can't be greater than number of args")
 NEGATIVE_LIMIT: Final = ErrorReply("ERR LIMIT can't be negative")
 OFFSET_OUT_OF_RANGE: Final = ErrorReply("ERR offset is out of range")
 INDEX_OUT_OF_RANGE: Final = ErrorReply("ERR index out of range")
 NOT_POSITIVE: Final = ErrorReply("ERR value is out of range, must be positive")
-NO_KEY_COUNT: Final = ErrorReply("ERR numkeys should be greater than 0")
-TIMEOUT_NO_FLOAT: Final = ErrorReply("ERR timeout is not a float or out of range")
+KEY_COUNT_NOT_POSITIVE: Final = ErrorReply("ERR numkeys should be greater than 0")
+TIMEOUT_NOT_A_FLOAT: Final = ErrorReply("ERR timeout is not a float or out of range")
 TIMEOUT_TOO_LONG: Final = ErrorReply("ERR timeout is out of range")
 TIMEOUT_NEGATIVE: Final = ErrorReply("ERR timeout is negative")
-NO_COUNT: Final = ErrorReply("ERR count should be greater than 0")
+POP_COUNT_NOT_POSITIVE: Final = ErrorReply("ERR count should be greater than 0")
 NEGATIVE_COUNT: Final = ErrorReply("ERR COUNT can't be negative")
 NEGATIVE_MAXLEN: Final = ErrorReply("ERR MAXLEN can't be negative")
 RANK_ZERO: Final = ErrorReply(
@@ -102,7 +102,7 @@ BITFIELD_TYPE: Final = ErrorReply(
 OVERFLOW_TYPE: Final = ErrorReply("ERR Invalid OVERFLOW type specified")
 BUSY_KEY: Final = ErrorReply("BUSYKEY Target key name already exists.")
 PATTERN_TOO_LONG: Final = ErrorReply("ERR a pattern has at most 4096 bytes")
-NOT_DUMPED: Final = ErrorReply("ERR values of this type cannot be dumped")
+TYPE_NOT_DUMPABLE: Final = ErrorReply("ERR values of this type cannot be dumped")
 NOT_A_DUMP: Final = ErrorReply("ERR DUMP payload version or checksum are wrong")
 BAD_DUMP: Final = ErrorReply("ERR Bad data format")
 DUMP_TOO_BIG: Final = ErrorReply("ERR the value of this dump needs more than 512 MB of memory")
@@ -111,15 +111,15 @@ DUMP_TOO_BIG_FOR_SCRIPT: Final = ErrorReply(
 )
 NEGATIVE_TTL: Final = ErrorReply("ERR Invalid TTL value, must be >= 0")
 NEGATIVE_IDLE_TIME: Final = ErrorReply("ERR Invalid IDLETIME value, must be >= 0")
-NO_SUCH_FREQUENCY: Final = ErrorReply("ERR Invalid FREQ value, must be >= 0 and <= 255")
-NO_IDLE_TIME: Final = ErrorReply("ERR idle times are not tracked")
-NO_FREQUENCY: Final = ErrorReply(
+INVALID_FREQUENCY: Final = ErrorReply("ERR Invalid FREQ value, must be >= 0 and <= 255")
+IDLE_TIME_NOT_TRACKED: Final = ErrorReply("ERR idle times are not tracked")
+FREQUENCY_NOT_TRACKED: Final = ErrorReply(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
     " Please note that when switching between policies at runtime LRU and LFU data will take some time"
     " to adjust."
 )
 NOT_DOUBLES: Final = ErrorReply("ERR One or more scores can't be converted into double")
-NO_HYPERLOGLOG: Final = ErrorReply("WRONGTYPE Key is not a valid HyperLogLog string value.")
+NOT_A_HYPERLOGLOG: Final = ErrorReply("WRONGTYPE Key is not a valid HyperLogLog string value.")
 CORRUPT_HYPERLOGLOG: Final = ErrorReply("INVALIDOBJ Corrupted HLL object detected")
 NX_WITH_OTHERS: Final = ErrorReply(
     "ERR NX and XX, GT or LT options at the same time are not compatible"
@@ -127,36 +127,38 @@ NX_WITH_OTHERS: Final = ErrorReply(
 GT_WITH_LT: Final = ErrorReply("ERR GT and LT options at the same time are not compatible")
 XX_WITH_NX: Final = ErrorReply("ERR XX and NX options at the same time are not compatible")
 GT_LT_OR_NX: Final = ErrorReply("ERR GT, LT, and/or NX options at the same time are not compatible")
-INCR_OF_SEVERAL: Final = ErrorReply("ERR INCR option supports a single increment-element pair")
+INCR_WITH_SEVERAL_PAIRS: Final = ErrorReply(
+    "ERR INCR option supports a single increment-element pair"
+)
 NOT_A_NUMBER: Final = ErrorReply("ERR resulting score is not a number (NaN)")
-RANGE_OF_NO_FLOATS: Final = ErrorReply("ERR min or max is not a float")
-RANGE_OF_NO_NAMES: Final = ErrorReply("ERR min or max not valid string range item")
-LIMIT_OF_RANKS: Final = ErrorReply(
+INVALID_SCORE_RANGE: Final = ErrorReply("ERR min or max is not a float")
+INVALID_LEX_RANGE: Final = ErrorReply("ERR min or max not valid string range item")
+LIMIT_WITHOUT_BYSCORE_OR_BYLEX: Final = ErrorReply(
     "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
 )
-SCORES_OF_NAMES: Final = ErrorReply(
+WITHSCORES_WITH_BYLEX: Final = ErrorReply(
     "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
 )
 WEIGHT_NOT_A_FLOAT: Final = ErrorReply("ERR weight value is not a float")
-NO_VERTEX_COUNT: Final = ErrorReply("ERR invalid number of vertices")
-FEW_VERTICES: Final = ErrorReply("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
+INVALID_VERTEX_COUNT: Final = ErrorReply("ERR invalid number of vertices")
+TOO_FEW_VERTICES: Final = ErrorReply("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
 NO_SUCH_UNIT: Final = ErrorReply("ERR unsupported unit provided. please use M, KM, FT, MI")
-NO_SUCH_PLACE: Final = ErrorReply("ERR could not decode requested zset member")
+NO_SUCH_GEO_MEMBER: Final = ErrorReply("ERR could not decode requested zset member")
 COUNT_NOT_POSITIVE: Final = ErrorReply("ERR COUNT must be > 0")
 ANY_WITHOUT_COUNT: Final = ErrorReply("ERR the ANY argument requires COUNT argument")
 
 NOT_A_DIGEST: Final = ErrorReply("ERR must be exactly 16 hexadecimal characters")
 NO_SUCH_CONDITION: Final = ErrorReply("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-CONDITION_ON_OTHERS: Final = ErrorReply(
+CONDITION_ON_NON_STRING: Final = ErrorReply(
     "ERR Key should be of string type if conditions are specified"
 )
 INVALID_KEY_COUNT: Final = ErrorReply("ERR invalid numkeys value")
 WRONG_PAIR_COUNT: Final = ErrorReply("ERR wrong number of key-value pairs")
 INFINITE_INCREMENT: Final = ErrorReply("ERR BYFLOAT increment cannot be Infinity")
 APPLIED_OVERFLOW: Final = ErrorReply("ERR applied increment would overflow")
-BOUNDS_CROSSED: Final = ErrorReply("ERR LBOUND can't be greater than UBOUND")
+LBOUND_ABOVE_UBOUND: Final = ErrorReply("ERR LBOUND can't be greater than UBOUND")
 ENX_WITHOUT_EXPIRY: Final = ErrorReply("ERR ENX flag requires an expiration")
-NO_FIELD_COUNT: Final = ErrorReply("ERR Parameter `numFields` should be greater than 0")
+NUMFIELDS_NOT_POSITIVE: Final = ErrorReply("ERR Parameter `numFields` should be greater than 0")
 INVALID_FIELD_COUNT: Final = ErrorReply("ERR invalid number of fields")
 FIELD_COUNT_NOT_POSITIVE: Final = ErrorReply("ERR Number of fields must be a positive integer")
 WRONG_FIELD_COUNT: Final = ErrorReply(
@@ -167,7 +169,7 @@ MISSING_FIELDS: Final = ErrorReply("ERR missing FIELDS argument")
 MISPLACED_FIELDS: Final = ErrorReply(
     "ERR Mandatory argument FIELDS is missing or not at the right position"
 )
-FEW_FIELDS: Final = ErrorReply("ERR FIELDS requires at least numfields and one field argument")
+TOO_FEW_FIELDS: Final = ErrorReply("ERR FIELDS requires at least numfields and one field argument")
 FIELDS_TWICE: Final = ErrorReply("ERR FIELDS keyword specified multiple times")
 TWO_CONDITIONS: Final = ErrorReply("ERR Multiple condition flags specified")
 FNX_WITH_FXX: Final = ErrorReply("ERR Only one of FXX or FNX arguments can be specified")
@@ -177,8 +179,10 @@ NEGATIVE_EXPIRE_TIME: Final = ErrorReply("ERR invalid expire time, must be >= 0"
 INVALID_STREAM_ID: Final = ErrorReply("ERR Invalid stream ID specified as stream command argument")
 ID_COUNT_NOT_POSITIVE: Final = ErrorReply("ERR Number of IDs must be a positive integer")
 WRONG_ID_COUNT: Final = ErrorReply("ERR The `numids` parameter must match the number of arguments")
-NO_IDLE_TIME_TO_CLAIM: Final = ErrorReply("ERR min-idle-time is not an integer or out of range")
-NEGATIVE_IDLE_TIME_TO_CLAIM: Final = ErrorReply("ERR min-idle-time must be a positive integer")
+MIN_IDLE_TIME_NOT_AN_INTEGER: Final = ErrorReply(
+    "ERR min-idle-time is not an integer or out of range"
+)
+NEGATIVE_MIN_IDLE_TIME: Final = ErrorReply("ERR min-idle-time must be a positive integer")
 INVALID_START_ID: Final = ErrorReply("ERR invalid start ID for the interval")
 INVALID_END_ID: Final = ErrorReply("ERR invalid end ID for the interval")
 STREAM_ID_ZERO: Final = ErrorReply("ERR The ID specified in XADD must be greater than 0-0")
@@ -196,7 +200,7 @@ NEGATIVE_TRIM_LIMIT: Final = ErrorReply("ERR The LIMIT argument must be >= 0.")
 LIMIT_WITHOUT_TRIMMING: Final = ErrorReply(
     "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
 )
-LIMIT_WITHOUT_ROUGHLY: Final = ErrorReply(
+LIMIT_WITHOUT_APPROXIMATE: Final = ErrorReply(
     "ERR syntax error, LIMIT cannot be used without the special ~ option"
 )
 TWO_PRODUCERS: Final = ErrorReply("ERR syntax error, IDMP/IDMPAUTO specified multiple times")
@@ -205,7 +209,7 @@ PRODUCER_WITH_ID: Final = ErrorReply(
 )
 NO_PARAMETER: Final = ErrorReply("ERR At least one parameter must be specified")
 NO_TRIMMING: Final = ErrorReply("ERR syntax error, XTRIM must be called with a trimming strategy")
-NEGATIVE_ADDED: Final = ErrorReply("ERR entries_added must be positive")
+NEGATIVE_ENTRIES_ADDED: Final = ErrorReply("ERR entries_added must be positive")
 SETID_BELOW_GIVEN_DELETED: Final = ErrorReply(
     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"
 )
@@ -215,7 +219,7 @@ SETID_BELOW_DELETED: Final = ErrorReply(
 SETID_BELOW_TOP: Final = ErrorReply(
     "ERR The ID specified in XSETID is smaller than the target stream top item"
 )
-ADDED_BELOW_LENGTH: Final = ErrorReply(
+ENTRIES_ADDED_BELOW_LENGTH: Final = ErrorReply(
     "ERR The entries_added specified in XSETID is smaller than the target stream length"
 )
 GREATER_WITHOUT_GROUP: Final = ErrorReply(
@@ -234,63 +238,67 @@ XGROUP_WITHOUT_KEY: Final = ErrorReply(
 )
 GROUP_EXISTS: Final = ErrorReply("BUSYGROUP Consumer Group name already exists")
 NEGATIVE_ENTRIES_READ: Final = ErrorReply("ERR value for ENTRIESREAD must be positive or -1")
-NO_CLAIM_COUNT: Final = ErrorReply("ERR COUNT must be > 0")
-NO_RELEASE_MODE: Final = ErrorReply("ERR mode must be SILENT, FAIL, or FATAL")
-ID_COUNT_TO_RELEASE_NOT_POSITIVE: Final = ErrorReply("ERR numids must be a positive integer")
-WRONG_ID_COUNT_TO_RELEASE: Final = ErrorReply("ERR number of IDs doesn't match numids")
-NO_IDS_TO_RELEASE: Final = ErrorReply("ERR syntax error, expected IDS keyword")
+CLAIM_COUNT_NOT_POSITIVE: Final = ErrorReply("ERR COUNT must be > 0")
+INVALID_XNACK_MODE: Final = ErrorReply("ERR mode must be SILENT, FAIL, or FATAL")
+XNACK_ID_COUNT_NOT_POSITIVE: Final = ErrorReply("ERR numids must be a positive integer")
+XNACK_WRONG_ID_COUNT: Final = ErrorReply("ERR number of IDs doesn't match numids")
+XNACK_MISSING_IDS: Final = ErrorReply("ERR syntax error, expected IDS keyword")
 NEGATIVE_RETRY_COUNT: Final = ErrorReply("ERR Invalid RETRYCOUNT value, must be >= 0")
 MISSING_GROUP: Final = ErrorReply("ERR Missing GROUP option for XREADGROUP")
 TIMEOUT_NOT_AN_INTEGER: Final = ErrorReply("ERR timeout is not an integer or out of range")
 NEGATIVE_TIMEOUT: Final = ErrorReply("ERR timeout is negative")
 
-SESSION_NUMBERS: Final = ErrorReply(
+INVALID_SESSION_NUMBERS: Final = ErrorReply(
     "ERR numbers of a session count from 1, and waiting-from is none that comes later"
 )
 
-_SHOWN_BYTES_MAX: Final = 128
+_QUOTED_BYTES_MAX: Final = 128
 
 
-def _about(text: str) -> Callable[[bytes | str | int], ErrorReply]:
+def _error_template(text: str) -> Callable[[bytes | str | int], ErrorReply]:
     """What makes the error with this text, in which a value has its place."""
 
     def error(value: bytes | str | int) -> ErrorReply:
-        shown = _shown(value, len(value)) if isinstance(value, bytes) else value
+        shown = _format_arg(value, len(value)) if isinstance(value, bytes) else value
         return ErrorReply(text.format(shown))
 
     return error
 
 
-script_needs: Final = _about("ERR the script needs {}, and has changed nothing")
-wrong_arity: Final = _about("ERR wrong number of arguments for '{}' command")
-bitop_of_one: Final = _about("ERR BITOP {} must be called with at least two source keys.")
-no_input_key: Final = _about("ERR at least 1 input key is needed for '{}' command")
-not_numeric: Final = _about("ERR need numeric {}")
-negative: Final = _about("ERR {} cannot be negative")
-store_with_details: Final = _about(
+script_limit_exceeded: Final = _error_template("ERR the script needs {}, and has changed nothing")
+wrong_arity: Final = _error_template("ERR wrong number of arguments for '{}' command")
+bitop_needs_two_keys: Final = _error_template(
+    "ERR BITOP {} must be called with at least two source keys."
+)
+no_input_key: Final = _error_template("ERR at least 1 input key is needed for '{}' command")
+not_numeric: Final = _error_template("ERR need numeric {}")
+negative_value: Final = _error_template("ERR {} cannot be negative")
+store_with_details: Final = _error_template(
     "ERR {} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
 )
-invalid_expire_time: Final = _about("ERR invalid expire time in '{}' command")
-only_one_expiry: Final = _about(
+invalid_expire_time: Final = _error_template("ERR invalid expire time in '{}' command")
+only_one_expiry: Final = _error_template(
     "ERR Only one of EX, PX, EXAT, PXAT or {} arguments can be specified"
 )
-unknown_argument: Final = _about("ERR unknown argument: {}")
-only_for_xreadgroup: Final = _about(
+unknown_argument: Final = _error_template("ERR unknown argument: {}")
+only_for_xreadgroup: Final = _error_template(
     "ERR The {} option is only supported by XREADGROUP. You called XREAD instead."
 )
-specified_twice: Final = _about("ERR {} specified multiple times")
-unsupported_option: Final = _about("ERR Unsupported option {}")
-not_for_log: Final = _about("ERR '{}' is not a command for the log")
-not_for_sessions: Final = _about("ERR '{}' is not a write, and only writes belong in a session")
-no_session: Final = _about(
+specified_twice: Final = _error_template("ERR {} specified multiple times")
+unsupported_option: Final = _error_template("ERR Unsupported option {}")
+not_a_log_command: Final = _error_template("ERR '{}' is not a command for the log")
+not_a_session_write: Final = _error_template(
+    "ERR '{}' is not a write, and only writes belong in a session"
+)
+no_session: Final = _error_template(
     "NOSESSION {} is not a session, or no longer: not performed now,"
     " but perhaps when it came before"
 )
-reply_forgotten: Final = _about(
+reply_forgotten: Final = _error_template(
     "FORGOTTEN the reply to number {}, which the session has given up waiting for:"
     " not performed now, but perhaps when it came before"
 )
-too_many_unanswered: Final = _about(
+too_many_unanswered: Final = _error_template(
     "BUSY session {} has too many unanswered commands, not applied: raise waiting-from"
 )
 
@@ -307,7 +315,7 @@ def invalid_position(longitude: float, latitude: float) -> ErrorReply:
 
 def not_exactly_one(words: str, command: bytes) -> ErrorReply:
     """A search has no center, or no shape."""
-    shown = _shown(command, _SHOWN_BYTES_MAX)
+    shown = _format_arg(command, _QUOTED_BYTES_MAX)
     return ErrorReply(f"ERR exactly one of {words} can be specified for {shown}")
 
 
@@ -322,13 +330,13 @@ def unbalanced_streams(*, is_group: bool) -> ErrorReply:
 
 def no_group(key: bytes, group: bytes, where: str = "") -> ErrorReply:
     """There is no such stream, or it has no such group."""
-    names = f"'{_shown(key, len(key))}' or consumer group '{_shown(group, len(group))}'"
+    names = f"'{_format_arg(key, len(key))}' or consumer group '{_format_arg(group, len(group))}'"
     return ErrorReply(f"NOGROUP No such key {names}{where}")
 
 
 def no_group_of_key(key: bytes, group: bytes) -> ErrorReply:
     """The stream has no such group."""
-    names = f"'{_shown(group, len(group))}' for key name '{_shown(key, len(key))}'"
+    names = f"'{_format_arg(group, len(group))}' for key name '{_format_arg(key, len(key))}'"
     return ErrorReply(f"NOGROUP No such consumer group {names}")
 
 
@@ -349,12 +357,12 @@ def not_between(option: str, greatest: int, unit: str) -> ErrorReply:
 
 def unknown_option(command: str, option: bytes) -> ErrorReply:
     """An option of XCLAIM or XNACK that does not exist, or lacks its argument."""
-    return ErrorReply(f"ERR Unrecognized {command} option '{_shown(option, len(option))}'")
+    return ErrorReply(f"ERR Unrecognized {command} option '{_format_arg(option, len(option))}'")
 
 
 def wrong_subcommand(command: str, subcommand: bytes) -> ErrorReply:
     """A subcommand was sent with arguments that it does not take."""
-    shown = _shown(subcommand, _SHOWN_BYTES_MAX)
+    shown = _format_arg(subcommand, _QUOTED_BYTES_MAX)
     return ErrorReply(
         f"ERR unknown subcommand or wrong number of arguments for '{shown}'."
         f" Try {command.upper()} HELP."
@@ -363,7 +371,7 @@ def wrong_subcommand(command: str, subcommand: bytes) -> ErrorReply:
 
 def unknown_subcommand(command: str, subcommand: bytes) -> ErrorReply:
     """A container of commands does not hold this one."""
-    shown = _shown(subcommand, _SHOWN_BYTES_MAX)
+    shown = _format_arg(subcommand, _QUOTED_BYTES_MAX)
     return ErrorReply(f"ERR unknown subcommand '{shown}'. Try {command.upper()} HELP.")
 
 
@@ -371,13 +379,13 @@ def unknown_command(arguments: tuple[bytes, ...]) -> ErrorReply:
     """There is no command of that name; shows the beginning of what was sent."""
     shown = ""
     for argument in arguments[1:]:
-        if len(shown) >= _SHOWN_BYTES_MAX:
+        if len(shown) >= _QUOTED_BYTES_MAX:
             break
-        shown += f"'{_shown(argument, _SHOWN_BYTES_MAX - len(shown))}' "
-    name = _shown(arguments[0], _SHOWN_BYTES_MAX)
+        shown += f"'{_format_arg(argument, _QUOTED_BYTES_MAX - len(shown))}' "
+    name = _format_arg(arguments[0], _QUOTED_BYTES_MAX)
     return ErrorReply(f"ERR unknown command '{name}', with args beginning with: {shown}")
 
 
-def _shown(text: bytes, bytes_max: int) -> str:
+def _format_arg(text: bytes, bytes_max: int) -> str:
     """What C's `%.*s` prints: up to a NUL or the limit. Foreign bytes leave as they came."""
     return text.partition(b"\0")[0][:bytes_max].decode("utf-8", "surrogateescape")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto.kv.commands.key_places import keys_with_flags
 from leto.kv.commands.table import Command, command_for
-from leto.kv.storage.buckets import Buckets
+from leto.kv.storage.buckets import BucketedDict
 from leto.kv.types.hashes import Hash
 from leto.kv.types.streams.value import Stream
 from leto.log_words import CLOCK, DATABASE
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from leto.kv.machine import KeyValueMachine
     from leto.kv.storage.keyspace import Keyspace, Value
     from leto.resp import Reply, Request
-    from leto.steps import Long
+    from leto.steps import Incremental
 
-ALL: Final = "g$lshzxetd"  # what `A` stands for
-SPECIAL: Final = "KEn"
+ALL_EVENT_CLASSES: Final = "g$lshzxetd"  # what `A` stands for
+SPECIAL_EVENT_CLASSES: Final = "KEn"
 
-_CLASSES: Final = {
+_EVENT_CLASS_BY_GROUP: Final = {
     "string": "$",
     "bitmap": "$",
     "hyperloglog": "$",
@@ -43,7 +43,7 @@ _CLASSES: Final = {
     "generic": "g",
 }
 # What an event is called if not like the command; for two keys, if the second one's differs.
-_NAMES: Final = {
+_EVENT_NAMES: Final = {
     **dict.fromkeys(["decr", "decrby", "incr"], "incrby"),
     **dict.fromkeys(
         ["bitop", "getset", "mset", "msetex", "msetnx", "psetex", "setex", "setnx"], "set"
@@ -68,21 +68,37 @@ _NAMES: Final = {
     "xdelex": "xdel",
     "zincrby": "zincr",
 }
-_INTO_FIRST: Final = ["blmove", "brpoplpush", "lmove", "rpoplpush"]  # the second key is told first
+_DESTINATION_FIRST_COMMANDS: Final = [
+    "blmove",
+    "brpoplpush",
+    "lmove",
+    "rpoplpush",
+]  # the second key is told first
 # The entries stay as they are, but a consumer may be new.
-_SILENT: Final = ["xack", "xautoclaim", "xcfgset", "xclaim", "xnack", "xreadgroup"]
-_COLLECTIONS: Final = "lshz"
-_CHANGING_EXPIRY: Final = ["hexpire", "hexpireat", "hpexpire", "hpexpireat", "hgetex", "hsetex"]
-_FIELD_IS_GONE: Final = 2  # in the reply to HEXPIRE
+_CONSUMER_ONLY_COMMANDS: Final = ["xack", "xautoclaim", "xcfgset", "xclaim", "xnack", "xreadgroup"]
+_COLLECTION_EVENT_CLASSES: Final = "lshz"
+_FIELD_EXPIRY_COMMANDS: Final = [
+    "hexpire",
+    "hexpireat",
+    "hpexpire",
+    "hpexpireat",
+    "hgetex",
+    "hsetex",
+]
+_FIELD_DELETED: Final = 2  # in the reply to HEXPIRE
 
 
-def parse_classes(text: str) -> str | None:
+def parse_event_classes(text: str) -> str | None:
     """Read what an operator wants to be told, and write it as Redis does; None if it is wrong."""
-    if not set(text) <= set(f"A{ALL}{SPECIAL}"):
+    if not set(text) <= set(f"A{ALL_EVENT_CLASSES}{SPECIAL_EVENT_CLASSES}"):
         return None
-    wanted = ALL if "A" in text else "".join([letter for letter in ALL if letter in text])
-    special = "".join([letter for letter in SPECIAL if letter in text])
-    return ("A" if wanted == ALL else wanted) + special
+    wanted = (
+        ALL_EVENT_CLASSES
+        if "A" in text
+        else "".join([letter for letter in ALL_EVENT_CLASSES if letter in text])
+    )
+    special = "".join([letter for letter in SPECIAL_EVENT_CLASSES if letter in text])
+    return ("A" if wanted == ALL_EVENT_CLASSES else wanted) + special
 
 
 class KeyspaceEvents:
@@ -91,7 +107,7 @@ class KeyspaceEvents:
     Args:
         machine: tells messages to clients, too.
         execute: has the machine execute a request for a database, as scripts do.
-        classes: which events are wanted, as `parse_classes` has written them.
+        classes: which events are wanted, as `parse_event_classes` has written them.
     """
 
     def __init__(
@@ -99,83 +115,91 @@ class KeyspaceEvents:
     ) -> None:
         self._machine = machine
         self._execute = execute
-        self._wanted = classes.replace("A", ALL)
-        self._events: list[tuple[int, str, bytes]] = []  # to be told: database, event, key
+        self._enabled_classes = classes.replace("A", ALL_EVENT_CLASSES)
+        self._pending_events: list[tuple[int, str, bytes]] = []  # to be told: database, event, key
 
-    def advance_time(self, stamp_ms: int) -> Long[None] | None:
+    def advance_time(self, stamp_ms: int) -> Incremental[None] | None:
         """Let time pass, and tell which keys and fields have expired."""
-        self._note_expired(stamp_ms + self._machine.correction_ms)
+        self._record_expirations(stamp_ms + self._machine.correction_ms)
         passing = self._machine.advance_time(stamp_ms)
-        self._tell()
+        self._publish_events()
         return passing
 
-    def begin(self, request: Request, stamp_ms: int) -> Reply | Long[Reply]:
+    def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
         """Execute one committed request, and tell what it has done."""
-        is_elsewhere = request[0] == DATABASE
-        number, inner = (int(request[1]), request[2:]) if is_elsewhere else (0, request)
+        is_not_leader = request[0] == DATABASE
+        number, inner = (int(request[1]), request[2:]) if is_not_leader else (0, request)
         if inner[0] == b"COMPARE":  # not applied at once: COMPARE may wait for other nodes
             return self._machine.begin(request, stamp_ms)
         if inner[0] == CLOCK:
-            self._note_expired(stamp_ms + int(inner[1]))
-        reply = self._observed(number, inner, lambda: self._machine.apply(request, stamp_ms))
-        self._tell()
+            self._record_expirations(stamp_ms + int(inner[1]))
+        reply = self._execute_and_record(
+            number, inner, lambda: self._machine.apply(request, stamp_ms)
+        )
+        self._publish_events()
         return reply
 
     def execute(self, number: int, request: Request) -> Reply:
         """Execute a request out of another one."""
-        return self._observed(number, request, lambda: self._execute(number, request))
+        return self._execute_and_record(number, request, lambda: self._execute(number, request))
 
-    def _observed(self, number: int, request: Request, perform: Callable[[], Reply]) -> Reply:
+    def _execute_and_record(
+        self, number: int, request: Request, perform: Callable[[], Reply]
+    ) -> Reply:
         """Perform a request, and note what becomes of its keys."""
         command = command_for(request)
-        if not isinstance(command, Command) or command.group not in _CLASSES:
+        if not isinstance(command, Command) or command.group not in _EVENT_CLASS_BY_GROUP:
             return perform()  # a transaction or a script: its commands come by themselves
         keys = [key for key, _ in keys_with_flags(command, request) or ()]
         keyspace = self._machine.keyspace(number)
-        if command.name in _SILENT:
+        if command.name in _CONSUMER_ONLY_COMMANDS:
             counts = {key: _consumer_count(keyspace, key) for key in keys}
             reply = perform()
             for key, count in counts.items():
                 if _consumer_count(keyspace, key) > count:
-                    self._note(number, "t", "xgroup-createconsumer", key)
+                    self._record_event(number, "t", "xgroup-createconsumer", key)
             return reply
         if "write" not in command.flags or not keys:
             return perform()
         is_new = {key: keyspace.get(key) is None for key in keys}
-        length = _length(keyspace, keys[0]) if command.name == "xadd" else 0
-        due_ms = keyspace.due_ms(keys[0])
-        awaited, changed = keyspace.awaited_keys, keyspace.changed_keys
-        keyspace.awaited_keys, keyspace.changed_keys = {**awaited, **dict.fromkeys(keys)}, {}
+        length = _stream_length(keyspace, keys[0]) if command.name == "xadd" else 0
+        due_ms = keyspace.expires_at_ms(keys[0])
+        awaited, changed = keyspace.blocking_keys, keyspace.ready_keys
+        keyspace.blocking_keys, keyspace.ready_keys = {**awaited, **dict.fromkeys(keys)}, {}
         reply = perform()
-        seen = keyspace.changed_keys
-        keyspace.awaited_keys = awaited
-        keyspace.changed_keys = {**changed, **{key: None for key in seen if key in awaited}}
+        seen = keyspace.ready_keys
+        keyspace.blocking_keys = awaited
+        keyspace.ready_keys = {**changed, **{key: None for key in seen if key in awaited}}
         if not seen:  # it may have been refused, whatever it looks like
             return reply
-        before = len(self._events)
+        before = len(self._pending_events)
         for key in seen:
             if is_new.get(key) and keyspace.get(key) is not None:
-                self._note(number, "n", "new", key)
-        names = _names_of(command, request)
-        if command.name in _CHANGING_EXPIRY:
-            *others, name = _names_of_field_events(command, request, reply, keyspace.get(keys[0]))
+                self._record_event(number, "n", "new", key)
+        names = _event_names(command, request)
+        if command.name in _FIELD_EXPIRY_COMMANDS:
+            *others, name = _field_event_names(command, request, reply, keyspace.get(keys[0]))
             for other in others:
-                self._note(number, "h", other, keys[0])
+                self._record_event(number, "h", other, keys[0])
             names = [name]
         names += names[-1:] * (len(keys) - len(names))
         named = list(zip(keys, names, strict=False))
-        for key, name in reversed(named) if command.name in _INTO_FIRST else named:
+        for key, name in reversed(named) if command.name in _DESTINATION_FIRST_COMMANDS else named:
             if key in seen:
-                self._note_change(number, keyspace, command, name, key, request)
-        if command.name == "increx" and (new_due_ms := keyspace.due_ms(keys[0])) != due_ms:
-            self._note(number, "g", "persist" if new_due_ms is None else "expire", keys[0])
-        if command.name == "xadd" and keys[0] in seen and _length(keyspace, keys[0]) <= length:
-            self._note(number, "t", "xtrim", keys[0])
+                self._record_key_change(number, keyspace, command, name, key, request)
+        if command.name == "increx" and (new_due_ms := keyspace.expires_at_ms(keys[0])) != due_ms:
+            self._record_event(number, "g", "persist" if new_due_ms is None else "expire", keys[0])
+        if (
+            command.name == "xadd"
+            and keys[0] in seen
+            and _stream_length(keyspace, keys[0]) <= length
+        ):
+            self._record_event(number, "t", "xtrim", keys[0])
         if keyspace.undo is not None:
-            keyspace.undo.add(partial(self._take_back, before))
+            keyspace.undo.add(partial(self._truncate_events, before))
         return reply
 
-    def _note_change(
+    def _record_key_change(
         self,
         number: int,
         keyspace: Keyspace,
@@ -184,46 +208,46 @@ class KeyspaceEvents:
         key: bytes,
         request: Request,
     ) -> None:
-        letter = _CLASSES[command.group]
+        letter = _EVENT_CLASS_BY_GROUP[command.group]
         is_there = keyspace.get(key) is not None
         if is_there or name in {"move_from", "rename_from"}:
             if command.name == "getex":
-                letter, name = "g", "persist" if keyspace.due_ms(key) is None else "expire"
-            self._note(number, letter, name, key)
-            expires = name == "set" and keyspace.due_ms(key) is not None
+                letter, name = "g", "persist" if keyspace.expires_at_ms(key) is None else "expire"
+            self._record_event(number, letter, name, key)
+            expires = name == "set" and keyspace.expires_at_ms(key) is not None
             if expires and b"KEEPTTL" not in [word.upper() for word in request[3:]]:
-                self._note(number, "g", "expire", key)
+                self._record_event(number, "g", "expire", key)
         else:
-            if letter in _COLLECTIONS and not name.endswith("store"):
-                self._note(number, letter, name, key)
-            self._note(number, "g", "del", key)
+            if letter in _COLLECTION_EVENT_CLASSES and not name.endswith("store"):
+                self._record_event(number, letter, name, key)
+            self._record_event(number, "g", "del", key)
         if name == "move_from":
-            self._note(int(request[2]), "n", "new", key)
-            self._note(int(request[2]), "g", "move_to", key)
+            self._record_event(int(request[2]), "n", "new", key)
+            self._record_event(int(request[2]), "g", "move_to", key)
 
-    def _note(self, number: int, letter: str, event: str, key: bytes) -> None:
-        shows = self._machine.keyspace(number).shows
-        if letter in self._wanted and (shows is None or shows(key)):
-            self._events.append((number, event, key))
+    def _record_event(self, number: int, letter: str, event: str, key: bytes) -> None:
+        shows = self._machine.keyspace(number).key_filter
+        if letter in self._enabled_classes and (shows is None or shows(key)):
+            self._pending_events.append((number, event, key))
 
-    def _note_expired(self, unix_ms: int) -> None:
+    def _record_expirations(self, unix_ms: int) -> None:
         for number, keyspace in self._machine.keyspaces():
-            for key, value in keyspace.due_elements(unix_ms):
-                self._note(number, "h", "hexpired", key)
-                if value.due_count(unix_ms) == len(value):
-                    self._note(number, "g", "del", key)
-            for key in keyspace.due_by(unix_ms):
-                self._note(number, "x", "expired", key)
+            for key, value in keyspace.collections_with_expired_elements(unix_ms):
+                self._record_event(number, "h", "hexpired", key)
+                if value.count_expired(unix_ms) == len(value):
+                    self._record_event(number, "g", "del", key)
+            for key in keyspace.keys_expiring_by(unix_ms):
+                self._record_event(number, "x", "expired", key)
 
-    def _take_back(self, count: int) -> None:
-        del self._events[count:]
+    def _truncate_events(self, count: int) -> None:
+        del self._pending_events[count:]
 
-    def _tell(self) -> None:
-        events, self._events = self._events, []
+    def _publish_events(self) -> None:
+        events, self._pending_events = self._pending_events, []
         for number, event, key in events:
-            if "K" in self._wanted:
+            if "K" in self._enabled_classes:
                 self._machine.publish(b"__keyspace@%d__:%b" % (number, key), event.encode(), False)  # noqa: FBT003 - `Publish`
-            if "E" in self._wanted:
+            if "E" in self._enabled_classes:
                 self._machine.publish(b"__keyevent@%d__:%b" % (number, event.encode()), key, False)  # noqa: FBT003 - `Publish`
 
 
@@ -233,12 +257,12 @@ def _consumer_count(keyspace: Keyspace, key: bytes) -> int:
     return sum([len(group.consumers) for group in groups])
 
 
-def _length(keyspace: Keyspace, key: bytes) -> int:
+def _stream_length(keyspace: Keyspace, key: bytes) -> int:
     stream = keyspace.get(key)
     return len(stream) if isinstance(stream, Stream) else 0
 
 
-def _names_of_field_events(
+def _field_event_names(
     command: Command, request: Request, reply: Reply, value: Value | None
 ) -> list[str]:
     """What events are called of a command that has changed when fields of a hash expire.
@@ -248,7 +272,7 @@ def _names_of_field_events(
     words = [word.upper() for word in request]
     at = words.index(b"FIELDS", 2)
     names = request[at + 2 : at + 2 + int(request[at + 1]) * (1 + (command.name == "hsetex"))]
-    fields = value.fields if isinstance(value, Hash) else Buckets()
+    fields = value.fields if isinstance(value, Hash) else BucketedDict()
     found = reply if isinstance(reply, tuple) else ()
     if command.name == "hgetex":
         is_gone = any(
@@ -258,14 +282,14 @@ def _names_of_field_events(
         )
         return ["hdel" if is_gone else "hpersist" if b"PERSIST" in words[2:at] else "hexpire"]
     if command.name != "hsetex":
-        return ["hdel" if _FIELD_IS_GONE in found else "hexpire"]
+        return ["hdel" if _FIELD_DELETED in found else "hexpire"]
     if any(field not in fields for field in names[::2]):
         return ["hset", "hdel"]
     options = words[2:at] + words[at + 2 + len(names) :]
     return ["hset"] if {b"EX", b"PX", b"EXAT", b"PXAT"}.isdisjoint(options) else ["hset", "hexpire"]
 
 
-def _names_of(command: Command, request: Request) -> list[str]:
+def _event_names(command: Command, request: Request) -> list[str]:
     """What the events of a command are called, key by key; the last one's name is that of the rest."""
     words = [word.decode("utf-8", "replace").lower() for word in request]
     name = command.name
@@ -286,4 +310,4 @@ def _names_of(command: Command, request: Request) -> list[str]:
         case "xgroup":
             return [f"xgroup-{words[1]}"]
         case _:
-            return _NAMES.get(name, name).split()
+            return _EVENT_NAMES.get(name, name).split()

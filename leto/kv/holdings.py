@@ -9,39 +9,39 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from leto.kv.groups.changes import BEGIN, StoredGroups
+from leto.kv.groups.changes import BEGIN, StoredShardMap
 from leto.kv.groups.slots import first_session_id
 from leto.kv.keys import commands as keys
 from leto.kv.rdb import write_dump
-from leto.kv.storage.content import Content
-from leto.kv.storage.databases import LIBRARIES, SETTINGS, Databases, let_go
-from leto.kv.storage.keyspace import Keyspace, Noted
+from leto.kv.storage.content import FrozenState
+from leto.kv.storage.databases import LIBRARIES_DB, SETTINGS_DB, Databases, release_databases
+from leto.kv.storage.keyspace import DirtyKeys, Keyspace
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
 from leto.kv.users import Users
 from leto.machine import SnapshotUnreadable
 from leto.resp import Request, Simple
 from leto.sessions import SessionTable
-from leto.steps import ELEMENTS_AT_ONCE, Long, Steps
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
 if TYPE_CHECKING:
-    from leto.kv.groups.table import GroupTable
+    from leto.kv.groups.table import ShardMap
 
 SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024  # about 1 ms of work with small values
 _DIGEST_BYTES: Final = 16
 
 
-def _to_the_end(pieces: Iterator[bytes], at_the_end: Callable[[], None]) -> Iterator[bytes]:
+def _iter_then_call(pieces: Iterator[bytes], at_the_end: Callable[[], None]) -> Iterator[bytes]:
     """Yield the pieces, and call `at_the_end` after the last one to free their source."""
     yield from pieces
     at_the_end()
 
 
-def _ignore(_words: Request) -> None:
+def _ignore_shard_map_change(_words: Request) -> None:
     """No door has asked for changes of the groups."""
 
 
-class Holdings:
+class KeyValueState:
     """Databases, users and sessions."""
 
     def __init__(self, databases: Databases | None = None, users: Users | None = None) -> None:
@@ -50,18 +50,20 @@ class Holdings:
         self._databases = Databases() if databases is None else databases
         self.users = Users(self._databases) if users is None else users
         self._sessions = SessionTable()
-        self._origin: SessionTable | None = None  # of a fork that has not needed its own yet
-        self._restoring: SnapshotReader | None = None
-        self._users_changed: Callable[[int | None], None] = lambda _: None
-        self._settings_changed: Callable[[], None] = lambda: None
-        self.groups: GroupTable | None = None  # None while there is one group
+        self._parent_sessions: SessionTable | None = (
+            None  # of a fork that has not needed its own yet
+        )
+        self._snapshot_reader: SnapshotReader | None = None
+        self._on_users_changed: Callable[[int | None], None] = lambda _: None
+        self._on_settings_changed: Callable[[], None] = lambda: None
+        self.shard_map: ShardMap | None = None  # None while there is one group
         # Called with the words of each change of the groups; with none after a snapshot.
-        self.groups_changed: Callable[[Request], None] = _ignore
+        self.on_shard_map_changed: Callable[[Request], None] = _ignore_shard_map_change
 
     @property
     def settings(self) -> dict[bytes, bytes]:
         """What CONFIG SET has set for all nodes, by name."""
-        settings = self._databases.used(SETTINGS)
+        settings = self._databases.get_if_used(SETTINGS_DB)
         if settings is None:
             return {}
         found = {name: settings.get(name) for name in sorted(settings)}
@@ -70,25 +72,25 @@ class Holdings:
     def shared_digests(self) -> tuple[int, ...]:
         """Digests of the users, the functions and the settings: groups compare them."""
         functions = settings = 0
-        libraries = self._databases.used(LIBRARIES)
+        libraries = self._databases.get_if_used(LIBRARIES_DB)
         for name in sorted(libraries or ()):
-            functions = crc32(self._databases[LIBRARIES].string(name) or b"", functions)
+            functions = crc32(self._databases[LIBRARIES_DB].get_string(name) or b"", functions)
         for setting in self.settings.items():
             settings = crc32(b"%b=%b\n" % setting, settings)
         return self.users.fingerprint, functions, settings
 
     @property
-    def stored_groups(self) -> StoredGroups:
+    def stored_shard_map(self) -> StoredShardMap:
         """What the log says of the last division."""
-        return StoredGroups(self._databases)
+        return StoredShardMap(self._databases)
 
-    def _change_groups(self, words: Request) -> None:
-        stored = self.stored_groups
-        stored.change(self.groups, words)
-        self.groups = groups = stored.read()
+    def _change_shard_map(self, words: Request) -> None:
+        stored = self.stored_shard_map
+        stored.apply(self.shard_map, words)
+        self.shard_map = groups = stored.load()
         if words[0] == BEGIN and groups is not None:
-            self._table().number_from(first_session_id(groups.own_slots.start))
-        self.groups_changed(words)
+            self._session_table().number_from(first_session_id(groups.own_slots.start))
+        self.on_shard_map_changed(words)
 
     @property
     def stamp_ms(self) -> int:
@@ -101,9 +103,9 @@ class Holdings:
         return self._databases.first.stamp_ms
 
     @property
-    def next_due_ms(self) -> int | None:
+    def next_expiry_ms(self) -> int | None:
         """The Unix time at which the next key expires, None if none will."""
-        return self._databases.next_due_ms
+        return self._databases.next_expiry_ms
 
     @property
     def key_count(self) -> int:
@@ -127,7 +129,7 @@ class Holdings:
 
     def keyspaces(self) -> Iterator[tuple[int, Keyspace]]:
         """The databases that clients have used, by number."""
-        return self._databases.numbered()
+        return self._databases.items()
 
     @property
     def memory_bytes(self) -> int:
@@ -135,11 +137,11 @@ class Holdings:
         keys_bytes = sum([keyspace.memory_bytes for keyspace in self._databases])
         return keys_bytes + self._sessions.memory_bytes
 
-    def content(self) -> Content:
+    def freeze(self) -> FrozenState:
         """All that there is now, for other nodes to compare with theirs, or to take over."""
         # Sessions see time when they are used: by now all that are due have ended everywhere.
-        databases, sessions = self._databases.freeze(), self._table().freeze()
-        return Content(databases, sessions, self.command_level)
+        databases, sessions = self._databases.freeze(), self._session_table().freeze()
+        return FrozenState(databases, sessions, self.command_level)
 
     def _correct_time(self, correction_ms: int) -> None:
         """Let Unix time be another one; a key that has expired stays away."""
@@ -147,14 +149,14 @@ class Holdings:
         self.correction_ms = correction_ms
         self._databases.set_time(unix_ms)
 
-    def advance_time(self, stamp_ms: int) -> Long[None] | None:
+    def advance_time(self, stamp_ms: int) -> Incremental[None] | None:
         """Let time pass: keys and fields that are due by then are gone.
 
         If very many fields are, this is left to be done in steps, before anything else.
         """
         unix_ms = stamp_ms + self.correction_ms
-        if self._databases.due_element_count(unix_ms) > ELEMENTS_AT_ONCE:
-            return Long(self._advance_time_in_steps(unix_ms))
+        if self._databases.count_expired_elements(unix_ms) > ELEMENTS_AT_ONCE:
+            return Incremental(self._advance_time_in_steps(unix_ms))
         self._advance_time(unix_ms)
         return None
 
@@ -168,30 +170,30 @@ class Holdings:
             self._sessions.advance_time(self.stamp_ms)
 
     @property
-    def has_unfreed(self) -> bool:
+    def has_unfreed_values(self) -> bool:
         """Whether values that no key has any more still take memory."""
-        return self._databases.has_unfreed
+        return self._databases.has_unfreed_values
 
     def free_in_steps(self) -> Steps[None]:
         """Free them, however quiet the log is."""
-        while self.has_unfreed:
-            self._databases.free()
+        while self.has_unfreed_values:
+            self._databases.free_some()
             yield
 
-    def note_changes(self, noted: Noted | None) -> None:
+    def track_dirty_keys(self, dirty_keys: DirtyKeys | None) -> None:
         """Note there which keys change, or none any more."""
-        self._databases.note_changes(noted)
+        self._databases.track_dirty_keys(dirty_keys)
 
     @property
     def script_calls(self) -> dict[str, int]:
         """How often scripts have called each command at this node."""
         return self._databases.script_calls
 
-    def show_calls(self, show: Callable[[int, Request], None] | None) -> None:
+    def set_script_call_hook(self, show: Callable[[int, Request], None] | None) -> None:
         """Show the commands of scripts, with the numbers of their databases, or none any more."""
-        self._databases.show_call = show
+        self._databases.on_script_call = show
 
-    def take_script_reads(self) -> bool:
+    def pop_script_read_flag(self) -> bool:
         """Tell if a script has read keys since this was last asked."""
         has_read, self._databases.scripts_have_read = self._databases.scripts_have_read, False
         return has_read
@@ -200,34 +202,34 @@ class Holdings:
         """The database of a number."""
         return self._databases[number]
 
-    def await_key(self, number: int, key: bytes) -> None:
-        """Let `take_changed` tell of this key of a database."""
-        self._databases[number].awaited_keys[key] = None
+    def add_blocking_key(self, number: int, key: bytes) -> None:
+        """Let `pop_ready_keys` tell of this key of a database."""
+        self._databases[number].blocking_keys[key] = None
 
-    def forget_key(self, number: int, key: bytes) -> None:
+    def remove_blocking_key(self, number: int, key: bytes) -> None:
         """Take that back."""
         keyspace = self._databases[number]
-        keyspace.awaited_keys.pop(key, None)
-        keyspace.changed_keys.pop(key, None)
+        keyspace.blocking_keys.pop(key, None)
+        keyspace.ready_keys.pop(key, None)
 
-    def take_changed(self) -> list[tuple[int, bytes]]:
+    def pop_ready_keys(self) -> list[tuple[int, bytes]]:
         """Say which awaited keys have changed since the last call."""
-        return self._databases.take_changed()
+        return self._databases.pop_ready_keys()
 
     @property
     def is_restoring(self) -> bool:
         """Whether the machine holds only a part of a snapshot."""
-        return self._restoring is not None
+        return self._snapshot_reader is not None
 
     def type_of(self, number: int, key: bytes) -> Simple:
         """What TYPE says of a key."""
         return keys.type_of(self._databases[number].get(key))
 
-    def due_ms_of(self, number: int, key: bytes) -> int | None:
+    def key_expires_at_ms(self, number: int, key: bytes) -> int | None:
         """The Unix time at which a key expires, None if it does not."""
-        return self._databases[number].due_ms(key)
+        return self._databases[number].expires_at_ms(key)
 
-    def last_id_of(self, number: int, key: bytes, group: bytes | None = None) -> bytes | None:
+    def last_stream_id(self, number: int, key: bytes, group: bytes | None = None) -> bytes | None:
         """The last id of a stream; None if there is none, or it has not that group."""
         value = self._databases[number].get(key)
         if not isinstance(value, Stream) or (group is not None and group not in value.groups):
@@ -236,18 +238,20 @@ class Holdings:
 
     def snapshot(self, chunk_bytes: int = SNAPSHOT_CHUNK_BYTES) -> Iterator[bytes]:
         """Freeze the state now; write it a chunk at a time, whatever happens meanwhile."""
-        content = self.content()
-        return _to_the_end(content.snapshot(chunk_bytes), content.let_go)
+        content = self.freeze()
+        return _iter_then_call(content.snapshot(chunk_bytes), content.release)
 
-    def dump(self, piece_bytes: int = SNAPSHOT_CHUNK_BYTES) -> Iterator[bytes]:
+    def dump_rdb(self, chunk_bytes: int = SNAPSHOT_CHUNK_BYTES) -> Iterator[bytes]:
         """As `snapshot`, but for redis-server: keys and libraries, without sessions and users."""
         databases = self._databases.freeze()
-        return _to_the_end(write_dump(databases, piece_bytes), lambda: let_go(databases))
+        return _iter_then_call(
+            write_dump(databases, chunk_bytes), lambda: release_databases(databases)
+        )
 
     def begin_restore(self) -> None:
         """Forget everything; the chunks of a snapshot follow."""
         self._clear()
-        self._restoring = SnapshotReader(self._databases, self._sessions)
+        self._snapshot_reader = SnapshotReader(self._databases, self._sessions)
 
     def restore_chunk(self, chunk: bytes) -> None:
         """Take the next bytes of the snapshot, however they were cut.
@@ -255,9 +259,9 @@ class Holdings:
         Raises:
             SnapshotUnreadable: they are not a snapshot; the machine is empty.
         """
-        assert self._restoring is not None, "begin_restore comes first"
+        assert self._snapshot_reader is not None, "begin_restore comes first"
         try:
-            self._restoring.read(chunk)
+            self._snapshot_reader.read(chunk)
         except SnapshotUnreadable:
             self._abandon_restore()
             raise
@@ -269,36 +273,36 @@ class Holdings:
         Raises:
             SnapshotUnreadable: the snapshot was not whole; the machine is empty.
         """
-        assert self._restoring is not None, "begin_restore comes first"
+        assert self._snapshot_reader is not None, "begin_restore comes first"
         try:
-            self._restoring.finish()
+            self._snapshot_reader.finish()
         except SnapshotUnreadable:
             self._abandon_restore()
             raise
-        self._reach_level(self._restoring.command_level)
+        self._set_command_level(self._snapshot_reader.command_level)
         if self.command_level > 1:  # else the table of sessions may be older
             self.correction_ms = self.unix_ms - self._sessions.stamp_ms
         self._databases.set_time(self.unix_ms)  # those that the snapshot does not name, too
-        self._restoring = None
-        self.users.restored()
-        self._users_changed(None)
-        self._settings_changed()
-        self.groups = self.stored_groups.read()
-        self.groups_changed(())
+        self._snapshot_reader = None
+        self.users.on_restored()
+        self._on_users_changed(None)
+        self._on_settings_changed()
+        self.shard_map = self.stored_shard_map.load()
+        self.on_shard_map_changed(())
 
-    def _reach_level(self, level: int) -> None:
+    def _set_command_level(self, level: int) -> None:
         self.command_level = self._databases.command_level = level
 
     def _abandon_restore(self) -> None:
         self._clear()
-        self._restoring = None
+        self._snapshot_reader = None
 
     def _clear(self) -> None:
-        self._reach_level(1)
+        self._set_command_level(1)
         self.correction_ms = 0
-        self._databases.hold_expiry(0)
+        self._databases.pause_expiry(0)
         self._databases.begin_restore()
-        self.groups = self.stored_groups.read()
+        self.shard_map = self.stored_shard_map.load()
         self._sessions.clear()
 
     def digest(self) -> bytes:
@@ -308,9 +312,9 @@ class Holdings:
             summary.update(chunk)
         return summary.digest()
 
-    def _table(self) -> SessionTable:
+    def _session_table(self) -> SessionTable:
         """The sessions, at the log's time."""
-        if self._origin is not None:
-            self._sessions, self._origin = self._origin.fork(), None
+        if self._parent_sessions is not None:
+            self._sessions, self._parent_sessions = self._parent_sessions.fork(), None
         self._sessions.advance_time(self.stamp_ms)
         return self._sessions

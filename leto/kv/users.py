@@ -6,7 +6,7 @@ its own, so snapshots have them, and every node judges alike.
 
 Invariants:
     1. A password is here as its SHA-256 alone. The node that a client has told one hashes it before
-       it goes anywhere (`without_passwords`).
+       it goes anywhere (`hash_passwords_in_rules`).
     2. A cluster whose users were never changed has one, `default`, who may do everything.
 """
 
@@ -24,9 +24,9 @@ from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.key_places import keys_with_access
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, Command, command_for, find_command
 from leto.kv.keys.glob import compile_glob
-from leto.kv.requests.effects import performed_by
-from leto.kv.storage.databases import USERS, Databases
-from leto.log_words import SERVER_WORDS_LEVEL
+from leto.kv.requests.effects import session_inner_request
+from leto.kv.storage.databases import USERS_DB, Databases
+from leto.log_words import CONTROL_COMMANDS_LEVEL
 from leto.resp import OK, ErrorReply, MapReply, SetReply
 
 if TYPE_CHECKING:
@@ -41,23 +41,23 @@ _PATTERN: Final = re.compile(rb"(?:~|%([RWrw]+)~)(.*)", re.DOTALL)
 _SPACE: Final = re.compile(rb"[\s\0]")
 
 _SYNTAX: Final = "Syntax error"
-_UNKNOWN: Final = "Unknown command or category name in ACL"
-_NO_PASSWORD: Final = "The password you are trying to remove from the user does not exist"  # noqa: S105 - a text
-_NO_HASH: Final = (
+_UNKNOWN_COMMAND: Final = "Unknown command or category name in ACL"
+_NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"  # noqa: S105 - a text
+_INVALID_HASH: Final = (
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal"
     " characters"
 )
-_FIRST_ARGUMENT: Final = "Allowing first-arg of a subcommand is not supported"
-_AFTER_ALL: Final = (
+_FIRST_ARG_UNSUPPORTED: Final = "Allowing first-arg of a subcommand is not supported"
+_PATTERN_AFTER_WILDCARD: Final = (
     "Adding a pattern after the * pattern (or the 'all{0}' flag) is not valid and does not have any"
     " effect. Try 'reset{0}' to start with an empty list of {1}"
 )
-_NO_NAME: Final = ErrorReply("ERR Usernames can't contain spaces or null characters")
-FOUND: Final = b"FOUND"
+_INVALID_USERNAME: Final = ErrorReply("ERR Usernames can't contain spaces or null characters")
+BOOTSTRAP_USER: Final = b"FOUND"
 
 
 @attrs.frozen
-class Denied:
+class Denial:
     """What a user may not: a `command`, a `key`, a `channel` or an `option` of SORT, and which."""
 
     reason: str
@@ -68,7 +68,9 @@ class Denied:
         """What a script gets that has tried it."""
         if self.reason == "option":
             return self.error
-        return ErrorReply(f"ERR The user executing the script can't {_IN_SCRIPTS[self.reason]}")
+        return ErrorReply(
+            f"ERR The user executing the script can't {_SCRIPT_DENIAL_TEXTS[self.reason]}"
+        )
 
     def __str__(self) -> str:
         does = "run" if self.reason == "command" else "access"
@@ -90,7 +92,7 @@ class Denied:
         return ErrorReply(f"NOPERM this user has no permissions to {what}")
 
 
-class WrongRule(ValueError):
+class InvalidRule(ValueError):
     """An ACL rule is not valid; the text is Redis's."""
 
 
@@ -101,12 +103,12 @@ class Selector:
     commands: tuple[bytes, ...] = (b"-@all",)  # of those that fit a command the last one counts
     keys: tuple[tuple[bytes, str], ...] = ()  # patterns, each with `R`, `W` or `RW`
     channels: tuple[bytes, ...] = ()
-    _known: dict[str, bool] = attrs.field(factory=dict, init=False, eq=False, repr=False)
+    _allowed_cache: dict[str, bool] = attrs.field(factory=dict, init=False, eq=False, repr=False)
 
     @property
     def allows_all(self) -> bool:
         """Whether nothing is refused."""
-        return (self.commands, self.keys, self.channels) == _EVERYTHING
+        return (self.commands, self.keys, self.channels) == _ALL_PERMISSIONS
 
     def with_rule(self, rule: bytes) -> Selector:
         """Return the selector that results from one more rule.
@@ -114,7 +116,7 @@ class Selector:
         Raises:
             WrongRule: it is none.
         """
-        rule = _LONG_FORMS.get(rule.lower(), rule)
+        rule = _RULE_ALIASES.get(rule.lower(), rule)
         if rule == b"resetkeys":
             return attrs.evolve(self, keys=())
         if rule == b"resetchannels":
@@ -126,29 +128,29 @@ class Selector:
                 return attrs.evolve(self, channels=_with_channel(self.channels, rule[1:]))
             case b"+" | b"-":
                 return attrs.evolve(self, commands=_with_command(self.commands, rule.lower()))
-        raise WrongRule(_SYNTAX)
+        raise InvalidRule(_SYNTAX)
 
-    def objection(self, command: Command, request: Request) -> Denied | None:
+    def check_command(self, command: Command, request: Request) -> Denial | None:
         """Why a request is refused."""
-        asked = command.asked(request)
-        if "no_auth" not in command.flags and not self._allows(asked, request):
-            return Denied("command", asked.name.encode())
-        if self.keys != _ALL_KEYS and not self._may_have_all(command, request):
+        asked = command.subcommand_of(request)
+        if "no_auth" not in command.flags and not self._allows_command(asked, request):
+            return Denial("command", asked.name.encode())
+        if self.keys != _ALL_KEYS and not self._allows_all_keys_fast(command, request):
             for key, access in keys_with_access(command, request) or ():
                 if not self.allows_key(key, access):
-                    return Denied("key", key)
-            for option in _patterns_of(command, request):
-                return Denied("option", option)
+                    return Denial("key", key)
+            for option in _sort_pattern_options(command, request):
+                return Denial("option", option)
         if self.channels != _ALL_CHANNELS:
             for channel in _channels_of(command, request):
                 if not self.allows_channel(channel, is_pattern=command.name == "psubscribe"):
-                    return Denied("channel", channel)
+                    return Denial("channel", channel)
         return None
 
-    def _may_have_all(self, command: Command, request: Request) -> bool:
+    def _allows_all_keys_fast(self, command: Command, request: Request) -> bool:
         """Whether that is clear without looking closely, as for most requests."""
         return "movablekeys" not in command.flags and all(
-            any(may == "RW" and _fits(pattern, key) for pattern, may in self.keys)
+            any(may == "RW" and _matches_glob(pattern, key) for pattern, may in self.keys)
             for key in command.keys_of(request)
         )
 
@@ -158,41 +160,41 @@ class Selector:
         needed = {"R"} if "access" in words else set()
         if not {"insert", "delete", "update"}.isdisjoint(words):
             needed.add("W")
-        return any(needed <= set(may) and _fits(pattern, key) for pattern, may in self.keys)
+        return any(needed <= set(may) and _matches_glob(pattern, key) for pattern, may in self.keys)
 
     def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Whether a channel may be used; a pattern of channels must be allowed as it stands."""
         if is_pattern:
             return channel in self.channels or b"*" in self.channels
-        return any(_fits(pattern, channel) for pattern in self.channels)
+        return any(_matches_glob(pattern, channel) for pattern in self.channels)
 
-    def described(self) -> tuple[bytes, bytes, bytes]:
+    def format_rules(self) -> tuple[bytes, bytes, bytes]:
         """The commands, the keys and the channels as rules."""
         keys = [(b"~" if may == "RW" else b"%%%b~" % may.encode()) + key for key, may in self.keys]
         channels = [b"&" + channel for channel in self.channels]
         return b" ".join(self.commands), b" ".join(keys), b" ".join(channels)
 
     def __bytes__(self) -> bytes:
-        commands, keys, channels = self.described()
+        commands, keys, channels = self.format_rules()
         if self.channels != _ALL_CHANNELS:
             channels = b"resetchannels " + channels
         return b" ".join(part.strip() for part in (keys, channels, commands) if part)
 
-    def _allows(self, command: Command, request: Request) -> bool:
+    def _allows_command(self, command: Command, request: Request) -> bool:
         name = command.name
-        if name not in self._known:
-            self._known[name] = _is_allowed(self.commands, command)
-        if not self._known[name] and len(request) > 1:
+        if name not in self._allowed_cache:
+            self._allowed_cache[name] = _is_allowed(self.commands, command)
+        if not self._allowed_cache[name] and len(request) > 1:
             # Once rules could name a command's first argument, `+select|0`, and still do.
             return b"+%b|%b" % (name.encode(), request[1].lower()) in self.commands
-        return self._known[name]
+        return self._allowed_cache[name]
 
 
 @attrs.frozen(kw_only=True)
 class User:
     """A user, but for the name."""
 
-    is_on: bool = False
+    is_enabled: bool = False
     needs_no_password: bool = False
     passwords: tuple[bytes, ...] = ()  # their hashes
     selectors: tuple[Selector, ...] = (Selector(),)  # the first has the user's own rules
@@ -203,63 +205,63 @@ class User:
         return self.selectors[0].allows_all
 
     @property
-    def is_open(self) -> bool:
+    def allows_anonymous(self) -> bool:
         """Whether anyone can be this user."""
-        return self.is_on and self.needs_no_password
+        return self.is_enabled and self.needs_no_password
 
-    def accepts(self, proof: bytes | None) -> bool:
+    def accepts_password_hash(self, proof: bytes | None) -> bool:
         """Whether a client may be this user that has said the password of this hash, or none."""
-        return self.is_on and (self.needs_no_password or proof in self.passwords)
+        return self.is_enabled and (self.needs_no_password or proof in self.passwords)
 
-    def objection(self, command: Command, request: Request) -> Denied | None:
+    def check_command(self, command: Command, request: Request) -> Denial | None:
         """Why a request is refused: by every selector, in the words of the one that came closest."""
-        if command.name == "session" and (performed := performed_by(request)):
-            objection = self.objection_to(performed)
-            if objection is not None:
-                return objection
-        objections: list[Denied] = []
+        if command.name == "session" and (performed := session_inner_request(request)):
+            rejection = self.check(performed)
+            if rejection is not None:
+                return rejection
+        admission: list[Denial] = []
         for selector in self.selectors:
-            objection = selector.objection(command, request)
-            if objection is None:
+            rejection = selector.check_command(command, request)
+            if rejection is None:
                 return None
-            objections.append(objection)
-        return max(objections, key=lambda denied: _CLOSENESS.index(denied.reason))
+            admission.append(rejection)
+        return max(admission, key=lambda denied: _DENIAL_PRIORITY.index(denied.reason))
 
-    def objection_to(self, request: Request) -> Denied | None:
+    def check(self, request: Request) -> Denial | None:
         """Why the user may not send a request; None if the user may, or if the request is not a command."""
         command = command_for(request)
-        return self.objection(command, request) if isinstance(command, Command) else None
+        return self.check_command(command, request) if isinstance(command, Command) else None
 
-    def may_hear(self, channel: bytes, *, is_pattern: bool) -> bool:
+    def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Whether the user may be subscribed to a channel, or to a pattern."""
         return any(one.allows_channel(channel, is_pattern=is_pattern) for one in self.selectors)
 
     def with_rules(self, rules: Sequence[bytes]) -> User | ErrorReply:
         """Return the user that results from these rules, or the error about a wrong rule."""
-        merged = _merged(rules)
+        merged = _merge_selector_rules(rules)
         if isinstance(merged, ErrorReply):
             return merged
         user = self
         for rule in merged:
             try:
                 user = user._with_rule(rule)
-            except WrongRule as wrong:
+            except InvalidRule as wrong:
                 shown = rule.decode("utf-8", "surrogateescape")
                 return ErrorReply(f"ERR Error in ACL SETUSER modifier '{shown}': {wrong}")
         return user
 
     def __bytes__(self) -> bytes:
-        words = [b"on" if self.is_on else b"off"]
+        words = [b"on" if self.is_enabled else b"off"]
         words += [b"nopass"] if self.needs_no_password else []
         words += [b"#" + password for password in self.passwords]
         words.append(bytes(self.selectors[0]))
         words += [b"(%b)" % bytes(selector) for selector in self.selectors[1:]]
         return b" ".join(words)
 
-    def described(self) -> dict[bytes, Reply]:
+    def describe(self) -> dict[bytes, Reply]:
         """What ACL GETUSER tells."""
-        (commands, keys, channels), *others = [one.described() for one in self.selectors]
-        flags = [b"on" if self.is_on else b"off"]
+        (commands, keys, channels), *others = [one.format_rules() for one in self.selectors]
+        flags = [b"on" if self.is_enabled else b"off"]
         flags += [b"nopass"] if self.needs_no_password else []
         return {
             b"flags": SetReply(tuple(flags)),
@@ -274,7 +276,7 @@ class User:
         }
 
     def _with_rule(self, rule: bytes) -> User:
-        change = _OF_USERS.get(rule.lower())
+        change = _USER_RULES.get(rule.lower())
         if change is not None:
             return change(self)
         if rule[:1] in {b"#", b"!"}:
@@ -290,36 +292,36 @@ class User:
     def _with_password(self, rule: bytes) -> User:
         password = rule[1:]
         if not _HASH.fullmatch(password):
-            raise WrongRule(_NO_HASH)
+            raise InvalidRule(_INVALID_HASH)
         if rule[:1] == b"#":
             kept = tuple(dict.fromkeys([*self.passwords, password]))
             return attrs.evolve(self, passwords=kept, needs_no_password=False)
         if password not in self.passwords:
-            raise WrongRule(_NO_PASSWORD)
+            raise InvalidRule(_NO_SUCH_PASSWORD)
         kept = tuple(one for one in self.passwords if one != password)
         return attrs.evolve(self, passwords=kept)
 
 
-def name_objection(name: bytes) -> ErrorReply | None:
+def check_name(name: bytes) -> ErrorReply | None:
     """Return why a user cannot have this name, or None."""
-    return _NO_NAME if _SPACE.search(name) else None
+    return _INVALID_USERNAME if _SPACE.search(name) else None
 
 
-def hashed(password: bytes) -> bytes:
+def hash_password(password: bytes) -> bytes:
     """What is kept of a password."""
     return sha256(password).hexdigest().encode()
 
 
-def without_passwords(rules: Iterable[bytes]) -> tuple[bytes, ...]:
+def hash_passwords_in_rules(rules: Iterable[bytes]) -> tuple[bytes, ...]:
     """Replace each password in these rules with its hash."""
     kinds = {b">": b"#", b"<": b"!"}
     return tuple(
-        kinds[rule[:1]] + hashed(rule[1:]) if rule[:1] in kinds else rule for rule in rules
+        kinds[rule[:1]] + hash_password(rule[1:]) if rule[:1] in kinds else rule for rule in rules
     )
 
 
 # Commands of Redis's that Leto lacks: clients name them in rules all the same.
-_LACKING: Final = (
+_UNSUPPORTED_COMMANDS: Final = (
     "debug failover migrate pfdebug pfselftest restore-asking shutdown module|load"
     " module|loadex module|unload cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|delslots"
     " cluster|count-failure-reports cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget"
@@ -327,16 +329,20 @@ _LACKING: Final = (
     " cluster|saveconfig cluster|set-config-epoch cluster|setslot"
 )
 # Those that nodes of a lower command level lack, and would not find in their log.
-_LACKING_BELOW_4: Final = (
+_UNSUPPORTED_BELOW_LEVEL_4: Final = (
     " cluster|getkeysinslot cluster|replicas cluster|slaves memory|doctor raft|found script|debug"
     " sentinel|myid sentinel|slaves"
 )
-_KNOWN_BELOW_4: Final = (7, 2)  # commands up to that version of Redis
+_REDIS_VERSION_BELOW_LEVEL_4: Final = (7, 2)  # commands up to that version of Redis
 
 
-def without_lacking(rules: Iterable[bytes], command_level: int) -> tuple[bytes, ...]:
+def drop_unsupported_rules(rules: Iterable[bytes], command_level: int) -> tuple[bytes, ...]:
     """Leave out the rules about commands that some node of the cluster lacks."""
-    names = _LACKING if command_level >= NEWEST_OPTIONS_LEVEL else _LACKING + _LACKING_BELOW_4
+    names = (
+        _UNSUPPORTED_COMMANDS
+        if command_level >= NEWEST_OPTIONS_LEVEL
+        else _UNSUPPORTED_COMMANDS + _UNSUPPORTED_BELOW_LEVEL_4
+    )
     lacking = [f"{sign}{name}".encode() for name in names.split() for sign in "+-"]
     return tuple([rule for rule in rules if rule.lower() not in lacking])
 
@@ -348,10 +354,10 @@ def level_of_rules(rules: Iterable[bytes]) -> int:
         container, _, subcommand = word[1:].partition(b"|")
         command = find_command(container) if word[:1] in {b"+", b"-"} else None
         if command and subcommand:
-            command = command.asked((container, subcommand))
-        if command and tuple(map(int, command.since.split(".")[:2])) > _KNOWN_BELOW_4:
+            command = command.subcommand_of((container, subcommand))
+        if command and tuple(map(int, command.since.split(".")[:2])) > _REDIS_VERSION_BELOW_LEVEL_4:
             return NEWEST_OPTIONS_LEVEL
-    return SERVER_WORDS_LEVEL
+    return CONTROL_COMMANDS_LEVEL
 
 
 class Users:
@@ -362,15 +368,15 @@ class Users:
         self._fingerprint: int | None = None  # unless they have changed since it was asked for
 
     def __getitem__(self, name: bytes) -> User | None:
-        users = self._databases.used(USERS)
+        users = self._databases.get_if_used(USERS_DB)
         text = users.get(name) if users is not None else None
         if isinstance(text, bytes):
-            return _read(text)
-        return EVERYONE if name == DEFAULT_USER else None
+            return _parse_user(text)
+        return UNRESTRICTED_USER if name == DEFAULT_USER else None
 
     def __iter__(self) -> Iterator[tuple[bytes, User]]:
         """List them by name."""
-        for name in sorted({DEFAULT_USER, *(self._databases.used(USERS) or ())}):
+        for name in sorted({DEFAULT_USER, *(self._databases.get_if_used(USERS_DB) or ())}):
             user = self[name]
             assert user is not None, "it was just listed"
             yield name, user
@@ -383,22 +389,22 @@ class Users:
             self._fingerprint = int.from_bytes(blake2b(text, digest_size=8).digest(), "big")
         return self._fingerprint
 
-    def copied(self) -> Users:
+    def copy(self) -> Users:
         """A copy whose changes leave these users as they are."""
         copy = Users(Databases())
-        users = self._databases.used(USERS) or ()
+        users = self._databases.get_if_used(USERS_DB) or ()
         for name in users:
-            copy._databases[USERS].put(name, bytes(self[name] or User()))
+            copy._databases[USERS_DB].put(name, bytes(self[name] or User()))
         return copy
 
-    def restored(self) -> None:
+    def on_restored(self) -> None:
         """A snapshot has replaced the users: forget their fingerprint."""
         self._fingerprint = None
 
     @property
-    def are_new(self) -> bool:
+    def are_default(self) -> bool:
         """Whether they were never changed."""
-        users = self._databases.used(USERS)
+        users = self._databases.get_if_used(USERS_DB)
         return users is None or not users.key_count
 
     def change(self, request: Request) -> Reply:
@@ -408,11 +414,11 @@ class Users:
         """
         self._fingerprint = None
         subcommand, name, *rules = request
-        if subcommand == FOUND and not self.are_new:
+        if subcommand == BOOTSTRAP_USER and not self.are_default:
             return OK
-        users = self._databases[USERS]
+        users = self._databases[USERS_DB]
         if subcommand == b"DELUSER":
-            return sum([users.take(one) is not None for one in dict.fromkeys(request[1:])])
+            return sum([users.pop(one) is not None for one in dict.fromkeys(request[1:])])
         changed = (self[name] or User()).with_rules(rules)
         if isinstance(changed, ErrorReply):
             return changed
@@ -421,7 +427,7 @@ class Users:
 
 
 @lru_cache(maxsize=1024)
-def _read(text: bytes) -> User:
+def _parse_user(text: bytes) -> User:
     user = User().with_rules(text.split(b" "))
     assert isinstance(user, User), "it was written by a user"
     return user
@@ -430,7 +436,7 @@ def _read(text: bytes) -> User:
 # --- rules ------------------------------------------------------------------------------------
 
 
-def _merged(rules: Sequence[bytes]) -> list[bytes] | ErrorReply:
+def _merge_selector_rules(rules: Sequence[bytes]) -> list[bytes] | ErrorReply:
     """Join the words of each selector, `(` to `)`, to one rule."""
     merged: list[bytes] = []
     opened = b""
@@ -452,10 +458,10 @@ def _with_key(keys: tuple[tuple[bytes, str], ...], rule: bytes) -> tuple[tuple[b
     if rule == b"~*":
         return _ALL_KEYS
     if keys == _ALL_KEYS:
-        raise WrongRule(_AFTER_ALL.format("keys", "patterns"))
+        raise InvalidRule(_PATTERN_AFTER_WILDCARD.format("keys", "patterns"))
     found = _PATTERN.fullmatch(rule)
     if found is None or _SPACE.search(rule):
-        raise WrongRule(_SYNTAX)
+        raise InvalidRule(_SYNTAX)
     letters, pattern = found.groups()
     known = dict(keys)
     may = "".join(sorted({*known.get(pattern, ""), *(letters or b"RW").decode().upper()}))
@@ -469,9 +475,9 @@ def _with_channel(channels: tuple[bytes, ...], pattern: bytes) -> tuple[bytes, .
     if pattern == b"*":
         return _ALL_CHANNELS
     if channels == _ALL_CHANNELS:
-        raise WrongRule(_AFTER_ALL.format("channels", "channels"))
+        raise InvalidRule(_PATTERN_AFTER_WILDCARD.format("channels", "channels"))
     if _SPACE.search(pattern):
-        raise WrongRule(_SYNTAX)
+        raise InvalidRule(_SYNTAX)
     return channels if pattern in channels else (*channels, pattern)
 
 
@@ -488,12 +494,12 @@ def _with_command(rules: tuple[bytes, ...], rule: bytes) -> tuple[bytes, ...]:
         is_known = command is not None
         if command is not None and argument and command.subcommands:
             if name.rpartition("|")[0] in command.subcommands:
-                raise WrongRule(_FIRST_ARGUMENT)
+                raise InvalidRule(_FIRST_ARG_UNSUPPORTED)
             is_known = name in command.subcommands
         elif argument:
             is_known = is_known and rule[:1] == b"+"
     if not is_known:
-        raise WrongRule(_UNKNOWN)
+        raise InvalidRule(_UNKNOWN_COMMAND)
     first, *others = rules
     kept = [
         one for one in others if one[1:] != rule[1:] and not one[1:].startswith(rule[1:] + b"|")
@@ -510,7 +516,7 @@ def _is_allowed(rules: tuple[bytes, ...], command: Command) -> bool:
     return next(rule[:1] == b"+" for rule in reversed(rules) if rule[1:].decode() in groups)
 
 
-def _patterns_of(command: Command, request: Request) -> Request:
+def _sort_pattern_options(command: Command, request: Request) -> Request:
     """The options of SORT that let it look elsewhere."""
     if command.name not in {"sort", "sort_ro"}:
         return ()
@@ -527,32 +533,32 @@ def _channels_of(command: Command, request: Request) -> Request:
 
 
 @lru_cache(maxsize=1024)
-def _compiled(pattern: bytes) -> re.Pattern[bytes]:
+def _compile_cached(pattern: bytes) -> re.Pattern[bytes]:
     return compile_glob(pattern)
 
 
-def _fits(pattern: bytes, name: bytes) -> bool:
-    return pattern == b"*" or _compiled(pattern).fullmatch(name) is not None
+def _matches_glob(pattern: bytes, name: bytes) -> bool:
+    return pattern == b"*" or _compile_cached(pattern).fullmatch(name) is not None
 
 
 _ALL_KEYS: Final = ((b"*", "RW"),)
 _ALL_CHANNELS: Final = (b"*",)
-_EVERYTHING: Final = ((b"+@all",), _ALL_KEYS, _ALL_CHANNELS)
-_IN_SCRIPTS: Final = {
+_ALL_PERMISSIONS: Final = ((b"+@all",), _ALL_KEYS, _ALL_CHANNELS)
+_SCRIPT_DENIAL_TEXTS: Final = {
     "command": "run this command or subcommand",
     "key": "access at least one of the keys mentioned in the command arguments",
     "channel": "publish to the channel mentioned in the command",
 }
-_CLOSENESS: Final = (*_IN_SCRIPTS, "option")
-_LONG_FORMS: Final = {
+_DENIAL_PRIORITY: Final = (*_SCRIPT_DENIAL_TEXTS, "option")
+_RULE_ALIASES: Final = {
     b"allkeys": b"~*",
     b"allchannels": b"&*",
     b"allcommands": b"+@all",
     b"nocommands": b"-@all",
 }
-_OF_USERS: Final[dict[bytes, Callable[[User], User]]] = {
-    b"on": lambda user: attrs.evolve(user, is_on=True),
-    b"off": lambda user: attrs.evolve(user, is_on=False),
+_USER_RULES: Final[dict[bytes, Callable[[User], User]]] = {
+    b"on": lambda user: attrs.evolve(user, is_enabled=True),
+    b"off": lambda user: attrs.evolve(user, is_enabled=False),
     b"nopass": lambda user: attrs.evolve(user, needs_no_password=True, passwords=()),
     b"resetpass": lambda user: attrs.evolve(user, needs_no_password=False, passwords=()),
     b"reset": lambda _: User(),
@@ -560,8 +566,8 @@ _OF_USERS: Final[dict[bytes, Callable[[User], User]]] = {
     b"sanitize-payload": lambda user: user,  # RESTORE takes nothing that it has not checked
     b"skip-sanitize-payload": lambda user: user,
 }
-EVERYONE: Final = User(
-    is_on=True,
+UNRESTRICTED_USER: Final = User(
+    is_enabled=True,
     needs_no_password=True,
     selectors=(Selector(commands=(b"+@all",), keys=_ALL_KEYS, channels=_ALL_CHANNELS),),
 )

@@ -29,7 +29,7 @@ class Write:
     beside the log; `snapshot` is named, whose content is durable from then on.
     A snapshot that the log does not reach, or contradicts, comes with a
     `truncate_from` of the log's first entry: nothing of the log remains.
-    `cluster_id` is set only after `Divided`: the log belongs to that cluster from this write on.
+    `cluster_id` is set only after `SplitApplied`: the log belongs to that cluster from this write on.
     """
 
     seq: Seq
@@ -133,7 +133,10 @@ class Refusal(Enum):
     NOTHING_APPLIED = "nothing has been applied yet"
     CONFIGURATION_UNKNOWN = "this node does not know yet who belongs to the cluster"
     FAILED = "this node's disk has failed"
-    DIVISION_PENDING = "the cluster is being divided"
+    SPLIT_PENDING = "the cluster is being divided"
+
+    # Names from earlier releases.
+    DIVISION_PENDING = SPLIT_PENDING
 
 
 @attrs.define

@@ -28,14 +28,14 @@ from leto.raft.types import Index
 def extend_log(state: State, entries: tuple[Entry, ...]) -> None:
     """Append entries; a configuration among them is effective at once (§4.1)."""
     state.log.append(entries)
-    state.lane.record_entries(entries)
+    state.write_queue.record_entries(entries)
     if state.is_traced:
         state.trace(EntriesAppended, entries[0].id, entries[-1].id)
     for entry in entries:
         if isinstance(entry.payload, Configuration):
             state.configurations.append(entry.id.index, entry.payload)
             _trace_configuration(state)
-            _follow_configuration(state)
+            _update_progress_for_members(state)
 
 
 def truncate_log(state: State, index: Index) -> None:
@@ -43,14 +43,14 @@ def truncate_log(state: State, index: Index) -> None:
     assert not isinstance(state.role, Leader), "figure 3.2: a leader's log only grows"
     assert index > state.commit_index, f"figure 3.2: {index} is committed ({state.commit_index})"
     state.log.truncate_from(index)
-    state.lane.record_truncation(index)
+    state.write_queue.record_truncation(index)
     state.trace(LogTruncated, index)
     before = state.configurations.effective_index
     was_proved = before >= index and _is_admission_proved(state)
     state.configurations.truncate_from(index)
     effective = state.configurations.effective_index
     assert effective <= state.log.last.index, f"§4.1: a configuration of no entry, at {effective}"
-    _keep_admission(state, was_admitted=was_proved)
+    _persist_admission(state, was_admitted=was_proved)
     if before >= index:
         state.trace(ConfigurationRolledBack, before, effective)
 
@@ -60,16 +60,16 @@ def replace_log(state: State, mark: SnapshotMark) -> None:
     assert not isinstance(state.role, Leader), "figure 3.2: a leader's log only grows"
     assert mark.last_included.index > state.commit_index, "a snapshot covers what it replaces"
     was_admitted = state.was_admitted
-    state.lane.record_truncation(state.log.first_index)
+    state.write_queue.record_truncation(state.log.first_index)
     state.log.reset_to(mark.last_included)
     state.trace(LogReplaced, mark.last_included)
     state.configurations.truncate_from(mark.last_included.index + 1)
     state.configurations.start_from(mark.last_included.index, mark.configuration)
-    _keep_admission(state, was_admitted=was_admitted)
+    _persist_admission(state, was_admitted=was_admitted)
     assert state.configuration is mark.configuration, "§5.1: the snapshot's, for nothing follows it"
 
 
-def _keep_admission(state: State, *, was_admitted: bool) -> None:
+def _persist_admission(state: State, *, was_admitted: bool) -> None:
     """Let the hard state remember that this node was a member, if the log tells it no more.
 
     Else, started again, it would take its removal for an admission that was lost. Recorded in
@@ -77,12 +77,12 @@ def _keep_admission(state: State, *, was_admitted: bool) -> None:
     """
     if was_admitted and not _is_admission_proved(state):
         state.hard_state = attrs.evolve(state.hard_state, was_admitted=True)
-        state.lane.record_admission(state.hard_state)
+        state.write_queue.record_admission(state.hard_state)
 
 
 def _is_admission_proved(state: State) -> bool:
     """Whether the disk alone tells it, as a start finds it: without the commit index."""
-    is_in_log = state.configurations.have_admitted(state.node_id, 0)
+    is_in_log = state.configurations.has_admitted(state.node_id, 0)
     return is_in_log or state.hard_state.was_admitted
 
 
@@ -93,12 +93,12 @@ def _trace_configuration(state: State) -> None:
     state.trace(ConfigurationAppended, index, configuration.voters, outgoing)
 
 
-def _follow_configuration(state: State) -> None:
+def _update_progress_for_members(state: State) -> None:
     """Let a leader's progress follow the members."""
     leader = state.role
     if not isinstance(leader, Leader):
         return
-    leader.may_commit = leader.is_changing = True
+    leader.may_commit = leader.is_changing_membership = True
     for progress in leader.progress.values():
         is_member = state.configuration.member(progress.node_id) is not None
         progress.leaving_since = None if is_member else progress.leaving_since or state.now

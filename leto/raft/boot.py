@@ -12,36 +12,36 @@ from leto.raft.errors import InvalidRestored
 from leto.raft.leases import LEASE_MAX_US
 from leto.raft.log import Log
 from leto.raft.roles import Follower
-from leto.raft.snapshot_work import SnapshotWork
+from leto.raft.snapshot_work import SnapshotState
 from leto.raft.state import State
-from leto.raft.types import BEFORE_LOG, Dice
-from leto.raft.write_lane import WriteLane
+from leto.raft.types import BEFORE_LOG, Rng
+from leto.raft.write_lane import WriteQueue
 
 
-def initial_state(config: Config, restored: Restored, dice: Dice) -> State:
+def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
     """The state that a node starts with; its clock starts with its first event."""
     snapshot = restored.snapshot
-    log = _log(restored)
+    log = _restore_log(restored)
     restores = snapshot is not None and snapshot.last_included.index > 0
     return State(
         config=config,
         node_id=restored.node_id,
         incarnation=restored.incarnation,
-        dice=dice,
+        rng=rng,
         now=0,
         hard_state=restored.hard_state,
         log=log,
-        configurations=_configurations(restored),
+        configurations=_restore_configurations(restored),
         snapshot=snapshot,
-        lane=WriteLane(durable_index=log.last.index),
+        write_queue=WriteQueue(durable_index=log.last.index),
         role=Follower(leader=None, deadline=0),
         commit_index=snapshot.last_included.index if snapshot is not None else 0,
         last_applied=0,
-        snapshots=SnapshotWork(to_restore=snapshot if restores else None, part=restored.part),
+        snapshots=SnapshotState(to_restore=snapshot if restores else None, partial=restored.part),
     )
 
 
-def _log(restored: Restored) -> Log:
+def _restore_log(restored: Restored) -> Log:
     snapshot = restored.snapshot
     log = Log(snapshot.before_log if snapshot is not None else BEFORE_LOG)
     before = log.before_log
@@ -50,7 +50,7 @@ def _log(restored: Restored) -> Log:
             raise InvalidRestored(f"the log has {entry.id} after {before}")
         before = entry.id
     log.append(restored.entries)
-    if snapshot is not None and not log.holds(snapshot.last_included):
+    if snapshot is not None and not log.contains(snapshot.last_included):
         raise InvalidRestored(
             f"the log {log.before_log}..{log.last} does not hold the entry"
             f" {snapshot.last_included} of its snapshot"
@@ -63,7 +63,7 @@ def _log(restored: Restored) -> Log:
     return log
 
 
-def _configurations(restored: Restored) -> ConfigurationHistory:
+def _restore_configurations(restored: Restored) -> ConfigurationHistory:
     snapshot = restored.snapshot
     if snapshot is None:
         history = ConfigurationHistory([(0, EMPTY_CONFIGURATION)])

@@ -26,7 +26,7 @@ def advance_commit_index(state: State, leader: Leader) -> None:
 
     match_index = {node_id: progress.match_index for node_id, progress in leader.progress.items()}
     # The leader counts like any other: once its own write is durable (§10.2.1).
-    match_index[state.node_id] = state.lane.durable_index
+    match_index[state.node_id] = state.write_queue.durable_index
     index = state.configurations.effective.quorum_value(match_index.__getitem__)
     # §3.6.2: only entries of our own term are committed by counting; those of
     # earlier terms are committed with them (figure 3.7 shows what else happens).
@@ -36,14 +36,14 @@ def advance_commit_index(state: State, leader: Leader) -> None:
 
 def apply_committed(state: State) -> None:
     """Order the next piece to be applied, if none is being applied."""
-    until = min(state.commit_index, state.lane.durable_index)
-    if state.applying or state.snapshots.is_behind or until <= state.last_applied:
+    until = min(state.commit_index, state.write_queue.durable_index)
+    if state.applying_index or state.snapshots.needs_restore or until <= state.last_applied:
         return
     entries = state.log.entries_from(
         state.last_applied + 1, until=until, bytes_max=state.config.apply_bytes_max
     )
-    state.applying = entries[-1].id.index
-    state.applied_bytes += state.log.size_of(state.last_applied + 1, until=state.applying)
+    state.applying_index = entries[-1].id.index
+    state.applied_bytes += state.log.size_of(state.last_applied + 1, until=state.applying_index)
     state.actions.append(Apply(entries))
 
 
@@ -53,9 +53,11 @@ def on_applied(state: State, index: Index) -> None:
     Raises:
         EventOutOfOrder: it is not what was ordered.
     """
-    if index != state.applying or not index:
-        raise EventOutOfOrder(f"applied {index}, but {state.applying or 'nothing'} was ordered")
-    state.applying = 0
+    if index != state.applying_index or not index:
+        raise EventOutOfOrder(
+            f"applied {index}, but {state.applying_index or 'nothing'} was ordered"
+        )
+    state.applying_index = 0
     assert index <= state.commit_index, f"§3.5: applied {index} beyond {state.commit_index}"
     state.last_applied = index
     if state.config.log_memory_bytes:

@@ -12,7 +12,11 @@ from leto.raft.errors import InvalidConfig
 KIB = 1024
 MIB = 1024 * KIB
 
-_MAY_BE_ZERO = ("trailing", "commit_delay", "log_memory")  # how these settings' names begin
+_MAY_BE_ZERO_PREFIXES = (
+    "trailing",
+    "commit_delay",
+    "log_memory",
+)  # how these settings' names begin
 
 
 @attrs.frozen(kw_only=True)
@@ -63,21 +67,21 @@ class Config:
     trailing_bytes: int = 16 * MIB
 
     def __attrs_post_init__(self) -> None:
-        problems = [*self._of_their_own()] or [*self._with_each_other()]
+        problems = [*self._check_values()] or [*self._check_relations()]
         if problems:
             raise InvalidConfig("; ".join(problems))
 
-    def _of_their_own(self) -> Iterator[str]:
+    def _check_values(self) -> Iterator[str]:
         """What is wrong with single settings."""
         for field in attrs.fields(Config):
             value: object = getattr(self, field.name)
-            minimum = 0 if field.name.startswith(_MAY_BE_ZERO) else 1
+            minimum = 0 if field.name.startswith(_MAY_BE_ZERO_PREFIXES) else 1
             if type(value) is not int:
                 yield f"{field.name} must be an int: {value!r}"
             elif value < minimum:
                 yield f"{field.name} must be at least {minimum}: {value}"
 
-    def _with_each_other(self) -> Iterator[str]:
+    def _check_relations(self) -> Iterator[str]:
         """Which relations do not hold: each is of numbers by now."""
         if not self.heartbeat_interval_us * 2 <= self.election_timeout_min_us:
             yield (

@@ -30,7 +30,10 @@ class MemberRole(Enum):
     LEARNER = "learner"  # receives the log, has no vote (§4.2.1 "non-voting")
     JOINING = "joining"  # a learner that the leader promotes once it has caught up
     # A learner that is about to leave for a new cluster: `leto.raft.division`.
-    DIVIDING = "dividing"
+    SPLITTING = "dividing"
+
+    # Names from earlier releases.
+    DIVIDING = SPLITTING
 
 
 @attrs.frozen(kw_only=True)
@@ -127,7 +130,7 @@ class Configuration:
     voters: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     everyone: tuple[Member, ...] = attrs.field(init=False, eq=False, repr=False)
     """The members, and the voters that are leaving."""
-    dividing: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
+    splitting: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     _outgoing_voters: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     _by_id: dict[NodeId, Member] = attrs.field(init=False, eq=False, repr=False)
     _priorities_above: dict[NodeId, int] = attrs.field(init=False, eq=False, repr=False)
@@ -138,8 +141,8 @@ class Configuration:
         leaving = (member for member in self.outgoing if member.node_id not in staying)
         object.__setattr__(self, "voters", _voters_of(self.members))
         object.__setattr__(self, "everyone", (*self.members, *leaving))
-        dividing = [m.node_id for m in self.members if m.role is MemberRole.DIVIDING]
-        object.__setattr__(self, "dividing", tuple(dividing))
+        dividing = [m.node_id for m in self.members if m.role is MemberRole.SPLITTING]
+        object.__setattr__(self, "splitting", tuple(dividing))
         object.__setattr__(self, "_outgoing_voters", _voters_of(self.outgoing))
         object.__setattr__(self, "_by_id", by_id)
         priorities = {member.priority for member in self.members}
@@ -180,9 +183,9 @@ class Configuration:
 
     def has_quorum(self, holds: Callable[[NodeId], bool]) -> bool:
         """Whether the nodes of which `holds` is true are a quorum (§4.3: of both parts)."""
-        return all(sum(map(holds, voters)) * 2 > len(voters) for voters in self._parts()) and bool(
-            self.voters
-        )
+        return all(
+            sum(map(holds, voters)) * 2 > len(voters) for voters in self._voter_sets()
+        ) and bool(self.voters)
 
     def quorum_value(self, value_of: Callable[[NodeId], int]) -> int:
         """The largest value that a quorum has reached; 0 without voters.
@@ -192,10 +195,10 @@ class Configuration:
         """
         if not self.voters:
             return 0
-        reached = _reached_by_majority(map(value_of, self.voters))
+        reached = _majority_value(map(value_of, self.voters))
         if not self.outgoing:
             return reached
-        return min(reached, _reached_by_majority(map(value_of, self._outgoing_voters)))
+        return min(reached, _majority_value(map(value_of, self._outgoing_voters)))
 
     def changed(self, changes: Iterable[ConfigurationChange]) -> "Configuration":
         """The configuration to propose for these changes, joint if it must be.
@@ -225,28 +228,39 @@ class Configuration:
             case ChangeLease(lease_us=lease_us):
                 return attrs.evolve(self, lease_us=lease_us, is_forced=False)
             case ChangePriority(node_id=node_id, priority=priority):
-                return self._replacing(node_id, lambda m: attrs.evolve(m, priority=priority))
+                return self._with_updated_member(
+                    node_id, lambda m: attrs.evolve(m, priority=priority)
+                )
             case ChangeRole(node_id=node_id, role=role):
-                return self._replacing(node_id, lambda m: attrs.evolve(m, role=role))
+                return self._with_updated_member(node_id, lambda m: attrs.evolve(m, role=role))
             case ChangeAddress(node_id=node_id, address=address):
-                return self._replacing(node_id, lambda m: attrs.evolve(m, address=address))
+                return self._with_updated_member(
+                    node_id, lambda m: attrs.evolve(m, address=address)
+                )
             case _:
                 assert_never(change)
 
-    def _replacing(self, node_id: NodeId, evolve: Callable[[Member], Member]) -> "Configuration":
+    def _with_updated_member(
+        self, node_id: NodeId, evolve: Callable[[Member], Member]
+    ) -> "Configuration":
         return self._with_members(evolve(m) if m.node_id == node_id else m for m in self.members)
 
     def _with_members(self, members: Iterable[Member]) -> "Configuration":
         return attrs.evolve(self, members=tuple(members), is_forced=False)
 
-    def _parts(self) -> Iterable[tuple[NodeId, ...]]:
+    def _voter_sets(self) -> Iterable[tuple[NodeId, ...]]:
         return (self.voters, self._outgoing_voters) if self.outgoing else (self.voters,)
+
+    # Names from earlier releases.
+    @property
+    def dividing(self) -> tuple[NodeId, ...]:
+        return self.splitting
 
 
 EMPTY_CONFIGURATION = Configuration()
 
 
-def _reached_by_majority(values: Iterable[int]) -> int:
+def _majority_value(values: Iterable[int]) -> int:
     ascending = sorted(values)
     # Of 3 the second largest, of 4 the third largest: a majority has it or more.
     return ascending[(len(ascending) - 1) // 2]
@@ -283,7 +297,7 @@ class ConfigurationHistory:
             since = index
         return since
 
-    def named_since(self, node_id: NodeId) -> Index:
+    def first_index_with_member(self, node_id: NodeId) -> Index:
         """Where the first configuration stands that names the node; the last one, if none does.
 
         A member whose log reaches there has been told of it, and of what is in force with it:
@@ -309,14 +323,14 @@ class ConfigurationHistory:
         later = tuple(c for at, c in self._history if at > index)
         return (self.as_of(index), *later)
 
-    def settled(self, commit_index: Index) -> tuple[Configuration, ...]:
+    def known_committed(self, commit_index: Index) -> tuple[Configuration, ...]:
         """Those that are committed for certain. O(configurations kept)."""
-        certain = self._certain_until(commit_index)
+        certain = self._known_committed_index(commit_index)
         return tuple(configuration for at, configuration in self._history if at <= certain)
 
     def possible(self, commit_index: Index) -> tuple[Configuration, ...]:
         """Return the last configuration that is certainly committed, and all later ones."""
-        return self.since(self._certain_until(commit_index))
+        return self.since(self._known_committed_index(commit_index))
 
     def possible_members(self, commit_index: Index) -> Mapping[NodeId, Member]:
         """Everyone of the last one that is committed for certain, and of those since.
@@ -327,7 +341,7 @@ class ConfigurationHistory:
         possible = self.possible(commit_index)
         return {m.node_id: m for configuration in possible for m in configuration.everyone}
 
-    def _certain_until(self, commit_index: Index) -> Index:
+    def _known_committed_index(self, commit_index: Index) -> Index:
         """Up to where all are committed for certain.
 
         A leader proposes none before it has committed the one before (`leto.raft.membership`,
@@ -341,9 +355,9 @@ class ConfigurationHistory:
                 certain = max(certain, before)
         return certain
 
-    def have_admitted(self, node_id: NodeId, commit_index: Index) -> bool:
+    def has_admitted(self, node_id: NodeId, commit_index: Index) -> bool:
         """Whether one that is committed for certain holds, or held, this node."""
-        return any(c.member(node_id) is not None for c in self.settled(commit_index))
+        return any(c.member(node_id) is not None for c in self.known_committed(commit_index))
 
     def append(self, index: Index, configuration: Configuration) -> None:
         """The log has a new one at `index`."""

@@ -3,7 +3,7 @@
 Responsible for the step in which a node leaves its cluster for the new one. The dissertation has nothing of the kind.
 
 The leader first gives some learners the role `DIVIDING`, and then commits a command. The driver knows that this command
-divides the cluster. Each of these learners applies the log up to that entry, and reports `Divided`. The node then drops all
+divides the cluster. Each of these learners applies the log up to that entry, and reports `SplitApplied`. The node then drops all
 later entries, and appends the configuration of the new cluster and its first command. The new cluster elects a leader, which
 commits both entries. The old leader removes the learners when they have left.
 
@@ -23,26 +23,26 @@ from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.election import FAILOVER_STEP_US
 from leto.raft.entries import Command, Entry
 from leto.raft.errors import EventOutOfOrder
-from leto.raft.events import Divided
-from leto.raft.reads import give_up_readable
+from leto.raft.events import SplitApplied
+from leto.raft.reads import reject_unapplied_reads
 from leto.raft.role_changes import become_follower
 from leto.raft.state import State
 from leto.raft.types import EntryId
 
 
-def on_divided(state: State, event: Divided) -> None:
+def on_split_applied(state: State, event: SplitApplied) -> None:
     """The state machine has applied the dividing entry: continue the log in the new cluster.
 
     Raises:
         EventOutOfOrder: the entry was not being applied, or this node is not a dividing member.
     """
     index = event.index
-    if not state.last_applied < index <= state.applying:
+    if not state.last_applied < index <= state.applying_index:
         raise EventOutOfOrder(f"divided at {index}, which was not ordered to be applied")
     before = state.configurations.as_of(index)
-    if state.node_id not in before.dividing:
+    if state.node_id not in before.splitting:
         raise EventOutOfOrder(f"divided at {index}, where this node is not a dividing member")
-    state.applying = 0
+    state.applying_index = 0
     state.commit_index = state.last_applied = index
     if state.log.last.index > index:
         truncate_log(state, index + 1)
@@ -54,11 +54,11 @@ def on_divided(state: State, event: Divided) -> None:
             Entry(EntryId(term, index + 2), Command(event.first_command)),
         ),
     )
-    state.lane.record_cluster(event.cluster_id)
-    give_up_readable(state)  # their indexes are places in the log of the old cluster
+    state.write_queue.record_cluster(event.cluster_id)
+    reject_unapplied_reads(state)  # their indexes are places in the log of the old cluster
     state.promised_until = 0  # §6.4.1: no lease of the old leader depends on a learner
     # There is no leader to wait for. The nodes campaign one after the other, as after a leader's death.
-    state.hurried_until = state.now + state.config.election_timeout_max_us
+    state.fast_failover_until = state.now + state.config.election_timeout_max_us
     role = become_follower(state, state.current_term, None)
     role.deadline = state.now + (after.voters.index(state.node_id) + 1) * FAILOVER_STEP_US
 
@@ -68,6 +68,6 @@ def _new_configuration(before: Configuration) -> Configuration:
     members = [
         attrs.evolve(member, role=MemberRole.VOTER, priority=max(member.priority, 1))
         for member in before.members
-        if member.role is MemberRole.DIVIDING
+        if member.role is MemberRole.SPLITTING
     ]
     return Configuration(tuple(members), lease_us=before.lease_us)

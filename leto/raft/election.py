@@ -34,7 +34,7 @@ from leto.raft.role_changes import (
     become_pre_candidate,
     vote_for,
 )
-from leto.raft.roles import Candidate, Follower, Leader, Poll, PreCandidate, Recovery
+from leto.raft.roles import Candidate, Follower, Leader, PreCandidate, PreVoteRound, Recovery
 from leto.raft.state import State
 from leto.raft.traces import Reason, Record
 from leto.raft.traces.elections import (
@@ -62,7 +62,7 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
     if state.now < role.deadline:
         return
     if isinstance(role, Candidate) and role.recovery is not None:
-        _give_up_recovery(state, role.recovery)
+        _abort_recovery(state, role.recovery)
         return
     disk_has_hung = state.disk_has_hung
     if disk_has_hung or not _may_campaign(state, role):
@@ -71,40 +71,40 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
             role = become_follower(state, state.current_term, None)
         role.deadline = state.now + state.election_timeout()
         if isinstance(role, Follower) and disk_has_hung:
-            role.put_off_since = None  # a node with a hung disk ignores all messages
+            role.postponed_since = None  # a node with a hung disk ignores all messages
         elif isinstance(role, Follower) and role.leaderless_since is None:
-            role.put_off_since = state.now
+            role.postponed_since = state.now
         state.trace(CampaignPutOff, Reason.DISK_HANGS if disk_has_hung else Reason.NO_VOTER)
     elif state.now < state.promised_until:
         role.deadline = state.promised_until  # §6.4.1: to vote for oneself is to vote
         state.trace(CampaignPutOff, Reason.PROMISED)
-    elif isinstance(role, Follower) and _yields(state, role):
+    elif isinstance(role, Follower) and _try_defer_campaign(state, role):
         state.trace(CampaignPutOff, Reason.HAS_TO_APPLY)
     else:
         state.trace(ElectionTimedOut)
         start_pre_vote(state)
 
 
-def _yields(state: State, role: Follower) -> bool:
+def _try_defer_campaign(state: State, role: Follower) -> bool:
     """Let others campaign first, if this node has to apply its log and has not waited for that yet."""
     is_alone = state.configuration.voters == (state.node_id,)
-    if _has_yielded(role) or not state.has_to_apply or is_alone:
+    if _has_deferred_campaign(role) or not state.has_unapplied_entries or is_alone:
         return False
-    role.yields_since = state.now
+    role.deferred_since = state.now
     role.deadline = state.now + state.election_timeout()
     return True
 
 
 def on_log_applied(state: State, role: Follower) -> None:
     """Nothing is left to apply: campaign, if this node has let others go first in vain."""
-    if _has_yielded(role):
+    if _has_deferred_campaign(role):
         role.deadline = min(role.deadline, state.now)
 
 
-def _has_yielded(role: Follower) -> bool:
+def _has_deferred_campaign(role: Follower) -> bool:
     """Whether the node has let others go first, and has heard no leader in that turn or later."""
-    since = role.yields_since
-    return since is not None and (role.heard_at is None or role.heard_at < since)
+    since = role.deferred_since
+    return since is not None and (role.leader_seen_at is None or role.leader_seen_at < since)
 
 
 def on_peer_gone(state: State, event: PeerGone) -> None:
@@ -115,51 +115,51 @@ def on_peer_gone(state: State, event: PeerGone) -> None:
         if progress is not None and progress.mode is Mode.REPLICATE:
             progress.become_probe(progress.match_index + 1)  # what was on its way is lost
     elif isinstance(role, Follower) and role.leader == peer:
-        role.heard_at = role.put_off_since = role.yields_since = role.ahead_since = None
-        state.hurried_until = state.now + state.config.election_timeout_max_us
-        soon = state.now + (_rank(state, peer) + 1) * FAILOVER_STEP_US
+        role.leader_seen_at = role.postponed_since = role.deferred_since = role.ahead_since = None
+        state.fast_failover_until = state.now + state.config.election_timeout_max_us
+        soon = state.now + (_failover_rank(state, peer) + 1) * FAILOVER_STEP_US
         role.deadline = min(role.deadline, soon)
         state.trace(LeaderDied, peer, role.deadline)
 
 
 def start_pre_vote(state: State) -> None:
     """Ask every voter whether it would vote for us (§9.6)."""
-    assert not is_bound(state), "§4.2.3, §6.4.1: a bound voter disturbs no leader"
-    _ask(state, become_pre_candidate(state, state.new_id()).poll)
+    assert not is_bound_to_leader(state), "§4.2.3, §6.4.1: a bound voter disturbs no leader"
+    _send_pre_votes(state, become_pre_candidate(state, state.new_id()).pre_vote)
 
 
-def ask_who_has_room(state: State, role: Follower) -> None:
+def start_disk_space_pre_vote(state: State, role: Follower) -> None:
     """Ask for pre-votes while following a leader, because it wants that (`leto.raft.transfer`)."""
-    role.poll = Poll(round=state.new_id(), grants={state.node_id})
-    role.poll_until = state.now + state.config.election_timeout_min_us
-    _ask(state, role.poll, needs_room=True)
+    role.pre_vote = PreVoteRound(round=state.new_id(), grants={state.node_id})
+    role.pre_vote_deadline = state.now + state.config.election_timeout_min_us
+    _send_pre_votes(state, role.pre_vote, needs_space=True)
 
 
-def _ask(state: State, poll: Poll, *, needs_room: bool = False) -> None:
+def _send_pre_votes(state: State, poll: PreVoteRound, *, needs_space: bool = False) -> None:
     request = PreVote(
         term=state.current_term,
         round=poll.round,
-        last=_durable_last(state),
-        needs_room=needs_room,
+        last=_last_durable_entry(state),
+        needs_space=needs_space,
     )
     state.trace(PreVoteAsked, request.last)
     for voter in _other_voters(state):
         state.send(voter, request)
-    _count_grants(state, poll, is_transfer=needs_room)
+    _count_pre_votes(state, poll, is_transfer=needs_space)
 
 
 def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
     """Say whether we would vote for the sender. The term and the vote do not change (§9.6)."""
-    if message.last < state.log.last and not is_bound(state):
+    if message.last < state.log.last and not is_bound_to_leader(state):
         _note_lagging_candidate(state)
     granted = (
         message.term >= state.current_term
-        and (state.has_disk_room if message.needs_room else not is_bound(state))
+        and (state.has_disk_space if message.needs_space else not is_bound_to_leader(state))
         and message.last >= state.log.last  # §3.6.1
     )
     if state.is_traced:
-        reason = None if granted else why_no_pre_vote(state, message)
-        _trace_answer(state, sender, reason, PreVoteGranted, PreVoteRefused)
+        reason = None if granted else pre_vote_rejection_reason(state, message)
+        _trace_vote_response(state, sender, reason, PreVoteGranted, PreVoteRefused)
     state.send(
         sender,
         PreVoteResponse(term=state.current_term, round=message.round, vote_granted=granted),
@@ -174,18 +174,18 @@ def _note_lagging_candidate(state: State) -> None:
 
 def _ahead_since(role: Follower) -> Micros | None:
     """Return when the node first rejected a lagging candidate since it last heard a leader."""
-    since, heard_at = role.ahead_since, role.heard_at
+    since, heard_at = role.ahead_since, role.leader_seen_at
     return since if since is not None and (heard_at is None or heard_at < since) else None
 
 
 def on_pre_vote_response(state: State, sender: NodeId, message: PreVoteResponse) -> None:
     """Count a grant of the round that is asked now; an older one means nothing."""
     role = state.role
-    poll = role.poll if isinstance(role, PreCandidate | Follower) else None
+    poll = role.pre_vote if isinstance(role, PreCandidate | Follower) else None
     if poll is not None and message.round == poll.round and message.vote_granted:
         poll.grants.add(sender)
         state.trace(PreVoteCounted, sender, len(poll.grants))
-        _count_grants(state, poll, is_transfer=isinstance(role, Follower))
+        _count_pre_votes(state, poll, is_transfer=isinstance(role, Follower))
 
 
 def start_election(state: State, *, is_transfer: bool = False) -> None:
@@ -202,13 +202,15 @@ def start_recovery(state: State, recovery: Recovery) -> None:
 def _request_votes(
     state: State, role: Candidate, voters: Iterable[NodeId], *, is_transfer: bool = False
 ) -> None:
-    assert role.own_vote == state.lane.latest, "§3.8: what it advertises is durable with its vote"
+    assert role.own_vote_seq == state.write_queue.latest_seq, (
+        "§3.8: what it advertises is durable with its vote"
+    )
     request = RequestVote(term=state.current_term, last=state.log.last, is_transfer=is_transfer)
     state.trace(VoteAsked, request.last, is_transfer)
     for voter in voters:
         # §3.8, §10.2.1: after a crash this node must know that it asked, and must
         # hold what it advertised; the lane's order makes all of it durable before.
-        state.send_after(role.own_vote, voter, request)
+        state.send_after(role.own_vote_seq, voter, request)
 
 
 def on_request_vote(state: State, sender: NodeId, message: RequestVote) -> None:
@@ -226,10 +228,10 @@ def on_request_vote(state: State, sender: NodeId, message: RequestVote) -> None:
         if voted_for is None:
             vote_for(state, sender, message.last)
         role.deadline = state.now + state.election_timeout()  # §3.4: as for a leader's word
-        role.put_off_since = role.yields_since = role.ahead_since = None
+        role.postponed_since = role.deferred_since = role.ahead_since = None
     if state.is_traced:
-        reason = None if granted else why_no_vote(state, sender, message)
-        _trace_answer(state, sender, reason, VoteGranted, VoteRefused)
+        reason = None if granted else vote_rejection_reason(state, sender, message)
+        _trace_vote_response(state, sender, reason, VoteGranted, VoteRefused)
     # The vote is durable before it is said (§3.8): `send` waits for the hard state.
     state.send(sender, RequestVoteResponse(term=state.current_term, vote_granted=granted))
 
@@ -244,27 +246,27 @@ def on_request_vote_response(state: State, sender: NodeId, message: RequestVoteR
         state.trace(VoteCounted, sender, len(role.votes))
         _count_votes(state, role)
     elif role.recovery is not None:
-        _give_up_recovery(state, role.recovery)  # every survivor must vote for it
+        _abort_recovery(state, role.recovery)  # every survivor must vote for it
 
 
 def on_own_vote_written(state: State, role: Candidate) -> None:
     """The candidate's own vote counts once it is durable, like any other."""
-    if state.lane.written >= role.own_vote and state.node_id not in role.votes:
+    if state.write_queue.written_seq >= role.own_vote_seq and state.node_id not in role.votes:
         role.votes.add(state.node_id)
         state.trace(VoteCounted, state.node_id, len(role.votes))
         _count_votes(state, role)
 
 
-def why_no_pre_vote(state: State, message: PreVote) -> Reason:
+def pre_vote_rejection_reason(state: State, message: PreVote) -> Reason:
     """Why a pre-vote is refused, of several reasons the first."""
     if message.term < state.current_term:
         return Reason.TERM_OVER
-    if message.needs_room:
-        return Reason.LOG_BEHIND if state.has_disk_room else Reason.NO_ROOM
-    return _why_bound(state) or Reason.LOG_BEHIND
+    if message.needs_space:
+        return Reason.LOG_BEHIND if state.has_disk_space else Reason.NO_ROOM
+    return _bound_reason(state) or Reason.LOG_BEHIND
 
 
-def why_no_vote(state: State, candidate: NodeId, message: RequestVote) -> Reason:
+def vote_rejection_reason(state: State, candidate: NodeId, message: RequestVote) -> Reason:
     """Why a vote is refused, of several reasons the first."""
     if not isinstance(state.role, Follower):
         return Reason.CAMPAIGNS_ITSELF
@@ -273,18 +275,18 @@ def why_no_vote(state: State, candidate: NodeId, message: RequestVote) -> Reason
     return Reason.LOG_BEHIND if message.last < state.log.last else Reason.PROMISED
 
 
-def why_ignored(state: State) -> Reason:
+def ignored_vote_reason(state: State) -> Reason:
     """Why a candidate of a newer term is not heard."""
-    return _why_bound(state) or Reason.FOLLOWS_A_LEADER
+    return _bound_reason(state) or Reason.FOLLOWS_A_LEADER
 
 
-def _why_bound(state: State) -> Reason | None:
+def _bound_reason(state: State) -> Reason | None:
     if state.now < state.promised_until:
         return Reason.PROMISED
     return Reason.FOLLOWS_A_LEADER if follows_live_leader(state) else None
 
 
-def _trace_answer(
+def _trace_vote_response(
     state: State,
     candidate: NodeId,
     refusal: Reason | None,
@@ -297,7 +299,7 @@ def _trace_answer(
         state.trace(refused, candidate, refusal)
 
 
-def is_bound(state: State) -> bool:
+def is_bound_to_leader(state: State) -> bool:
     """Whether this voter owes it to a leader to grant no candidate a vote."""
     return state.now < state.promised_until or follows_live_leader(state)
 
@@ -307,7 +309,7 @@ def follows_live_leader(state: State) -> bool:
     match state.role:
         case Leader():
             return True  # check-quorum ends its leadership if the quorum is gone
-        case Follower(heard_at=heard_at) if heard_at is not None:
+        case Follower(leader_seen_at=heard_at) if heard_at is not None:
             return state.now - heard_at < state.config.election_timeout_min_us
         case _:
             return False
@@ -342,33 +344,33 @@ def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> 
     return since is not None and state.now - since >= state.config.election_timeout_max_us
 
 
-def _rank(state: State, gone: NodeId) -> int:
+def _failover_rank(state: State, gone: NodeId) -> int:
     """This node's place among the voters that may succeed `gone`."""
     voters = [m for m in state.configuration.members if m.is_voter and m.node_id != gone]
     order = sorted(voters, key=lambda member: (-member.priority, member.node_id))
     ids = [member.node_id for member in order]
-    is_ready = state.node_id in ids and not state.has_to_apply
+    is_ready = state.node_id in ids and not state.has_unapplied_entries
     return ids.index(state.node_id) if is_ready else len(ids)
 
 
-def _count_grants(state: State, poll: Poll, *, is_transfer: bool) -> None:
+def _count_pre_votes(state: State, poll: PreVoteRound, *, is_transfer: bool) -> None:
     if state.configuration.has_quorum(poll.grants.__contains__):
         start_election(state, is_transfer=is_transfer)
 
 
 def _count_votes(state: State, role: Candidate) -> None:
     if state.configuration.has_quorum(role.votes.__contains__):
-        lead(state)
+        start_leading(state)
 
 
-def _give_up_recovery(state: State, recovery: Recovery) -> None:
+def _abort_recovery(state: State, recovery: Recovery) -> None:
     """Follow, but remember since when there was no leader: the operator may ask again at once."""
     follower = become_follower(state, state.current_term, None)
-    follower.put_off_since = recovery.since
+    follower.postponed_since = recovery.leaderless_since
     follower.deadline = state.now
 
 
-def lead(state: State) -> None:
+def start_leading(state: State) -> None:
     """Take the term that was won (§3.4)."""
     leader = become_leader(state)
     # §6.4, §3.6.2: an entry of its own term lets it commit what earlier terms left.
@@ -377,10 +379,10 @@ def lead(state: State) -> None:
     begin_round(state, leader)  # of the entry above, which goes to all followers at once
 
 
-def _durable_last(state: State) -> EntryId:
+def _last_durable_entry(state: State) -> EntryId:
     """The end of the log as it would be after a crash."""
-    if state.lane.durable_index >= state.log.before_log.index:
-        return state.log.id_at(state.lane.durable_index)
+    if state.write_queue.durable_index >= state.log.before_log.index:
+        return state.log.id_at(state.write_queue.durable_index)
     # A leader's snapshot has taken the log's place, but the write that names it is under way.
     return state.snapshot.last_included if state.snapshot is not None else BEFORE_LOG
 

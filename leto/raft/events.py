@@ -105,7 +105,7 @@ class PeerGone:
 
 
 @attrs.define
-class DiskRoomChanged:
+class DiskSpaceChanged:
     """The disk has room for more commands again, or none beyond its reserve.
 
     Then `has_reserve` tells if commands that make room may use that.
@@ -180,7 +180,7 @@ class EntriesRead:
 
 
 @attrs.define(kw_only=True)
-class Divided:
+class SplitApplied:
     """In place of `Applied`: the entry at `index` has made this node a voter of a new cluster.
 
     The driver has applied no later entry. It passes no more messages between this node and the old cluster, and none to
@@ -192,8 +192,14 @@ class Divided:
     first_command: bytes  # of the new cluster's log; equal on all its nodes
 
 
-AnswerToOrder: TypeAlias = (
-    Written | Applied | Divided | SnapshotTaken | SnapshotRestored | SnapshotChunkRead | EntriesRead
+CompletionEvent: TypeAlias = (
+    Written
+    | Applied
+    | SplitApplied
+    | SnapshotTaken
+    | SnapshotRestored
+    | SnapshotChunkRead
+    | EntriesRead
 )
 """What a driver tells only when the node has ordered it."""
 
@@ -207,13 +213,18 @@ Event: TypeAlias = (
     | ConfigurationForced
     | SnapshotRequested
     | PeerGone
-    | DiskRoomChanged
+    | DiskSpaceChanged
     | Written
     | WriteFailed
     | Applied
-    | Divided
+    | SplitApplied
     | SnapshotTaken
     | SnapshotRestored
     | SnapshotChunkRead
     | EntriesRead
 )
+
+
+# Names from earlier releases.
+DiskRoomChanged = DiskSpaceChanged
+Divided = SplitApplied

@@ -25,7 +25,7 @@ from leto.raft.traces.cluster import DiskFailed
 from leto.raft.types import RequestId
 
 
-def fall_silent(state: State, event: WriteFailed) -> None:
+def on_write_failed(state: State, event: WriteFailed) -> None:
     """A write has failed: answer every open request, then fall silent."""
     reason = event.reason
     state.failed = True
@@ -33,16 +33,16 @@ def fall_silent(state: State, event: WriteFailed) -> None:
     for _, request_id in state.proposals:
         state.actions.append(Answer(request_id, Unknown()))
     if isinstance(state.role, Leader):
-        replication.give_up_joint_request(state, state.role)
-        transfer.conclude(state, state.role)
+        replication.abandon_joint_request(state, state.role)
+        transfer.on_leadership_ended(state, state.role)
     if isinstance(state.role, Candidate):
-        recovery.conclude(state, state.role)
-    for request_id in _unanswered(state):
+        recovery.on_candidacy_ended(state, state.role)
+    for request_id in _pending_request_ids(state):
         state.actions.append(Answer(request_id, Refused(Refusal.FAILED)))
     state.actions.append(FailStop(reason))
 
 
-def refuse(event: Event) -> Sequence[Action]:
+def reject_requests(event: Event) -> Sequence[Action]:
     """A failed node refuses what it is asked, and ignores the rest."""
     match event:
         case CommandsProposed(proposals=proposals):
@@ -60,6 +60,6 @@ def refuse(event: Event) -> Sequence[Action]:
     return [Answer(request_id, Refused(Refusal.FAILED)) for request_id in request_ids]
 
 
-def _unanswered(state: State) -> list[RequestId]:
+def _pending_request_ids(state: State) -> list[RequestId]:
     """The requests, other than proposals, whose answer is still owed."""
-    return [*reads.unanswered(state), *state.snapshots.requested_by]
+    return [*reads.pending_read_ids(state), *state.snapshots.requested_by]

@@ -40,7 +40,7 @@ def begin_round(state: State, leader: Leader) -> None:
     leader.round += 1
     lease_us = state.configuration.lease_us
     if lease_us:
-        _renew(state, leader)
+        _renew_lease(state, leader)
         end = state.now + int(lease_us * (1 - DRIFT_TOLERANCE))
         leader.leased_rounds.append((leader.round, end))
 
@@ -57,9 +57,9 @@ def shorten_leases(state: State, leader: Leader, lease_us: Micros) -> None:
 
 def lease_end(state: State, leader: Leader) -> Micros | None:
     """Until when this leader may answer alone; None if it may not, or not any more."""
-    if leader.has_asked_another or state.commit_index < leader.noop_index:
+    if leader.has_sent_timeout_now or state.commit_index < leader.noop_index:
         return None
-    _renew(state, leader)
+    _renew_lease(state, leader)
     end = leader.leased_until
     if state.now >= end:
         return None
@@ -67,11 +67,13 @@ def lease_end(state: State, leader: Leader) -> Micros | None:
     return end
 
 
-def _renew(state: State, leader: Leader) -> None:
+def _renew_lease(state: State, leader: Leader) -> None:
     configurations = state.configurations
     promised_round = {state.node_id: leader.round}
     for node_id, progress in leader.progress.items():
-        knows_from = max(configurations.lease_index, configurations.named_since(node_id))
+        knows_from = max(
+            configurations.lease_index, configurations.first_index_with_member(node_id)
+        )
         is_bound = progress.match_index >= knows_from  # invariant 1
         promised_round[node_id] = progress.acked_round if is_bound else 0
     promised = state.configuration.quorum_value(promised_round.__getitem__)

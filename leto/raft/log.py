@@ -40,24 +40,27 @@ class Log:
     # The running total of sizes before the first entry, and up to and with each entry, so
     # that a run of entries is weighed and cut by subtraction and bisection. An array: these
     # numbers stay when the entries are released.
-    _totals: "array[int]" = attrs.field(init=False, factory=lambda: array("Q", [0]))
+    _cumulative_bytes: "array[int]" = attrs.field(init=False, factory=lambda: array("Q", [0]))
     # `before_log`, and the first released entry of each later term.
-    _terms: list[EntryId] = attrs.field(init=False)
+    _term_starts: list[EntryId] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.last = self.before_log
         self.released_index = self.before_log.index
-        self._terms = [self.before_log]
+        self._term_starts = [self.before_log]
 
     @property
     def size_bytes(self) -> int:
         """What all entries weigh, released ones too."""
-        return self._totals[-1] - self._totals[0]
+        return self._cumulative_bytes[-1] - self._cumulative_bytes[0]
 
     @property
     def memory_bytes(self) -> int:
         """What the entries in memory weigh."""
-        return self._totals[-1] - self._totals[self.released_index - self.before_log.index]
+        return (
+            self._cumulative_bytes[-1]
+            - self._cumulative_bytes[self.released_index - self.before_log.index]
+        )
 
     @property
     def first_index(self) -> Index:
@@ -83,7 +86,7 @@ class Log:
             return self._entries[position].id
         return self._released_id(index)
 
-    def holds(self, entry: EntryId) -> bool:
+    def contains(self, entry: EntryId) -> bool:
         """Whether this very entry is in the log, or just before it."""
         last = self.last
         if entry.index == last.index:
@@ -94,29 +97,31 @@ class Log:
         """Entries `index` to `until` as far as `bytes_max` goes, but one at least."""
         released = self.released_index
         assert index > released, f"{index} is not in memory: the entries up to {released} are not"
-        stop = self._last_fitting(index, until=min(until, self.last.index), bytes_max=bytes_max)
+        stop = self._last_index_within(
+            index, until=min(until, self.last.index), bytes_max=bytes_max
+        )
         return tuple(self._entries[index - released - 1 : stop - released])
 
-    def released_run(self, index: Index, *, bytes_max: int) -> Index:
+    def released_batch_end(self, index: Index, *, bytes_max: int) -> Index:
         """The last released entry that can be read together with the one at `index`.
 
         All entries between are of one term, and weigh at most `bytes_max`.
         """
         assert self.before_log.index < index <= self.released_index, f"{index} is not released"
-        until = self._last_of_term(bisect_right(self._terms, index, key=_index))
-        return self._last_fitting(index, until=until, bytes_max=bytes_max)
+        until = self._last_of_term(bisect_right(self._term_starts, index, key=_index))
+        return self._last_index_within(index, until=until, bytes_max=bytes_max)
 
     def size_of(self, index: Index, *, until: Index) -> int:
         """What the entries `index` to `until` weigh."""
         start = index - self.before_log.index - 1
-        return self._totals[until - self.before_log.index] - self._totals[start]
+        return self._cumulative_bytes[until - self.before_log.index] - self._cumulative_bytes[start]
 
     def append(self, entries: Iterable[Entry]) -> None:
         """Add entries behind `last`. O(entries)."""
         for entry in entries:
             assert entry.id.index == self.last.index + 1, f"gap: {entry.id} after {self.last}"
             assert entry.id.term >= self.last.term, f"term fell: {entry.id} after {self.last}"
-            self._totals.append(self._totals[-1] + entry.size_bytes)
+            self._cumulative_bytes.append(self._cumulative_bytes[-1] + entry.size_bytes)
             self._entries.append(entry)
             self.last = entry.id
 
@@ -124,7 +129,7 @@ class Log:
         """Drop the entries from `index` on. O(dropped)."""
         assert index > self.released_index, f"{index} is not in memory: {self.released_index}"
         del self._entries[index - self.released_index - 1 :]
-        del self._totals[index - self.before_log.index :]
+        del self._cumulative_bytes[index - self.before_log.index :]
         self.last = (
             self._entries[-1].id if self._entries else self._released_id(self.released_index)
         )
@@ -136,31 +141,34 @@ class Log:
         """
         if index <= self.released_index:
             return  # a snapshot has replaced the log while they were applied
-        totals, before = self._totals, self.released_index - self.before_log.index
+        totals, before = self._cumulative_bytes, self.released_index - self.before_log.index
         length = index - self.before_log.index
         if totals[length] - totals[before] <= bytes_max + bytes_max // 8:
             return
         count = bisect_left(totals, totals[length] - bytes_max, lo=before, hi=length) - before
         for entry in self._entries[:count]:
-            if entry.id.term != self._terms[-1].term:
-                self._terms.append(entry.id)
+            if entry.id.term != self._term_starts[-1].term:
+                self._term_starts.append(entry.id)
         del self._entries[:count]
         self.released_index += count
 
     def compact_to(self, entry: EntryId) -> None:
         """Forget the entries up to this one. O(log)."""
-        assert self.holds(entry), f"{entry} is not in the log {self.before_log}..{self.last}"
-        del self._totals[: entry.index - self.before_log.index]
+        assert self.contains(entry), f"{entry} is not in the log {self.before_log}..{self.last}"
+        del self._cumulative_bytes[: entry.index - self.before_log.index]
         if entry.index > self.released_index:
             del self._entries[: entry.index - self.released_index]
             self.released_index = entry.index
-        self._terms = [entry, *[first for first in self._terms if first.index > entry.index]]
+        self._term_starts = [
+            entry,
+            *[first for first in self._term_starts if first.index > entry.index],
+        ]
         self.before_log = entry
 
     def reset_to(self, entry: EntryId) -> None:
         """Forget everything: the log begins behind `entry` now (§5.1)."""
         self._entries.clear()
-        self._totals, self._terms = array("Q", [0]), [entry]
+        self._cumulative_bytes, self._term_starts = array("Q", [0]), [entry]
         self.before_log = self.last = entry
         self.released_index = entry.index
 
@@ -173,7 +181,7 @@ class Log:
         position = bisect_right(self._entries, entry.term, hi=count, key=_term_of)
         if position:
             return self._entries[position - 1].id
-        later = bisect_right(self._terms, entry.term, key=_term)
+        later = bisect_right(self._term_starts, entry.term, key=_term)
         if not later or entry.index <= self.before_log.index:
             return self.before_log
         return self._released_id(min(entry.index, self._last_of_term(later)))
@@ -182,7 +190,9 @@ class Log:
         """Where a log that ends at `entry` begins if it keeps at most that much."""
         length = entry.index - self.before_log.index
         # What is dropped must weigh this much in total for the rest to be light enough.
-        dropped = bisect_left(self._totals, self._totals[length] - bytes_max, hi=length)
+        dropped = bisect_left(
+            self._cumulative_bytes, self._cumulative_bytes[length] - bytes_max, hi=length
+        )
         return self.id_at(self.before_log.index + max(dropped, length - entries_max))
 
     def _released_id(self, index: Index) -> EntryId:
@@ -190,19 +200,23 @@ class Log:
         assert self.before_log.index <= index <= self.released_index, (
             f"no entry at {index}: {self.before_log}..{self.last}"
         )
-        first = self._terms[bisect_right(self._terms, index, key=_index) - 1]
+        first = self._term_starts[bisect_right(self._term_starts, index, key=_index) - 1]
         return first if first.index == index else EntryId(first.term, index)
 
     def _last_of_term(self, later: int) -> Index:
-        """The last released entry before the term at that place of `_terms`."""
-        return self._terms[later].index - 1 if later < len(self._terms) else self.released_index
+        """The last released entry before the term at that place of `_term_starts`."""
+        return (
+            self._term_starts[later].index - 1
+            if later < len(self._term_starts)
+            else self.released_index
+        )
 
-    def _last_fitting(self, index: Index, *, until: Index, bytes_max: int) -> Index:
+    def _last_index_within(self, index: Index, *, until: Index, bytes_max: int) -> Index:
         """The last of the entries `index` to `until` that weigh at most `bytes_max` together.
 
         The first one always fits.
         """
-        totals, before_log = self._totals, self.before_log.index
+        totals, before_log = self._cumulative_bytes, self.before_log.index
         start, stop = index - before_log - 1, until - before_log
         size_max = totals[start] + bytes_max
         if start < stop and totals[stop] > size_max:

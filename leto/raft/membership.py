@@ -40,13 +40,13 @@ from leto.raft.types import EntryId, Micros
 
 def on_change_requested(state: State, event: ChangeRequested) -> None:
     """Propose the changes, or say why not."""
-    refusal = _objection(state, event.changes)
+    refusal = _check_change_request(state, event.changes)
     if refusal is not None:
         state.actions.append(Answer(event.request_id, Refused(refusal, state.leader)))
         return
     leader = state.role
     assert isinstance(leader, Leader), "only a leader has no objection"
-    entry_id = _propose(state, leader, state.configuration.changed(event.changes))
+    entry_id = _propose_configuration(state, leader, state.configuration.changed(event.changes))
     if state.configuration.is_joint:
         leader.joint_request = event.request_id  # answered when the change is complete
     else:
@@ -58,15 +58,15 @@ def leave_joint(state: State, leader: Leader) -> None:
 
     Whichever leader finds it so does it, so that a change survives its leader.
     """
-    if not state.configuration.is_joint or _must_wait(state, leader) is not None:
+    if not state.configuration.is_joint or _check_ready_for_change(state, leader) is not None:
         return
-    entry_id = _propose(state, leader, state.configuration.left())
+    entry_id = _propose_configuration(state, leader, state.configuration.left())
     if leader.joint_request is not None:
         state.proposals.append((entry_id, leader.joint_request))
         leader.joint_request = None
 
 
-def promote_joined(state: State, leader: Leader, previous_heartbeat: Micros) -> None:
+def promote_caught_up_members(state: State, leader: Leader, previous_heartbeat: Micros) -> None:
     """Make a voter of a joining member that has caught up (§4.2.1).
 
     Called at each heartbeat: a round of catching up lasts from one to the next,
@@ -84,9 +84,9 @@ def promote_joined(state: State, leader: Leader, previous_heartbeat: Micros) -> 
             and progress.last_ack_at >= previous_heartbeat
         )
         promotion = (ChangeRole(member.node_id, MemberRole.VOTER),)
-        if caught_up and _objection(state, promotion) is None:
+        if caught_up and _check_change_request(state, promotion) is None:
             state.trace(MemberPromoted, member.node_id)
-            _propose(state, leader, state.configuration.changed(promotion))
+            _propose_configuration(state, leader, state.configuration.changed(promotion))
         progress.catch_up_to = state.log.last.index
 
 
@@ -98,7 +98,7 @@ def is_removed(state: State) -> bool:
     )
 
 
-def forget_departed(state: State, leader: Leader) -> None:
+def drop_removed_members(state: State, leader: Leader) -> None:
     """Stop replicating to removed members once they know, or have had time to learn.
 
     And say whether anything of a change is left to be done, here or in the functions above.
@@ -106,7 +106,7 @@ def forget_departed(state: State, leader: Leader) -> None:
     departed = [p.node_id for p in leader.progress.values() if _has_departed(state, p)]
     for node_id in departed:
         del leader.progress[node_id]
-    leader.is_changing = (
+    leader.is_changing_membership = (
         state.configuration.is_joint
         or not state.configuration.is_voter(state.node_id)
         or any(progress.leaving_since is not None for progress in leader.progress.values())
@@ -123,7 +123,7 @@ def _has_departed(state: State, progress: Progress) -> bool:
     return knows or state.now - progress.leaving_since > state.config.election_timeout_max_us
 
 
-def _propose(state: State, leader: Leader, configuration: Configuration) -> EntryId:
+def _propose_configuration(state: State, leader: Leader, configuration: Configuration) -> EntryId:
     assert state.commit_index >= leader.noop_index, "raft-dev 2015-07: commit in one's term first"
     assert state.configurations.effective_index <= state.commit_index, "§4.1: one at a time"
     shorten_leases(state, leader, configuration.lease_us)
@@ -132,33 +132,33 @@ def _propose(state: State, leader: Leader, configuration: Configuration) -> Entr
     return entry_id
 
 
-def _objection(state: State, changes: tuple[ConfigurationChange, ...]) -> Refusal | None:
+def _check_change_request(state: State, changes: tuple[ConfigurationChange, ...]) -> Refusal | None:
     if not isinstance(state.role, Leader):
         return Refusal.NOT_LEADER
-    wait = _must_wait(state, state.role)
+    wait = _check_ready_for_change(state, state.role)
     if wait is None and state.configuration.is_joint:
         wait = Refusal.CHANGE_PENDING
-    return wait if wait is not None else _misfit(state.configuration, changes)
+    return wait if wait is not None else _check_changes(state.configuration, changes)
 
 
-def _must_wait(state: State, leader: Leader) -> Refusal | None:
+def _check_ready_for_change(state: State, leader: Leader) -> Refusal | None:
     if state.commit_index < leader.noop_index:
         return Refusal.LEADER_NOT_READY  # invariant 2
     if state.configurations.effective_index > state.commit_index:
         return Refusal.CHANGE_PENDING  # invariant 1
-    return Refusal.TRANSFER_PENDING if leader.hand_over is not None else None
+    return Refusal.TRANSFER_PENDING if leader.leadership_transfer is not None else None
 
 
-def _misfit(
+def _check_changes(
     configuration: Configuration, changes: tuple[ConfigurationChange, ...]
 ) -> Refusal | None:
     """What one of the changes, made in this order, runs into."""
     for change in changes:
-        refusal = _misfit_of_one(configuration, change)
+        refusal = _check_change(configuration, change)
         if refusal is not None:
             return refusal
         if isinstance(change, ChangeRole) and not _may_take_role(configuration, change):
-            return Refusal.DIVISION_PENDING
+            return Refusal.SPLIT_PENDING
         configuration = configuration.with_change(change)
     if not configuration.voters:
         return Refusal.LAST_VOTER
@@ -166,10 +166,10 @@ def _misfit(
     return None if may_lead else Refusal.NOBODY_TO_LEAD  # once it has no leader, it never has one
 
 
-def _misfit_of_one(configuration: Configuration, change: ConfigurationChange) -> Refusal | None:
+def _check_change(configuration: Configuration, change: ConfigurationChange) -> Refusal | None:
     match change:
         case AddMember(member=member):
-            return Refusal.ALREADY_MEMBER if _clashes(configuration, member) else None
+            return Refusal.ALREADY_MEMBER if _conflicts_with_member(configuration, member) else None
         case ChangeAddress(node_id=node_id, address=address):
             if configuration.member(node_id) is None:
                 return Refusal.NOT_A_MEMBER
@@ -190,10 +190,10 @@ def _misfit_of_one(configuration: Configuration, change: ConfigurationChange) ->
 
 def _may_take_role(configuration: Configuration, change: ChangeRole) -> bool:
     """A dividing member never gets a vote: it may drop entries that it has acknowledged."""
-    return change.node_id not in configuration.dividing or change.role is MemberRole.LEARNER
+    return change.node_id not in configuration.splitting or change.role is MemberRole.LEARNER
 
 
-def _clashes(configuration: Configuration, new: Member) -> bool:
+def _conflicts_with_member(configuration: Configuration, new: Member) -> bool:
     return any(
         m.node_id == new.node_id or m.name == new.name or m.address == new.address
         for m in configuration.members

@@ -32,7 +32,7 @@ class AppendEntries:
     # passed (§6.4.1); 0 asks for no such promise.
     lease_us: Micros = 0
     # The leader takes only commands that make room: a full disk has a reserve for these.
-    makes_room: bool = False
+    frees_space: bool = False
 
 
 @attrs.define
@@ -47,7 +47,7 @@ class Conflict:
     hint: EntryId
 
 
-NO_ROOM: Final = Conflict(BEFORE_LOG, BEFORE_LOG)
+NO_SPACE: Final = Conflict(BEFORE_LOG, BEFORE_LOG)
 """Of no entry: the logs agree, but the follower's disk has no room for further commands."""
 
 
@@ -61,14 +61,14 @@ class AppendEntriesResponse:
     round: int
     match_index: Index
     conflict: Conflict | None = None
-    lags: bool = False  # the sender has many committed entries to apply: it is not to lead
+    is_lagging: bool = False  # the sender has many committed entries to apply: it is not to lead
 
 
 @attrs.define(kw_only=True)
 class PreVote:
     """Asks whether an election could be won; changes nothing at the voter (§9.6).
 
-    The election would be for `term + 1`. With `needs_room` a leader asked for this that
+    The election would be for `term + 1`. With `needs_space` a leader asked for this that
     lacks nodes with room on their disks: to follow it is no reason to refuse, to have
     no room either is.
     """
@@ -76,7 +76,7 @@ class PreVote:
     term: Term
     round: int
     last: EntryId  # last_log_index and last_log_term, as durable
-    needs_room: bool = False
+    needs_space: bool = False
 
 
 @attrs.define(kw_only=True)
@@ -113,11 +113,11 @@ class RequestVoteResponse:
 class TimeoutNow:
     """The leader asks the receiver to take over: to campaign at once (§3.10).
 
-    With `needs_room` only if a quorum that has room on its disks would vote for it.
+    With `needs_space` only if a quorum that has room on its disks would vote for it.
     """
 
     term: Term
-    needs_room: bool = False
+    needs_space: bool = False
 
 
 @attrs.define(kw_only=True)
@@ -149,7 +149,7 @@ class ReadIndex:
     """A follower asks the leader for an index to read at (§6.4)."""
 
     term: Term
-    read: int
+    read_id: int
 
 
 @attrs.define(kw_only=True)
@@ -157,7 +157,7 @@ class ReadIndexResponse:
     """The index at which a state machine answers linearizably; None is a refusal."""
 
     term: Term
-    read: int
+    read_id: int
     index: Index | None
 
 

@@ -39,13 +39,12 @@ from leto.raft.config import Config
 from leto.raft.entries import Restored
 from leto.raft.errors import ClockWentBack, EventOutOfOrder
 from leto.raft.events import (
-    AnswerToOrder,
     Applied,
     ChangeRequested,
     CommandsProposed,
+    CompletionEvent,
     ConfigurationForced,
-    DiskRoomChanged,
-    Divided,
+    DiskSpaceChanged,
     EntriesRead,
     Event,
     MessageReceived,
@@ -55,6 +54,7 @@ from leto.raft.events import (
     SnapshotRequested,
     SnapshotRestored,
     SnapshotTaken,
+    SplitApplied,
     TimerFired,
     TransferRequested,
     WriteFailed,
@@ -67,21 +67,21 @@ from leto.raft.traces import Reason
 from leto.raft.traces.cluster import ConfigurationCommitted
 from leto.raft.traces.elections import SteppedDown
 from leto.raft.traces.log import CommitAdvanced
-from leto.raft.types import Dice, Micros, NodeId, Term
+from leto.raft.types import Micros, NodeId, Rng, Term
 
-_APPLIED_WITHIN_US: Final = 5_000_000
-_GATHERED: Final = frozenset({Applied, CommandsProposed, MessageReceived, Written})
-_OWN_WORK: Final = frozenset({Applied, ReadRequested, Written})
+_APPLIED_WARNING_DELAY_US: Final = 5_000_000
+_BATCHABLE_EVENTS: Final = frozenset({Applied, CommandsProposed, MessageReceived, Written})
+_LOCAL_EVENTS: Final = frozenset({Applied, ReadRequested, Written})
 """These events give a leader nothing to replicate, unless they commit an entry."""
 
 
-def _may_wait(role: Role, kind: type[Event]) -> bool:
+def _can_defer_follow_up(role: Role, kind: type[Event]) -> bool:
     """Whether the consequences of this event may wait for the next event.
 
     That is safe on a leader, whose log only grows. But during a round for reads, the leader must
     note which followers answer first: see `Leader.confirmers`.
     """
-    return type(role) is Leader and kind in _GATHERED and role.confirmation is None
+    return type(role) is Leader and kind in _BATCHABLE_EVENTS and role.confirmation is None
 
 
 class Node:
@@ -98,18 +98,18 @@ class Node:
     """
 
     def __init__(
-        self, config: Config, restored: Restored, rng: Dice, *, traced: bool = False
+        self, config: Config, restored: Restored, rng: Rng, *, traced: bool = False
     ) -> None:
         self._state = initial_state(config, restored, rng)
         self._state.is_traced = traced
         self._traced_commit = self._state.commit_index
         self._has_started = False
         self._restored_index = self._state.last_applied
-        self._remind_at: Micros | None = None  # when to warn that `Applied` is missing
-        self._handler_of = self._handlers()
-        self._has_news = True  # which followers may have to hear
-        self._is_behind = False  # the last events have yet to have their consequences
-        self._announced = (RoleName.FOLLOWER, self._state.current_term, self._state.leader)
+        self._applied_warning_at: Micros | None = None  # when to warn that `Applied` is missing
+        self._handler_of = self._build_handlers()
+        self._needs_replication = True  # which followers may have to hear
+        self._is_follow_up_deferred = False  # the last events have yet to have their consequences
+        self._announced_role = (RoleName.FOLLOWER, self._state.current_term, self._state.leader)
 
     @property
     def status(self) -> Status:
@@ -126,16 +126,16 @@ class Node:
         if not self._has_started:
             return state.now
         if isinstance(role, Leader):
-            own, commit_due = role.heartbeat_deadline, role.commit_due
+            own, commit_due = role.heartbeat_deadline, role.commit_notify_deadline
             if commit_due is not None and commit_due < own:
                 own = commit_due
             confirmation = role.confirmation
-            if confirmation is not None and confirmation.others_due is not None:
-                own = min(own, confirmation.others_due)
+            if confirmation is not None and confirmation.broadcast_deadline is not None:
+                own = min(own, confirmation.broadcast_deadline)
         else:
             own = role.deadline
-        if state.readable or state.follower_reads.read:
-            return min(own, reads.deadline(state))
+        if state.reads_awaiting_apply or state.follower_reads.read_id:
+            return min(own, reads.next_deadline(state))
         return own
 
     def handle(self, event: Event, now: Micros, *, is_last: bool = True) -> Sequence[Action]:
@@ -155,12 +155,12 @@ class Node:
         if now < state.now and self._has_started:
             raise ClockWentBack(f"now went back: {now} < {state.now}")
         if state.failed:
-            return failure.refuse(event)
+            return failure.reject_requests(event)
         if not self._has_started:
             self._start(event, now)
         role, before, state.now, kind = state.role, state.now, now, type(event)
-        if self._is_behind and kind not in _GATHERED:
-            self._conclude(role)
+        if self._is_follow_up_deferred and kind not in _BATCHABLE_EVENTS:
+            self._run_follow_up(role)
             role = state.role
         try:
             self._handler_of[kind](event)
@@ -169,20 +169,22 @@ class Node:
             raise
         write = None
         if not state.failed:
-            if kind not in _OWN_WORK or state.role is not role:
-                self._has_news = True
-            self._is_behind = not is_last and state.role is role and _may_wait(role, kind)
-            if self._is_behind:
+            if kind not in _LOCAL_EVENTS or state.role is not role:
+                self._needs_replication = True
+            self._is_follow_up_deferred = (
+                not is_last and state.role is role and _can_defer_follow_up(role, kind)
+            )
+            if self._is_follow_up_deferred:
                 return ()
-            self._conclude(role)
-            if state.lane.coming is not None:
-                write = state.lane.issue(state.log.last.index, now)
+            self._run_follow_up(role)
+            if state.write_queue.next_write is not None:
+                write = state.write_queue.issue(state.log.last.index, now)
         actions, state.actions = state.actions, []
         # First, since the disk is what the others wait for.
         return actions if write is None else [write, *actions]
 
     def _start(self, event: Event, now: Micros) -> None:
-        if isinstance(event, AnswerToOrder):
+        if isinstance(event, CompletionEvent):
             raise EventOutOfOrder(f"nothing has been ordered yet: {event}")
         state, role = self._state, self._state.role
         assert isinstance(role, Follower), "§3.4: a node starts as a follower"
@@ -193,11 +195,11 @@ class Node:
         # §6.4.1: what this node promised before it stopped, it no longer knows.
         state.promised_until = now + state.configurations.longest_lease_us
 
-    def _handlers(self) -> dict[type[Event], Callable[..., None]]:
+    def _build_handlers(self) -> dict[type[Event], Callable[..., None]]:
         """What considers each event: a table, since it takes a fourth of a match's time."""
         state = self._state
         return {
-            MessageReceived: partial(reception.receive, state),
+            MessageReceived: partial(reception.on_message_received, state),
             Written: self._on_written,
             CommandsProposed: partial(replication.on_commands_proposed, state),
             Applied: self._on_applied,
@@ -211,21 +213,21 @@ class Node:
             ChangeRequested: partial(membership.on_change_requested, state),
             TransferRequested: partial(transfer.on_transfer_requested, state),
             ConfigurationForced: partial(recovery.on_configuration_forced, state),
-            Divided: partial(division.on_divided, state),
+            SplitApplied: partial(division.on_split_applied, state),
             PeerGone: partial(election.on_peer_gone, state),
-            DiskRoomChanged: self._on_disk_room_changed,
-            WriteFailed: partial(failure.fall_silent, state),
+            DiskSpaceChanged: self._on_disk_space_changed,
+            WriteFailed: partial(failure.on_write_failed, state),
         }
 
     # --- our own facts ----------------------------------------------------------------
 
     def _on_written(self, event: Written) -> None:
         state = self._state
-        state.actions.extend(state.lane.complete(event.seq))
-        if state.snapshots.naming is not None:
-            snapshots.on_naming_written(state)
-        if state.snapshots.to_compact:
-            self._has_news = True  # a follower may need the snapshot now
+        state.actions.extend(state.write_queue.complete(event.seq))
+        if state.snapshots.recording is not None:
+            snapshots.on_snapshot_recorded(state)
+        if state.snapshots.needs_compaction:
+            self._needs_replication = True  # a follower may need the snapshot now
         match state.role:
             case Leader() as role:
                 role.may_commit = True  # §10.2.1: the leader counts like any other
@@ -239,25 +241,25 @@ class Node:
     def _on_applied(self, event: Applied) -> None:
         state = self._state
         commitment.on_applied(state, event.index)
-        if type(state.role) is Follower and not state.has_to_apply:
+        if type(state.role) is Follower and not state.has_unapplied_entries:
             election.on_log_applied(state, state.role)
             transfer.on_log_applied(state, state.role)
         snapshots.take_if_due(self._state)
 
-    def _on_disk_room_changed(self, event: DiskRoomChanged) -> None:
+    def _on_disk_space_changed(self, event: DiskSpaceChanged) -> None:
         state = self._state
         state.has_disk_reserve = event.has_reserve
         if event.has_room:
-            state.no_disk_room_since = None
+            state.disk_full_since = None
             if isinstance(state.role, Leader):
-                state.role.withdraw_at = None
-        elif state.has_disk_room:
-            state.no_disk_room_since = state.now
+                state.role.disk_full_transfer_at = None
+        elif state.has_disk_space:
+            state.disk_full_since = state.now
 
     def _on_timer(self, _: TimerFired) -> None:
         state = self._state
-        if state.applying and state.last_applied == self._restored_index:
-            self._remind_of_applied()
+        if state.applying_index and state.last_applied == self._restored_index:
+            self._warn_if_applied_missing()
         reads.on_reads_timer(state)
         role = state.role
         if not isinstance(role, Leader):
@@ -265,12 +267,12 @@ class Node:
         elif state.now >= role.heartbeat_deadline:
             self._on_heartbeat_timer(role)
 
-    def _remind_of_applied(self) -> None:
+    def _warn_if_applied_missing(self) -> None:
         """Warn the author of a driver that never reports `Applied`: its requests get no answers."""
         now = self._state.now
-        if self._remind_at is None:
-            self._remind_at = now + _APPLIED_WITHIN_US
-        elif now >= self._remind_at:
+        if self._applied_warning_at is None:
+            self._applied_warning_at = now + _APPLIED_WARNING_DELAY_US
+        elif now >= self._applied_warning_at:
             warnings.warn(
                 "the driver has not reported Applied for the first Apply, so the node applies and"
                 " answers nothing: after each Apply, call handle(Applied(entries[-1].id.index), now)",
@@ -280,78 +282,82 @@ class Node:
 
     def _on_heartbeat_timer(self, leader: Leader) -> None:
         state = self._state
-        disk_has_hung = replication.has_to_let_others_write(state)
+        disk_has_hung = replication.must_step_down_for_hung_disk(state)
         if disk_has_hung or replication.has_lost_quorum(state, leader):
             state.trace(SteppedDown, Reason.DISK_HANGS if disk_has_hung else Reason.QUORUM_LOST)
             become_follower(state, state.current_term, None)
             return
-        transfer.give_up_overdue(state, leader)
-        transfer.withdraw_if_full(state, leader)
+        transfer.abort_if_timed_out(state, leader)
+        transfer.transfer_if_disk_full(state, leader)
         previous_heartbeat = leader.heartbeat_deadline - state.config.heartbeat_interval_us
         # Here only: rounds of reads are as frequent as reads, and must put nothing off.
         leader.heartbeat_deadline = state.now + state.config.heartbeat_interval_us
-        membership.promote_joined(state, leader, previous_heartbeat)
+        membership.promote_caught_up_members(state, leader, previous_heartbeat)
         snapshot_sending.resend_lost_chunks(state, leader)
-        replication.repeat_probes(leader)
-        replication.heartbeat(state, leader)
+        replication.reset_probes(leader)
+        replication.send_heartbeats(state, leader)
 
     # --- consequences -----------------------------------------------------------------
 
-    def _conclude(self, role_before: Role) -> None:
+    def _run_follow_up(self, role_before: Role) -> None:
         state = self._state
         if type(state.role) is Candidate:
             recovery.force_when_agreed(state, state.role)
         if type(state.role) is Leader:
-            self._lead(state.role)
+            self._run_leader_follow_up(state.role)
         # Term and leader are a role's for as long as it lasts: a new one is a new role.
         if state.role is not role_before:
-            self._leave(role_before)
+            self._on_role_left(role_before)
         # Most events have none of these consequences: each says itself what it takes.
         work = state.snapshots
         if work.to_restore is not None:
             snapshots.restore_when_idle(state)
         if state.is_traced:
             self._trace_commit()
-        if state.commit_index > state.last_applied and not state.applying:
+        if state.commit_index > state.last_applied and not state.applying_index:
             commitment.apply_committed(state)
-        if state.readable:
-            reads.answer_readable(state)
-        if work.to_compact:
-            snapshots.compact_when_unread(state)
+        if state.reads_awaiting_apply:
+            reads.release_applied_reads(state)
+        if work.needs_compaction:
+            snapshots.compact_when_unused(state)
 
-    def _leave(self, role: Role) -> None:
+    def _on_role_left(self, role: Role) -> None:
         state = self._state
         if isinstance(role, Leader):
-            transfer.conclude(state, role)
-            replication.give_up_joint_request(state, role)
-            reads.give_up_leading(state, role)
-            replication.give_up_proposals(state)
+            transfer.on_leadership_ended(state, role)
+            replication.abandon_joint_request(state, role)
+            reads.reject_unconfirmed_reads(state, role)
+            replication.abandon_proposals(state)
         elif isinstance(role, Candidate):
-            recovery.conclude(state, role)
-        reads.follow_another(state)
-        self._announce()
+            recovery.on_candidacy_ended(state, role)
+        reads.on_leader_changed(state)
+        self._announce_role()
 
-    def _lead(self, leader: Leader) -> None:
+    def _run_leader_follow_up(self, leader: Leader) -> None:
         state, commit_index = self._state, self._state.commit_index
         if leader.may_commit:
             commitment.advance_commit_index(state, leader)
             if state.is_traced:
                 self._trace_commit()
-        if leader.is_changing:
+        if leader.is_changing_membership:
             membership.leave_joint(state, leader)
         if leader.confirmation is not None:
             reads.finish_confirmed_reads(state, leader)
         if leader.confirmation is not None or leader.waiting_reads:
             reads.confirm_reads(state, leader)
-        if self._has_news or state.commit_index > commit_index or leader.is_changing:
-            self._has_news = False
+        if (
+            self._needs_replication
+            or state.commit_index > commit_index
+            or leader.is_changing_membership
+        ):
+            self._needs_replication = False
             replication.replicate(state, leader)
-        if leader.hand_over is not None:
-            transfer.hand_over_when_ready(state, leader)
-        if leader.is_changing:
-            membership.forget_departed(state, leader)
+        if leader.leadership_transfer is not None:
+            transfer.send_timeout_now_when_ready(state, leader)
+        if leader.is_changing_membership:
+            membership.drop_removed_members(state, leader)
             if membership.is_removed(state):
-                replication.heartbeat(state, leader)  # §4.2.2: let the others commit it too
+                replication.send_heartbeats(state, leader)  # §4.2.2: let the others commit it too
                 state.trace(SteppedDown, Reason.REMOVED)
                 become_follower(state, state.current_term, None)
 
@@ -364,13 +370,13 @@ class Node:
         if before < state.configurations.effective_index <= state.commit_index:
             state.trace(ConfigurationCommitted, state.configurations.effective_index)
 
-    def _announce(self) -> None:
+    def _announce_role(self) -> None:
         state = self._state
         now: tuple[RoleName, Term, NodeId | None] = (
             state.role.name,
             state.current_term,
             state.leader,
         )
-        if now != self._announced:
-            self._announced = now
+        if now != self._announced_role:
+            self._announced_role = now
             state.actions.append(AnnounceRole(*now))

@@ -36,14 +36,14 @@ class Mode(Enum):
 
 
 @attrs.define
-class Transfer:
+class SnapshotTransfer:
     """A snapshot on its way to a follower, one chunk at a time."""
 
     id: int
     snapshot: SnapshotMark
     offset: int
-    reading: bool  # a ReadSnapshotChunk is outstanding
-    asked_at: Micros  # when the chunk at `offset` was read or sent, or began to wait
+    is_reading: bool  # a ReadSnapshotChunk is outstanding
+    requested_at: Micros  # when the chunk at `offset` was read or sent, or began to wait
     is_waiting: bool = False  # until others' chunks have left room in the window
     was_lost: bool = False  # the latest chunk, or the follower does not answer: others go first
 
@@ -60,14 +60,16 @@ class Progress:
     mode: Mode = Mode.PROBE
     # Up to where the one probe that was sent carries entries, and how many bytes of them.
     probe: tuple[Index, int] | None = None
-    reading: int = 0  # `ReadEntries.read` of the order that is outstanding for this follower, or 0
+    pending_read_id: int = (
+        0  # `ReadEntries.read` of the order that is outstanding for this follower, or 0
+    )
     commit_sent: Index = 0  # the largest leader_commit told
     awaited_commit: Index = 0  # its node waits to hear that this is committed
-    transfer: Transfer | None = None
+    transfer: SnapshotTransfer | None = None
     catch_up_to: Index = 0  # §4.2.1: where the log ended when this round began
-    is_full: bool = False  # its disk is, as it says: it takes no commands
-    lags: bool = False  # it has much to apply, as it says
-    vain_transfers: int = 0  # how often it was to take over and did not
+    is_disk_full: bool = False  # its disk is, as it says: it takes no commands
+    is_lagging: bool = False  # it has much to apply, as it says
+    failed_transfer_count: int = 0  # how often it was to take over and did not
     leaving_since: Micros | None = None  # removed, but to be told so
     # Messages with entries that are not acknowledged: up to where, and how many bytes.
     in_flight: deque[tuple[Index, int]] = attrs.field(factory=deque[tuple[Index, int]])
@@ -83,11 +85,11 @@ class Progress:
         """The bytes of their entries."""
         return self._bytes_in_flight
 
-    def has_room(self, *, appends_max: int, bytes_max: int) -> bool:
+    def has_capacity(self, *, appends_max: int, bytes_max: int) -> bool:
         """Whether the window takes another message."""
         return len(self.in_flight) < appends_max and self._bytes_in_flight < bytes_max
 
-    def sent(self, last_index: Index, size_bytes: int) -> None:
+    def record_sent(self, last_index: Index, size_bytes: int) -> None:
         """Entries up to `last_index` are on their way."""
         self.in_flight.append((last_index, size_bytes))
         self._bytes_in_flight += size_bytes
@@ -105,7 +107,7 @@ class Progress:
 
     def become_probe(self, next_index: Index) -> None:
         """Look for the match from there on, one message at a time."""
-        self._enter(Mode.PROBE)
+        self._enter_mode(Mode.PROBE)
         self.next_index = max(next_index, self.match_index + 1)
 
     def become_replicate(self) -> None:
@@ -115,20 +117,20 @@ class Progress:
         answer to the next heartbeat says so.
         """
         probe = self.probe
-        self._enter(Mode.REPLICATE)
+        self._enter_mode(Mode.REPLICATE)
         self.next_index = self.match_index + 1
         if probe is not None and probe[0] > self.match_index:
-            self.sent(*probe)
+            self.record_sent(*probe)
 
-    def become_snapshot(self, transfer: Transfer) -> None:
+    def become_snapshot(self, transfer: SnapshotTransfer) -> None:
         """Send a snapshot."""
-        self._enter(Mode.SNAPSHOT)
+        self._enter_mode(Mode.SNAPSHOT)
         self.transfer = transfer
 
-    def _enter(self, mode: Mode) -> None:
+    def _enter_mode(self, mode: Mode) -> None:
         self.mode = mode
         self.probe = None
-        self.reading = 0
+        self.pending_read_id = 0
         self.transfer = None
         self.in_flight.clear()
         self._bytes_in_flight = 0

@@ -15,7 +15,7 @@ class RemoteReader:
     """A follower that asked for a read index."""
 
     node_id: NodeId
-    read: int
+    read_id: int
 
 
 Reader: TypeAlias = RequestId | RemoteReader
@@ -29,7 +29,7 @@ class Confirmation:
     round: int
     index: Index
     readers: list[Reader]
-    others_due: Micros | None  # when all followers are asked; None if they have been
+    broadcast_deadline: Micros | None  # when all followers are asked; None if they have been
 
 
 @attrs.define
@@ -39,15 +39,15 @@ class ReadableAt:
     index: Index
     request_id: RequestId
     commit_index: Index  # of this node, when the wait began
-    give_up_at: Micros  # if nothing more is committed here by then: `index` may never be
+    deadline: Micros  # if nothing more is committed here by then: `index` may never be
 
 
 @attrs.define
 class FollowerReads:
     """A follower's requests: those asked about in one ReadIndex, and those to be asked next."""
 
-    asked: list[RequestId] = attrs.field(factory=list[RequestId])
+    in_flight: list[RequestId] = attrs.field(factory=list[RequestId])
     waiting: list[RequestId] = attrs.field(factory=list[RequestId])
-    read: int = 0  # the id of the outstanding ReadIndex, or 0
-    ask_again_at: Micros = 0
-    give_up_at: Micros = 0
+    read_id: int = 0  # the id of the outstanding ReadIndex, or 0
+    retry_at: Micros = 0
+    deadline: Micros = 0

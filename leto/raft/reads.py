@@ -19,7 +19,7 @@ from leto.raft.events import ReadPolicy, ReadRequested
 from leto.raft.leases import lease_end
 from leto.raft.messages import ReadIndex, ReadIndexResponse
 from leto.raft.read_queue import Confirmation, ReadableAt, RemoteReader
-from leto.raft.replication import heartbeat
+from leto.raft.replication import send_heartbeats
 from leto.raft.roles import Follower, Leader
 from leto.raft.state import State
 from leto.raft.traces.reads import ReadIndexAsked, ReadReleased, ReadsConfirmed, ReadsIssued
@@ -37,7 +37,7 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
         state.actions.append(Answer(request_id, readable))
         return
     match state.role:
-        case Leader() as leader if event.policy is ReadPolicy.LEASE and _has_leased(
+        case Leader() as leader if event.policy is ReadPolicy.LEASE and _try_lease_read(
             state, leader, request_id
         ):
             pass
@@ -45,12 +45,12 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
             leader.waiting_reads.append(request_id)
         case Follower(leader=known) if known is not None:
             state.follower_reads.waiting.append(request_id)
-            _ask_leader(state)
+            _request_read_index(state)
         case _:
-            _refuse(state, request_id, Refusal.NOT_LEADER)
+            _reject(state, request_id, Refusal.NOT_LEADER)
 
 
-def _has_leased(state: State, leader: Leader, request_id: RequestId) -> bool:
+def _try_lease_read(state: State, leader: Leader, request_id: RequestId) -> bool:
     """Answer at once if the lease and the state machine allow it."""
     end = lease_end(state, leader)
     if end is None or state.last_applied < state.commit_index:
@@ -68,24 +68,24 @@ def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
             for reader in leader.waiting_reads
             if not (isinstance(reader, RemoteReader) and reader.node_id == sender)
         ]
-        leader.waiting_reads.append(RemoteReader(sender, message.read))
+        leader.waiting_reads.append(RemoteReader(sender, message.read_id))
     else:
-        response = ReadIndexResponse(term=state.current_term, read=message.read, index=None)
+        response = ReadIndexResponse(term=state.current_term, read_id=message.read_id, index=None)
         state.send(sender, response)
 
 
 def on_read_index_response(state: State, _: NodeId, message: ReadIndexResponse) -> None:
     """The leader answers; anything but the answer to what is asked now is too old."""
     reads = state.follower_reads
-    if reads.read == 0 or message.read != reads.read:
+    if reads.read_id == 0 or message.read_id != reads.read_id:
         return
-    asked, reads.asked, reads.read = reads.asked, [], 0
+    asked, reads.in_flight, reads.read_id = reads.in_flight, [], 0
     for request_id in asked:
         if message.index is None:
-            _refuse(state, request_id, Refusal.LEADER_NOT_READY)
+            _reject(state, request_id, Refusal.LEADER_NOT_READY)
         else:
-            _await(state, message.index, request_id)
-    _ask_leader(state)
+            _wait_for_apply(state, message.index, request_id)
+    _request_read_index(state)
 
 
 def confirm_reads(state: State, leader: Leader) -> None:
@@ -95,9 +95,12 @@ def confirm_reads(state: State, leader: Leader) -> None:
     """
     confirmation = leader.confirmation
     if confirmation is not None:
-        if confirmation.others_due is not None and state.now >= confirmation.others_due:
-            confirmation.others_due = None
-            heartbeat(state, leader)
+        if (
+            confirmation.broadcast_deadline is not None
+            and state.now >= confirmation.broadcast_deadline
+        ):
+            confirmation.broadcast_deadline = None
+            send_heartbeats(state, leader)
         return
     # §6.4: until an entry of its own term is committed, a leader does not know
     # what is committed.
@@ -117,7 +120,7 @@ def confirm_reads(state: State, leader: Leader) -> None:
     leader.confirmation = Confirmation(coming_round, state.commit_index, readers, others_due)
     if state.is_traced:
         state.trace(ReadsIssued, coming_round, state.commit_index, len(readers))
-    heartbeat(state, leader, asked)
+    send_heartbeats(state, leader, asked)
     if len(state.configurations.effective.voters) == 1:  # only then may the leader be a quorum
         finish_confirmed_reads(state, leader)
 
@@ -128,7 +131,7 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
     if confirmation is None or confirmed_round(state, leader) < confirmation.round:
         return
     leader.confirmation = None
-    if confirmation.others_due is None:
+    if confirmation.broadcast_deadline is None:
         leader.confirmers = tuple(
             progress.node_id
             for progress in leader.progress.values()
@@ -140,16 +143,16 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
     for reader in confirmation.readers:
         if isinstance(reader, RemoteReader):
             response = ReadIndexResponse(
-                term=state.current_term, read=reader.read, index=confirmation.index
+                term=state.current_term, read_id=reader.read_id, index=confirmation.index
             )
             state.send(reader.node_id, response)
         else:
-            _await(state, confirmation.index, reader)
+            _wait_for_apply(state, confirmation.index, reader)
 
 
-def _await(state: State, index: Index, request_id: RequestId) -> None:
+def _wait_for_apply(state: State, index: Index, request_id: RequestId) -> None:
     give_up_at = state.now + state.config.election_timeout_max_us
-    state.readable.append(ReadableAt(index, request_id, state.commit_index, give_up_at))
+    state.reads_awaiting_apply.append(ReadableAt(index, request_id, state.commit_index, give_up_at))
 
 
 def confirmed_round(state: State, leader: Leader) -> int:
@@ -159,53 +162,55 @@ def confirmed_round(state: State, leader: Leader) -> int:
     return state.configuration.quorum_value(acked_round.__getitem__)
 
 
-def answer_readable(state: State) -> None:
+def release_applied_reads(state: State) -> None:
     """Answer the reads whose index the state machine has reached."""
-    still_ahead = [read for read in state.readable if read.index > state.last_applied]
-    if len(still_ahead) == len(state.readable):
+    still_ahead = [read for read in state.reads_awaiting_apply if read.index > state.last_applied]
+    if len(still_ahead) == len(state.reads_awaiting_apply):
         return
-    for read in state.readable:
+    for read in state.reads_awaiting_apply:
         if read.index <= state.last_applied:
             if state.is_traced:
                 state.trace(ReadReleased, read.request_id, read.index)
             state.actions.append(Answer(read.request_id, Readable(read.index)))
-    state.readable.clear()
-    state.readable.extend(still_ahead)
+    state.reads_awaiting_apply.clear()
+    state.reads_awaiting_apply.extend(still_ahead)
 
 
-def give_up_leading(state: State, leader: Leader) -> None:
+def reject_unconfirmed_reads(state: State, leader: Leader) -> None:
     """Refuse what a former leader can no longer confirm."""
     readers = leader.confirmation.readers if leader.confirmation is not None else []
     for reader in (*readers, *leader.waiting_reads):
         if isinstance(reader, RemoteReader):
-            response = ReadIndexResponse(term=state.current_term, read=reader.read, index=None)
+            response = ReadIndexResponse(
+                term=state.current_term, read_id=reader.read_id, index=None
+            )
             state.send(reader.node_id, response)
         else:
-            _refuse(state, reader, Refusal.NOT_LEADER)
+            _reject(state, reader, Refusal.NOT_LEADER)
 
 
-def give_up_readable(state: State) -> None:
+def reject_unapplied_reads(state: State) -> None:
     """Refuse the reads that wait until their index is applied."""
-    while state.readable:
-        _refuse(state, state.readable.popleft().request_id, Refusal.NOT_LEADER)
+    while state.reads_awaiting_apply:
+        _reject(state, state.reads_awaiting_apply.popleft().request_id, Refusal.NOT_LEADER)
 
 
-def follow_another(state: State) -> None:
+def on_leader_changed(state: State) -> None:
     """The leader changed: ask the new one, or refuse while there is none."""
     reads = state.follower_reads
-    reads.waiting[:0], reads.asked, reads.read = reads.asked, [], 0
+    reads.waiting[:0], reads.in_flight, reads.read_id = reads.in_flight, [], 0
     if isinstance(state.role, Follower) and state.role.leader is not None:
-        _ask_leader(state)
+        _request_read_index(state)
         return
     waiting, reads.waiting = reads.waiting, []
     for request_id in waiting:
-        _refuse(state, request_id, Refusal.NOT_LEADER)
+        _reject(state, request_id, Refusal.NOT_LEADER)
 
 
-def unanswered(state: State) -> list[RequestId]:
+def pending_read_ids(state: State) -> list[RequestId]:
     """Every read of this node's own clients whose answer is still owed."""
-    own = [*state.follower_reads.asked, *state.follower_reads.waiting]
-    own += [read.request_id for read in state.readable]
+    own = [*state.follower_reads.in_flight, *state.follower_reads.waiting]
+    own += [read.request_id for read in state.reads_awaiting_apply]
     if isinstance(state.role, Leader):
         confirmation = state.role.confirmation
         readers = [*(confirmation.readers if confirmation else ()), *state.role.waiting_reads]
@@ -213,51 +218,55 @@ def unanswered(state: State) -> list[RequestId]:
     return own
 
 
-def deadline(state: State) -> Micros:
+def next_deadline(state: State) -> Micros:
     """When a node must look at its reads: at those, too, that it waited for when it was elected."""
     reads = state.follower_reads
-    ask_again_at = reads.ask_again_at if reads.read else NEVER
+    ask_again_at = reads.retry_at if reads.read_id else NEVER
     # The reads were appended in the order of time.
-    return min(ask_again_at, state.readable[0].give_up_at) if state.readable else ask_again_at
+    return (
+        min(ask_again_at, state.reads_awaiting_apply[0].deadline)
+        if state.reads_awaiting_apply
+        else ask_again_at
+    )
 
 
 def on_reads_timer(state: State) -> None:
     """Ask again what may have been lost, and give up in the end."""
-    _give_up_unreachable(state)
+    _expire_stalled_reads(state)
     reads = state.follower_reads
-    if reads.read == 0 or state.now < reads.ask_again_at:
+    if reads.read_id == 0 or state.now < reads.retry_at:
         return
-    if state.now >= reads.give_up_at:
-        asked, reads.asked, reads.read = reads.asked, [], 0
+    if state.now >= reads.deadline:
+        asked, reads.in_flight, reads.read_id = reads.in_flight, [], 0
         for request_id in asked:
-            _refuse(state, request_id, Refusal.TIMED_OUT)
-        _ask_leader(state)
+            _reject(state, request_id, Refusal.TIMED_OUT)
+        _request_read_index(state)
         return
     _send_read_index(state)
 
 
-def _give_up_unreachable(state: State) -> None:
+def _expire_stalled_reads(state: State) -> None:
     """Refuse reads whose index comes no closer: this node may have been removed meanwhile.
 
     A follower that only lags keeps waiting: with a new request it would get a newer index each time.
     """
-    while state.readable and state.readable[0].give_up_at <= state.now:
-        read = state.readable.popleft()
+    while state.reads_awaiting_apply and state.reads_awaiting_apply[0].deadline <= state.now:
+        read = state.reads_awaiting_apply.popleft()
         lags = isinstance(state.role, Follower) and state.commit_index > read.commit_index
         if read.index > state.commit_index and not lags:
-            _refuse(state, read.request_id, Refusal.TIMED_OUT)
+            _reject(state, read.request_id, Refusal.TIMED_OUT)
         else:
-            _await(state, read.index, read.request_id)
+            _wait_for_apply(state, read.index, read.request_id)
 
 
-def _ask_leader(state: State) -> None:
+def _request_read_index(state: State) -> None:
     reads = state.follower_reads
-    if reads.read or not reads.waiting or state.leader is None:
+    if reads.read_id or not reads.waiting or state.leader is None:
         return  # without a leader they are refused, once the event has been considered
-    reads.read = state.new_id()
-    reads.asked, reads.waiting = reads.waiting, []
-    reads.give_up_at = state.now + state.config.election_timeout_max_us
-    state.trace(ReadIndexAsked, state.leader, len(reads.asked))
+    reads.read_id = state.new_id()
+    reads.in_flight, reads.waiting = reads.waiting, []
+    reads.deadline = state.now + state.config.election_timeout_max_us
+    state.trace(ReadIndexAsked, state.leader, len(reads.in_flight))
     _send_read_index(state)
 
 
@@ -265,9 +274,9 @@ def _send_read_index(state: State) -> None:
     reads = state.follower_reads
     assert isinstance(state.role, Follower), "only a follower asks"
     assert state.role.leader is not None, "it asks its leader"
-    reads.ask_again_at = state.now + state.config.heartbeat_interval_us
-    state.send(state.role.leader, ReadIndex(term=state.current_term, read=reads.read))
+    reads.retry_at = state.now + state.config.heartbeat_interval_us
+    state.send(state.role.leader, ReadIndex(term=state.current_term, read_id=reads.read_id))
 
 
-def _refuse(state: State, request_id: RequestId, refusal: Refusal) -> None:
+def _reject(state: State, request_id: RequestId, refusal: Refusal) -> None:
     state.actions.append(Answer(request_id, Refused(refusal, state.leader)))

@@ -31,8 +31,8 @@ from leto.raft.traces import Reason
 from leto.raft.traces.elections import MessageIgnored, SteppedDown
 from leto.raft.types import NodeId
 
-_OF_LEADERS = (AppendEntries, InstallSnapshot)
-_OF_PRE_VOTES = (PreVote, PreVoteResponse)
+_LEADER_MESSAGES = (AppendEntries, InstallSnapshot)
+_PRE_VOTE_MESSAGES = (PreVote, PreVoteResponse)
 _HANDLER_OF: Mapping[type[Message], Callable[..., None]] = {
     AppendEntries: replication.on_append_entries,
     AppendEntriesResponse: replication.on_append_entries_response,
@@ -49,28 +49,28 @@ _HANDLER_OF: Mapping[type[Message], Callable[..., None]] = {
 """Called with state, sender and message, once term and leader are considered."""
 
 
-def receive(state: State, event: MessageReceived) -> None:
+def on_message_received(state: State, event: MessageReceived) -> None:
     """A message has come."""
     sender, message = event.sender, event.message
     if sender == state.node_id:
         return  # our own votes and acknowledgements count by our own disk only
-    lane = state.lane
-    if lane.written < lane.issued and state.disk_has_hung:
+    lane = state.write_queue
+    if lane.written_seq < lane.issued_seq and state.disk_has_hung:
         # Nothing that it asks for could be attested, only kept waiting.
         state.trace(MessageIgnored, sender, type(message).__name__, Reason.DISK_HANGS)
         return
     term, current_term = message.term, state.hard_state.current_term
-    if term < current_term and _is_stale(message):
-        _answer_stale(state, sender, message)
+    if term < current_term and _is_subject_to_term_check(message):
+        _respond_to_stale_term(state, sender, message)
         return
     if term > current_term and not _adopt_term(state, sender, message):
         return
-    if isinstance(message, _OF_LEADERS) and not _follow(state, sender, message):
+    if isinstance(message, _LEADER_MESSAGES) and not _accept_leader(state, sender, message):
         return
     _HANDLER_OF[type(message)](state, sender, message)
 
 
-def _answer_stale(state: State, sender: NodeId, message: Message) -> None:
+def _respond_to_stale_term(state: State, sender: NodeId, message: Message) -> None:
     """Tell a leader or a candidate of an earlier term that its time is over."""
     term = state.current_term
     match message:
@@ -88,10 +88,14 @@ def _adopt_term(state: State, sender: NodeId, message: Message) -> bool:
     """Enter the newer term (§3.3). False if the message is to be ignored altogether."""
     if isinstance(message, PreVote):
         return True  # §9.6: it asks about a term, and no node has entered that
-    if isinstance(message, RequestVote) and not message.is_transfer and election.is_bound(state):
+    if (
+        isinstance(message, RequestVote)
+        and not message.is_transfer
+        and election.is_bound_to_leader(state)
+    ):
         # §4.2.3: a server that no leader has sent does not disrupt.
         if state.is_traced:
-            reason = election.why_ignored(state)
+            reason = election.ignored_vote_reason(state)
             state.trace(MessageIgnored, sender, "RequestVote", reason)
         return False
     if isinstance(state.role, Leader):
@@ -100,11 +104,11 @@ def _adopt_term(state: State, sender: NodeId, message: Message) -> bool:
     return True
 
 
-def _follow(state: State, leader: NodeId, message: Message) -> bool:
+def _accept_leader(state: State, leader: NodeId, message: Message) -> bool:
     """Take the sender for the leader of the current term. False if that cannot be."""
     role = state.role
     if type(role) is Follower and role.leader is not None:
-        state.hurried_until = 0  # it lives, though it may have been taken for dead
+        state.fast_failover_until = 0  # it lives, though it may have been taken for dead
         return role.leader == leader
     if isinstance(role, Leader):
         # Figure 3.2: there is one leader a term, and that is us.
@@ -114,6 +118,6 @@ def _follow(state: State, leader: NodeId, message: Message) -> bool:
     return True
 
 
-def _is_stale(message: Message) -> bool:
+def _is_subject_to_term_check(message: Message) -> bool:
     # A pre-vote is about the next term, and its answer may come from behind (§9.6).
-    return not isinstance(message, _OF_PRE_VOTES)
+    return not isinstance(message, _PRE_VOTE_MESSAGES)

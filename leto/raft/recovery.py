@@ -25,7 +25,7 @@ import attrs
 from leto.raft.actions import Answer, Refusal, Refused
 from leto.raft.appending import extend_log
 from leto.raft.configuration import Configuration, Member, MemberRole
-from leto.raft.election import lead, start_recovery
+from leto.raft.election import start_leading, start_recovery
 from leto.raft.entries import Entry
 from leto.raft.events import ConfigurationForced
 from leto.raft.roles import Candidate, Follower, PreCandidate, Recovery
@@ -37,16 +37,18 @@ from leto.raft.types import EntryId, Micros, NodeId, RequestId
 def on_configuration_forced(state: State, event: ConfigurationForced) -> None:
     """Ask the survivors for their votes, or say why not."""
     request_id, survivors, since = event.request_id, event.survivors, without_quorum_since(state)
-    objection = _objection(state, survivors)
+    rejection = _check_survivors(state, survivors)
     if isinstance(state.role, Candidate) and state.role.recovery is not None:
-        _refuse(state, request_id, Refusal.CHANGE_PENDING)  # it carries out another order
+        _reject(state, request_id, Refusal.CHANGE_PENDING)  # it carries out another order
     elif since is None:
-        _refuse(state, request_id, Refusal.QUORUM_ALIVE)
-    elif objection is not None:
-        _refuse(state, request_id, objection)
+        _reject(state, request_id, Refusal.QUORUM_ALIVE)
+    elif rejection is not None:
+        _reject(state, request_id, rejection)
     else:
         state.trace(SurvivorsAsked, survivors)
-        start_recovery(state, Recovery(request_id=request_id, survivors=survivors, since=since))
+        start_recovery(
+            state, Recovery(request_id=request_id, survivors=survivors, leaderless_since=since)
+        )
 
 
 def force_when_agreed(state: State, candidate: Candidate) -> None:
@@ -58,12 +60,12 @@ def force_when_agreed(state: State, candidate: Candidate) -> None:
     state.trace(QuorumGivenUp, recovery.survivors)
     entry_id = EntryId(state.current_term, state.log.last.index + 1)
     # Effective at once (§4.1): the lost ones are never followers of this leader.
-    extend_log(state, (Entry(entry_id, _configuration_of(state, recovery.survivors)),))
+    extend_log(state, (Entry(entry_id, _forced_configuration(state, recovery.survivors)),))
     state.proposals.append((entry_id, recovery.request_id))
-    lead(state)
+    start_leading(state)
 
 
-def conclude(state: State, candidate: Candidate) -> None:
+def on_candidacy_ended(state: State, candidate: Candidate) -> None:
     """End a recovery when the node stops being a candidate: if nothing was forced, nothing will be."""
     if candidate.recovery is None:
         return
@@ -71,10 +73,10 @@ def conclude(state: State, candidate: Candidate) -> None:
         refusal = Refusal.FAILED
     else:  # the present leader, perhaps this node (invariant 3), has a quorum
         refusal = Refusal.SURVIVOR_SILENT if state.leader is None else Refusal.QUORUM_ALIVE
-    _refuse(state, candidate.recovery.request_id, refusal)
+    _reject(state, candidate.recovery.request_id, refusal)
 
 
-def _refuse(state: State, request_id: RequestId, refusal: Refusal) -> None:
+def _reject(state: State, request_id: RequestId, refusal: Refusal) -> None:
     state.actions.append(Answer(request_id, Refused(refusal, state.leader)))
 
 
@@ -92,35 +94,35 @@ def without_quorum_since(state: State) -> Micros | None:
     return since if is_long and state.now >= state.promised_until else None
 
 
-def _objection(state: State, survivors: tuple[NodeId, ...]) -> Refusal | None:
-    members = _known(state, survivors)
+def _check_survivors(state: State, survivors: tuple[NodeId, ...]) -> Refusal | None:
+    members = _known_survivors(state, survivors)
     if len(members) < len(set(survivors)):
         return Refusal.NOT_A_MEMBER
-    if any(member.role is MemberRole.DIVIDING for member in members):
-        return Refusal.DIVISION_PENDING  # it may drop entries that it has acknowledged
+    if any(member.role is MemberRole.SPLITTING for member in members):
+        return Refusal.SPLIT_PENDING  # it may drop entries that it has acknowledged
     if not Configuration(members).has_distinct_members:
         return Refusal.ALREADY_MEMBER  # one is to take the other's place
     return Refusal.CANNOT_LEAD if state.node_id not in survivors else None
 
 
-def _configuration_of(state: State, survivors: tuple[NodeId, ...]) -> Configuration:
+def _forced_configuration(state: State, survivors: tuple[NodeId, ...]) -> Configuration:
     """Each has a vote, even a learner, or a voter on its way out: they may be all there is.
 
     Dividing members stay as they are: they may still have to hear that their entry is committed.
     """
-    voters = [_restored(state, member) for member in _known(state, survivors)]
-    dividing = [m for m in state.configuration.members if m.role is MemberRole.DIVIDING]
+    voters = [_as_voter(state, member) for member in _known_survivors(state, survivors)]
+    dividing = [m for m in state.configuration.members if m.role is MemberRole.SPLITTING]
     return Configuration((*voters, *dividing), is_forced=True)
 
 
-def _known(state: State, survivors: tuple[NodeId, ...]) -> tuple[Member, ...]:
+def _known_survivors(state: State, survivors: tuple[NodeId, ...]) -> tuple[Member, ...]:
     # Its own removal may be the last thing that a survivor has heard of: what is not
     # committed may be rolled back (§4.1), and it may be all there is.
     possible = state.configurations.possible_members(state.commit_index)
     return tuple(member for member in possible.values() if member.node_id in survivors)
 
 
-def _restored(state: State, member: Member) -> Member:
+def _as_voter(state: State, member: Member) -> Member:
     # This node must be able to lead after a restart: the operator's word goes before priority 0.
     priority = max(member.priority, 1) if member.node_id == state.node_id else member.priority
     return attrs.evolve(member, role=MemberRole.VOTER, priority=priority)

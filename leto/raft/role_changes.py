@@ -14,12 +14,12 @@ import attrs
 from leto.raft.entries import HardState
 from leto.raft.progress import Progress
 from leto.raft.roles import (
-    LEGAL_MOVES,
+    LEGAL_TRANSITIONS,
     Candidate,
     Follower,
     Leader,
-    Poll,
     PreCandidate,
+    PreVoteRound,
     Recovery,
     Role,
 )
@@ -39,9 +39,9 @@ def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower
     if term > state.current_term:
         _set_hard_state(state, attrs.evolve(state.hard_state, current_term=term, voted_for=None))
     if leader is not None:
-        state.hurried_until = 0
+        state.fast_failover_until = 0
     role = Follower(leader=leader, deadline=state.now + state.election_timeout())
-    _enter(state, role)
+    _enter_role(state, role)
     state.trace(BecameFollower, leader)
     return role
 
@@ -52,7 +52,7 @@ def become_pre_candidate(state: State, pre_vote_round: int) -> PreCandidate:
     assert any(c.is_voter(state.node_id) for c in may_count), "only a voter campaigns"
     before = state.role
     role = PreCandidate(
-        poll=Poll(round=pre_vote_round, grants={state.node_id}),
+        pre_vote=PreVoteRound(round=pre_vote_round, grants={state.node_id}),
         since=state.now,
         deadline=state.now + state.campaign_timeout(),
     )
@@ -60,7 +60,7 @@ def become_pre_candidate(state: State, pre_vote_round: int) -> PreCandidate:
         role.since = before.since
     elif isinstance(before, Follower) and before.leaderless_since is not None:
         role.since = before.leaderless_since
-    _enter(state, role)
+    _enter_role(state, role)
     state.trace(BecamePreCandidate)
     return role
 
@@ -73,10 +73,10 @@ def become_candidate(state: State, recovery: Recovery | None = None) -> Candidat
     )
     role = Candidate(
         deadline=state.now + state.campaign_timeout(),
-        own_vote=state.lane.hard_state_seq,
+        own_vote_seq=state.write_queue.hard_state_seq,
         recovery=recovery,
     )
-    _enter(state, role)
+    _enter_role(state, role)
     state.trace(BecameCandidate)
     return role
 
@@ -95,14 +95,16 @@ def become_leader(state: State) -> Leader:
             if member.node_id != state.node_id
         },
     )
-    _enter(state, role)
+    _enter_role(state, role)
     state.trace(BecameLeader, next_index)
     return role
 
 
-def _enter(state: State, role: Role) -> None:
+def _enter_role(state: State, role: Role) -> None:
     before = state.role
-    assert type(role) in LEGAL_MOVES[type(before)], f"figure 3.3: {before.name} -> {role.name}"
+    assert type(role) in LEGAL_TRANSITIONS[type(before)], (
+        f"figure 3.3: {before.name} -> {role.name}"
+    )
     state.role = role
 
 
@@ -113,7 +115,7 @@ def _set_hard_state(state: State, hard_state: HardState) -> None:
     )
     assert hard_state.current_term >= before.current_term, "§3.3: terms never go back"
     state.hard_state = hard_state
-    state.lane.record_hard_state(hard_state)
+    state.write_queue.record_hard_state(hard_state)
 
 
 def vote_for(state: State, candidate: NodeId, last: EntryId) -> None:

@@ -22,7 +22,7 @@ from leto.raft.types import Index, Micros, NodeId, RequestId, Seq
 
 
 @attrs.define(kw_only=True)
-class Poll:
+class PreVoteRound:
     """The voters that would vote for this node, by one round of pre-votes (§9.6)."""
 
     round: int
@@ -35,24 +35,24 @@ class Follower:
 
     leader: NodeId | None
     deadline: Micros  # of its patience; then it campaigns
-    heard_at: Micros | None = None  # when the leader last spoke
+    leader_seen_at: Micros | None = None  # when the leader last spoke
     matched_index: Index = 0  # up to here the log is known to be the leader's
     leader_commit: Index = 0  # as the leader has said; its entries may not have come yet
     acked_round: int = 0  # the latest round acknowledged
     acked_index: Index = 0  # the match index of the latest response
-    owes_ack: bool = False  # entries were appended whose durability is to be told
-    put_off_since: Micros | None = None  # when it might not campaign, and would have else
+    is_ack_pending: bool = False  # entries were appended whose durability is to be told
+    postponed_since: Micros | None = None  # when it might not campaign, and would have else
     ahead_since: Micros | None = None  # when it rejected a candidate whose log was behind
-    yields_since: Micros | None = None  # when it let others campaign first, to apply its log
-    takes_over_until: Micros = 0  # its leader has asked it to, and it has yet to apply its log
-    poll: Poll | None = None  # taken because its leader asked for it,
-    poll_until: Micros = 0  # and over then
+    deferred_since: Micros | None = None  # when it let others campaign first, to apply its log
+    takeover_deadline: Micros = 0  # its leader has asked it to, and it has yet to apply its log
+    pre_vote: PreVoteRound | None = None  # taken because its leader asked for it,
+    pre_vote_deadline: Micros = 0  # and over then
     name = RoleName.FOLLOWER
 
     @property
     def leaderless_since(self) -> Micros | None:
         """Since when it would campaign, if it might; None while it may still hear of a leader."""
-        heard_at, since = self.heard_at, self.put_off_since
+        heard_at, since = self.leader_seen_at, self.postponed_since
         return since if since is None or heard_at is None or heard_at < since else None
 
 
@@ -60,7 +60,7 @@ class Follower:
 class PreCandidate:
     """Asks whether it could win before it disturbs a leader (§9.6)."""
 
-    poll: Poll
+    pre_vote: PreVoteRound
     since: Micros  # when it lost its leader
     deadline: Micros
     name = RoleName.PRE_CANDIDATE
@@ -72,7 +72,7 @@ class Recovery:
 
     request_id: RequestId
     survivors: tuple[NodeId, ...]  # the candidate itself among them
-    since: Micros  # when the candidate lost its leader
+    leaderless_since: Micros  # when the candidate lost its leader
 
 
 @attrs.define(kw_only=True)
@@ -80,20 +80,20 @@ class Candidate:
     """Asks for votes (§3.4): every voter's, or those of the survivors of a lost quorum."""
 
     deadline: Micros
-    own_vote: Seq  # the write that makes its own vote durable
+    own_vote_seq: Seq  # the write that makes its own vote durable
     votes: set[NodeId] = attrs.field(factory=set[NodeId])  # counted, never iterated
     recovery: Recovery | None = None  # until it is carried out
     name = RoleName.CANDIDATE
 
 
 @attrs.define
-class HandOver:
+class LeadershipTransfer:
     """A transfer of leadership under way (§3.10)."""
 
     request_id: RequestId | None  # None without a request
     to: NodeId
-    give_up_at: Micros
-    has_asked: bool = False  # TimeoutNow is on its way
+    deadline: Micros
+    has_sent_timeout_now: bool = False  # TimeoutNow is on its way
 
 
 @attrs.define(kw_only=True)
@@ -104,14 +104,20 @@ class Leader:
     heartbeat_deadline: Micros
     progress: dict[NodeId, Progress]  # by id, the leader's own excepted
     round: int = 0
-    latest: AppendEntries | None = None  # sent: the next follower is often to be told the same
-    commit_due: Micros | None = None  # when followers that lack the commit index are told of it
+    last_append: AppendEntries | None = None  # sent: the next follower is often to be told the same
+    commit_notify_deadline: Micros | None = (
+        None  # when followers that lack the commit index are told of it
+    )
     # What may have consequences, so that they are looked for only then.
     # A durable index that counts has grown, or which voters count has changed.
     may_commit: bool = True
-    is_anybody_full: bool = False  # a follower has said that its disk is
-    makes_room: bool = False  # while disks were too full for others, it has taken such commands
-    is_changing: bool = True  # the configuration is joint, or a removed node has not left yet
+    is_any_disk_full: bool = False  # a follower has said that its disk is
+    is_freeing_space: bool = (
+        False  # while disks were too full for others, it has taken such commands
+    )
+    is_changing_membership: bool = (
+        True  # the configuration is joint, or a removed node has not left yet
+    )
     # Reads (§6.4): those that wait for a round to begin, and those whose round runs.
     waiting_reads: list[Reader] = attrs.field(factory=list[Reader])
     confirmation: Confirmation | None = None
@@ -120,16 +126,16 @@ class Leader:
     # latest of those that a quorum has acknowledged.
     leased_rounds: deque[tuple[int, Micros]] = attrs.field(factory=deque[tuple[int, Micros]])
     leased_until: Micros = 0
-    hand_over: HandOver | None = None
-    has_asked_another: bool = False  # to take over, in this term: no leases any more
-    withdraw_at: Micros | None = None  # unless there is room on a quorum's disks before
+    leadership_transfer: LeadershipTransfer | None = None
+    has_sent_timeout_now: bool = False  # to take over, in this term: no leases any more
+    disk_full_transfer_at: Micros | None = None  # unless there is room on a quorum's disks before
     joint_request: RequestId | None = None  # to be answered once the joint configuration is left
     name = RoleName.LEADER
 
 
 Role: TypeAlias = Follower | PreCandidate | Candidate | Leader
 
-LEGAL_MOVES: Final[Mapping[type[Role], frozenset[type[Role]]]] = {  # figure 3.3, plus §9.6
+LEGAL_TRANSITIONS: Final[Mapping[type[Role], frozenset[type[Role]]]] = {  # figure 3.3, plus §9.6
     Follower: frozenset({Follower, PreCandidate, Candidate}),  # to candidate: TimeoutNow (§3.10)
     PreCandidate: frozenset({Follower, PreCandidate, Candidate}),
     Candidate: frozenset({Follower, PreCandidate, Leader}),

@@ -17,8 +17,8 @@ from leto.raft.appending import replace_log
 from leto.raft.entries import SnapshotChunk, SnapshotMark
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
 from leto.raft.roles import Follower
-from leto.raft.snapshot_work import Receiving
-from leto.raft.snapshots import attest_installed, name_snapshot
+from leto.raft.snapshot_work import IncomingSnapshot
+from leto.raft.snapshots import acknowledge_installed, record_snapshot
 from leto.raft.state import State
 from leto.raft.traces.snapshots import SnapshotInstalled, SnapshotReceiveStarted, SnapshotSpoiled
 from leto.raft.types import NodeId
@@ -35,41 +35,41 @@ def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) 
     if mark.last_included.term > message.term:
         return  # no leader has an entry of a term to come
     role.deadline = state.now + state.election_timeout()
-    role.heard_at = state.now
-    if mark.last_included.index <= state.commit_index or state.log.holds(mark.last_included):
+    role.leader_seen_at = state.now
+    if mark.last_included.index <= state.commit_index or state.log.contains(mark.last_included):
         # Figure 5.3: a log that holds it needs no snapshot; what it covers is committed.
         state.commit_index = max(state.commit_index, mark.last_included.index)
         work.receiving = None
-        attest_installed(state, sender, message.transfer, mark)
+        acknowledge_installed(state, sender, message.transfer, mark)
         return
-    if state.node_id in state.configuration.dividing and not mark.configuration.member(
+    if state.node_id in state.configuration.splitting and not mark.configuration.member(
         state.node_id
     ):
         return  # the cluster has given this node up, and the snapshot may replace the dividing entry
-    if work.naming is not None or not state.has_disk_room:
+    if work.recording is not None or not state.has_disk_space:
         return  # one at a time, and while there is room; the leader asks again
     if work.receiving is None or work.receiving.snapshot != mark:
-        work.receiving = _begin(state, mark)
+        work.receiving = _start_receiving(state, mark)
         offset = work.receiving.next_offset
         state.trace(SnapshotReceiveStarted, sender, mark.last_included, offset)
     is_next = message.offset == work.receiving.next_offset
-    if is_next and _keep_chunk(state, message) and work.receiving.next_offset == mark.size_bytes:
+    if is_next and _store_chunk(state, message) and work.receiving.next_offset == mark.size_bytes:
         _install(state, sender, message.transfer)
         return
-    _ask_for_next(state, sender, message.transfer)
+    _request_next_chunk(state, sender, message.transfer)
 
 
-def _begin(state: State, mark: SnapshotMark) -> Receiving:
+def _start_receiving(state: State, mark: SnapshotMark) -> IncomingSnapshot:
     """Receive from the start, or go on where an earlier life was interrupted."""
-    part, state.snapshots.part = state.snapshots.part, None
+    part, state.snapshots.partial = state.snapshots.partial, None
     if part is None or part.last_included != mark.last_included:
-        return Receiving(mark)
+        return IncomingSnapshot(mark)
     if part.size_bytes >= mark.size_bytes:
-        return Receiving(mark)  # it is not of this snapshot
-    return Receiving(mark, part.size_bytes, part.checksum)
+        return IncomingSnapshot(mark)  # it is not of this snapshot
+    return IncomingSnapshot(mark, part.size_bytes, part.checksum)
 
 
-def _keep_chunk(state: State, message: InstallSnapshot) -> bool:
+def _store_chunk(state: State, message: InstallSnapshot) -> bool:
     receiving = state.snapshots.receiving
     assert receiving is not None, "a chunk belongs to a snapshot being received"
     end = message.offset + len(message.data)
@@ -78,7 +78,7 @@ def _keep_chunk(state: State, message: InstallSnapshot) -> bool:
     receiving.next_offset = end
     receiving.checksum = zlib.crc32(message.data, receiving.checksum)
     last_included = receiving.snapshot.last_included
-    state.lane.record_chunk(
+    state.write_queue.record_chunk(
         SnapshotChunk(last_included=last_included, offset=message.offset, data=message.data)
     )
     return True
@@ -91,7 +91,7 @@ def _install(state: State, sender: NodeId, transfer: int) -> None:
     if receiving.checksum != receiving.snapshot.checksum:  # invariant 1: begin again
         state.trace(SnapshotSpoiled, sender, receiving.snapshot.last_included)
         state.send_after(
-            state.lane.latest,
+            state.write_queue.latest_seq,
             sender,
             InstallSnapshotResponse(term=state.current_term, transfer=transfer, next_offset=0),
         )
@@ -100,13 +100,13 @@ def _install(state: State, sender: NodeId, transfer: int) -> None:
     replace_log(state, receiving.snapshot)
     # What a snapshot covers is committed; it is applied once the snapshot counts.
     state.commit_index = receiving.snapshot.last_included.index
-    name_snapshot(state, receiving.snapshot, received_from=sender, transfer=transfer)
+    record_snapshot(state, receiving.snapshot, received_from=sender, transfer=transfer)
 
 
-def _ask_for_next(state: State, leader: NodeId, transfer: int) -> None:
+def _request_next_chunk(state: State, leader: NodeId, transfer: int) -> None:
     receiving = state.snapshots.receiving
     next_offset = receiving.next_offset if receiving is not None else 0
     response = InstallSnapshotResponse(
         term=state.current_term, transfer=transfer, next_offset=next_offset
     )
-    state.send_after(state.lane.latest, leader, response)
+    state.send_after(state.write_queue.latest_seq, leader, response)

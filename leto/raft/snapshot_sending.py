@@ -11,7 +11,7 @@ from leto.raft.config import KIB
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SnapshotChunkRead
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
-from leto.raft.progress import Progress, Transfer
+from leto.raft.progress import Progress, SnapshotTransfer
 from leto.raft.roles import Leader
 from leto.raft.state import State
 from leto.raft.traces.snapshots import SnapshotSendAbandoned, SnapshotSendStarted, SnapshotSent
@@ -20,7 +20,7 @@ from leto.raft.types import NodeId
 HEARTBEATS_BEFORE_RESENDING = 5
 """How long a chunk may stay unanswered: the receiver syncs it to its disk first."""
 
-BYTES_A_HEARTBEAT = 64 * KIB
+BYTES_PER_HEARTBEAT = 64 * KIB
 """What a slow link carries meanwhile: a large chunk may stay unanswered for longer."""
 
 
@@ -28,20 +28,22 @@ def start_transfer(state: State, progress: Progress) -> None:
     """The entries that the follower needs are compacted: send it our snapshot (§5.1)."""
     assert state.snapshot is not None, "compacted entries are in a snapshot"
     progress.become_snapshot(
-        Transfer(state.new_id(), state.snapshot, offset=0, reading=False, asked_at=state.now)
+        SnapshotTransfer(
+            state.new_id(), state.snapshot, offset=0, is_reading=False, requested_at=state.now
+        )
     )
     state.trace(SnapshotSendStarted, progress.node_id, state.snapshot.last_included)
-    _want_chunk(state, progress)
-    _read_wanted(state)
+    _queue_chunk_read(state, progress)
+    _read_queued_chunks(state)
 
 
-def _want_chunk(state: State, progress: Progress) -> None:
+def _queue_chunk_read(state: State, progress: Progress) -> None:
     transfer = progress.transfer
     assert transfer is not None, "in snapshot mode there is a transfer"
-    transfer.is_waiting, transfer.asked_at = True, state.now
+    transfer.is_waiting, transfer.requested_at = True, state.now
 
 
-def _read_wanted(state: State) -> None:
+def _read_queued_chunks(state: State) -> None:
     """Read for the followers whose turn it is, the longest waiting first, as the window allows.
 
     The window is one for all followers: however many need a snapshot, heartbeats and
@@ -52,7 +54,7 @@ def _read_wanted(state: State) -> None:
     transfers = [p.transfer for p in leader.progress.values() if p.transfer is not None]
     in_flight = sum(_chunk_bytes(state, t) for t in transfers if not t.is_waiting)
     waiting = [t for t in transfers if t.is_waiting]
-    for transfer in sorted(waiting, key=lambda t: (t.was_lost, t.asked_at)):
+    for transfer in sorted(waiting, key=lambda t: (t.was_lost, t.requested_at)):
         size_bytes = _chunk_bytes(state, transfer)
         if in_flight and in_flight + size_bytes > state.config.snapshot_bytes_in_flight_max:
             return
@@ -60,13 +62,13 @@ def _read_wanted(state: State) -> None:
         _read_chunk(state, transfer)
 
 
-def _chunk_bytes(state: State, transfer: Transfer) -> int:
+def _chunk_bytes(state: State, transfer: SnapshotTransfer) -> int:
     remaining = transfer.snapshot.size_bytes - transfer.offset
     return min(remaining, state.config.snapshot_chunk_bytes)
 
 
-def _read_chunk(state: State, transfer: Transfer) -> None:
-    transfer.is_waiting, transfer.reading, transfer.asked_at = False, True, state.now
+def _read_chunk(state: State, transfer: SnapshotTransfer) -> None:
+    transfer.is_waiting, transfer.is_reading, transfer.requested_at = False, True, state.now
     state.snapshots.reading[transfer.id] = transfer.snapshot.last_included
     state.actions.append(
         ReadSnapshotChunk(
@@ -90,8 +92,8 @@ def on_snapshot_chunk_read(state: State, event: SnapshotChunkRead) -> None:
         return
     for progress in state.role.progress.values():
         transfer = progress.transfer
-        if transfer is not None and transfer.id == event.transfer and transfer.reading:
-            transfer.reading, transfer.asked_at = False, state.now
+        if transfer is not None and transfer.id == event.transfer and transfer.is_reading:
+            transfer.is_reading, transfer.requested_at = False, state.now
             message = InstallSnapshot(
                 term=state.current_term,
                 transfer=transfer.id,
@@ -118,27 +120,27 @@ def on_install_snapshot_response(
     transfer = progress.transfer
     if transfer is None or transfer.id != message.transfer:
         return
-    if transfer.reading or transfer.is_waiting:
+    if transfer.is_reading or transfer.is_waiting:
         return  # late, or twice
     if message.match_index >= transfer.snapshot.last_included.index:
         state.trace(SnapshotSent, sender, transfer.snapshot.last_included)
         progress.become_probe(message.match_index + 1)
     elif 0 <= message.next_offset <= transfer.snapshot.size_bytes:
         transfer.offset, transfer.was_lost = message.next_offset, False
-        _want_chunk(state, progress)
-    _read_wanted(state)
+        _queue_chunk_read(state, progress)
+    _read_queued_chunks(state)
 
 
 def resend_lost_chunks(state: State, leader: Leader) -> None:
     """Read and send again what was not answered in time."""
     for progress in leader.progress.values():
         transfer = progress.transfer
-        if transfer is None or transfer.reading:
+        if transfer is None or transfer.is_reading:
             continue
         heartbeats = (
-            HEARTBEATS_BEFORE_RESENDING + _chunk_bytes(state, transfer) // BYTES_A_HEARTBEAT
+            HEARTBEATS_BEFORE_RESENDING + _chunk_bytes(state, transfer) // BYTES_PER_HEARTBEAT
         )
-        if state.now - transfer.asked_at < heartbeats * state.config.heartbeat_interval_us:
+        if state.now - transfer.requested_at < heartbeats * state.config.heartbeat_interval_us:
             continue
         if state.snapshot is not None and transfer.snapshot != state.snapshot:
             last_included = transfer.snapshot.last_included
@@ -146,5 +148,5 @@ def resend_lost_chunks(state: State, leader: Leader) -> None:
             progress.become_probe(progress.match_index + 1)  # a newer one will do better
         elif not transfer.is_waiting:
             transfer.was_lost = True
-            _want_chunk(state, progress)
-    _read_wanted(state)
+            _queue_chunk_read(state, progress)
+    _read_queued_chunks(state)

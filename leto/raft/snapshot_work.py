@@ -12,7 +12,7 @@ from leto.raft.types import EntryId, NodeId, RequestId, Seq
 
 
 @attrs.define
-class Taking:
+class OwnSnapshot:
     """A snapshot of our own state machine that is being written."""
 
     last_included: EntryId
@@ -20,7 +20,7 @@ class Taking:
 
 
 @attrs.define
-class Receiving:
+class IncomingSnapshot:
     """A leader's snapshot of which the content up to `next_offset` has arrived."""
 
     snapshot: SnapshotMark
@@ -29,7 +29,7 @@ class Receiving:
 
 
 @attrs.define
-class Naming:
+class SnapshotRecordWrite:
     """The write that names a snapshot, and for a received one the leader to tell."""
 
     seq: Seq
@@ -39,20 +39,20 @@ class Naming:
 
 
 @attrs.define
-class SnapshotWork:
+class SnapshotState:
     """What a node is doing about snapshots. Written by those three only."""
 
     requested_by: list[RequestId] = attrs.field(factory=list[RequestId])
-    taking: Taking | None = None
-    receiving: Receiving | None = None
-    part: SnapshotPart | None = None  # of an earlier life, where a transfer may go on
-    naming: Naming | None = None
+    taking: OwnSnapshot | None = None
+    receiving: IncomingSnapshot | None = None
+    partial: SnapshotPart | None = None  # of an earlier life, where a transfer may go on
+    recording: SnapshotRecordWrite | None = None
     to_restore: SnapshotMark | None = None  # named; the state machine is behind it
     restoring: SnapshotMark | None = None  # a RestoreSnapshot is outstanding
     reading: dict[int, EntryId] = attrs.field(factory=dict[int, EntryId])  # by transfer
-    to_compact: bool = False
+    needs_compaction: bool = False
 
     @property
-    def is_behind(self) -> bool:
+    def needs_restore(self) -> bool:
         """Whether the state machine must be restored before anything is applied."""
         return self.to_restore is not None or self.restoring is not None

@@ -28,7 +28,7 @@ from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SnapshotRequested, SnapshotRestored, SnapshotTaken
 from leto.raft.messages import InstallSnapshotResponse
 from leto.raft.roles import Leader
-from leto.raft.snapshot_work import Naming, Taking
+from leto.raft.snapshot_work import OwnSnapshot, SnapshotRecordWrite
 from leto.raft.state import State
 from leto.raft.traces.log import LogCompacted
 from leto.raft.traces.snapshots import SnapshotNamed, SnapshotOrdered
@@ -40,7 +40,7 @@ from leto.raft.types import EntryId, NodeId
 def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
     """Take a snapshot now; if nothing happened since the last one, that one will do."""
     work, request_id = state.snapshots, event.request_id
-    if work.taking is not None or state.applying:
+    if work.taking is not None or state.applying_index:
         # With the one that is taken, or the next: the state machine is between two indexes.
         work.requested_by.append(request_id)
     elif _is_busy(state):
@@ -52,7 +52,7 @@ def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
         state.actions.append(Answer(request_id, Refused(Refusal.NOTHING_APPLIED, state.leader)))
     else:
         work.requested_by.append(request_id)
-        _take(state)
+        _take_snapshot(state)
 
 
 def take_if_due(state: State) -> None:
@@ -66,35 +66,35 @@ def take_if_due(state: State) -> None:
     bytes_due = state.applied_bytes >= max(state.config.snapshot_after_bytes, size_bytes)
     is_due = entries_due or bytes_due or bool(state.snapshots.requested_by)
     if is_due and not _is_busy(state):
-        _take(state)
+        _take_snapshot(state)
 
 
 def _is_busy(state: State) -> bool:
     work = state.snapshots
-    return work.taking is not None or work.naming is not None or work.is_behind
+    return work.taking is not None or work.recording is not None or work.needs_restore
 
 
-def _take(state: State) -> None:
-    assert not state.applying, "§5.1: between two indexes the state machine is as of none"
+def _take_snapshot(state: State) -> None:
+    assert not state.applying_index, "§5.1: between two indexes the state machine is as of none"
     last_included = state.log.id_at(state.last_applied)
     configuration = state.configurations.as_of(state.last_applied)
     if not configuration.members:
         # A newcomer may get the log from its beginning, which the founding configuration is
         # not in: until the one that admits it is applied, it does not know what to name.
-        _refuse_requests(state, Refusal.CONFIGURATION_UNKNOWN)
+        _reject_requests(state, Refusal.CONFIGURATION_UNKNOWN)
         return
-    if configuration.member(state.node_id) is None and state.configurations.have_admitted(
+    if configuration.member(state.node_id) is None and state.configurations.has_admitted(
         state.node_id, state.commit_index
     ):
         # This node was removed. A snapshot would make its log forget that it ever was a member, and it
         # would take the removal for an admission that was lost, and ask for another one.
-        _refuse_requests(state, Refusal.NOT_A_MEMBER)
+        _reject_requests(state, Refusal.NOT_A_MEMBER)
         return
-    if configuration.dividing:
+    if configuration.splitting:
         # Dividing members need the log's entries: see `leto.raft.division`.
-        _refuse_requests(state, Refusal.DIVISION_PENDING)
+        _reject_requests(state, Refusal.SPLIT_PENDING)
         return
-    state.snapshots.taking = Taking(last_included, configuration)
+    state.snapshots.taking = OwnSnapshot(last_included, configuration)
     state.applied_bytes = 0
     state.trace(SnapshotOrdered, last_included)
     state.actions.append(TakeSnapshot(last_included))
@@ -111,10 +111,10 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
     if taking is None or taking.last_included != event.last_included:
         raise EventOutOfOrder(f"snapshot {event.last_included} was not ordered: {taking}")
     work.taking = None
-    if work.naming is not None:
+    if work.recording is not None:
         return  # a leader's snapshot overtakes ours: it answers the requests, once it counts
     if state.log.before_log.index > taking.last_included.index:
-        _answer_requests(state)  # a leader's snapshot has overtaken ours, and counts already
+        _complete_requests(state)  # a leader's snapshot has overtaken ours, and counts already
         return
     mark = SnapshotMark(
         last_included=taking.last_included,
@@ -124,44 +124,46 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
         before_log=state.log.trailing_start(
             taking.last_included,
             # A full disk needs the room more than a slow follower needs the entries.
-            entries_max=state.config.trailing_entries if state.has_disk_room else 0,
+            entries_max=state.config.trailing_entries if state.has_disk_space else 0,
             bytes_max=state.config.trailing_bytes,
         ),
     )
-    name_snapshot(state, mark)
+    record_snapshot(state, mark)
 
 
-def name_snapshot(
+def record_snapshot(
     state: State, mark: SnapshotMark, received_from: NodeId | None = None, transfer: int = 0
 ) -> None:
     """Write the mark of a content that is durable, or will be before this write is."""
-    assert state.snapshots.naming is None, "one snapshot is named at a time"
-    assert state.log.holds(mark.last_included), "§5.1: the log goes on where the snapshot ends"
-    state.lane.record_snapshot(mark)
-    state.snapshots.naming = Naming(state.lane.latest, mark, received_from, transfer)
+    assert state.snapshots.recording is None, "one snapshot is named at a time"
+    assert state.log.contains(mark.last_included), "§5.1: the log goes on where the snapshot ends"
+    state.write_queue.record_snapshot(mark)
+    state.snapshots.recording = SnapshotRecordWrite(
+        state.write_queue.latest_seq, mark, received_from, transfer
+    )
 
 
-def on_naming_written(state: State) -> None:
+def on_snapshot_recorded(state: State) -> None:
     """The write that names a snapshot is durable, so the snapshot counts."""
     work = state.snapshots
-    naming = work.naming
-    if naming is None or state.lane.written < naming.seq:
+    naming = work.recording
+    if naming is None or state.write_queue.written_seq < naming.seq:
         return
-    work.naming = None
+    work.recording = None
     state.snapshot = naming.snapshot
     state.trace(SnapshotNamed, naming.snapshot.last_included)
     state.configurations.start_from(
         naming.snapshot.last_included.index, naming.snapshot.configuration
     )
     state.log.compact_to(naming.snapshot.before_log)
-    work.to_compact = True
+    work.needs_compaction = True
     if naming.received_from is not None:
         work.to_restore = naming.snapshot
-        attest_installed(state, naming.received_from, naming.transfer, naming.snapshot)
-    _answer_requests(state)
+        acknowledge_installed(state, naming.received_from, naming.transfer, naming.snapshot)
+    _complete_requests(state)
 
 
-def attest_installed(state: State, leader: NodeId, transfer: int, mark: SnapshotMark) -> None:
+def acknowledge_installed(state: State, leader: NodeId, transfer: int, mark: SnapshotMark) -> None:
     """Attest that the log is the leader's up to the snapshot, once it is durable."""
     response = InstallSnapshotResponse(
         term=state.current_term,
@@ -169,10 +171,10 @@ def attest_installed(state: State, leader: NodeId, transfer: int, mark: Snapshot
         next_offset=mark.size_bytes,
         match_index=mark.last_included.index,
     )
-    state.send_after(state.lane.latest, leader, response)
+    state.send_after(state.write_queue.latest_seq, leader, response)
 
 
-def _answer_requests(state: State) -> None:
+def _complete_requests(state: State) -> None:
     assert state.snapshot is not None, "one counts"
     done = SnapshotDone(state.snapshot.last_included)
     work = state.snapshots
@@ -181,40 +183,40 @@ def _answer_requests(state: State) -> None:
         state.actions.append(Answer(request_id, done))
 
 
-def _refuse_requests(state: State, refusal: Refusal) -> None:
+def _reject_requests(state: State, refusal: Refusal) -> None:
     work = state.snapshots
     requests, work.requested_by = work.requested_by, []
     for request_id in requests:
         state.actions.append(Answer(request_id, Refused(refusal, state.leader)))
 
 
-def compact_when_unread(state: State) -> None:
+def compact_when_unused(state: State) -> None:
     """Let go of what the latest snapshot replaces, as soon as nothing reads it.
 
-    Asked when there is something `to_compact`.
+    Asked when there is something `needs_compaction`.
     """
     work = state.snapshots
     assert state.snapshot is not None, "what is compacted is in a snapshot"
-    if work.taking is not None or work.naming is not None:
+    if work.taking is not None or work.recording is not None:
         return  # what is being written beside the log has no name yet that would spare it
     latest = state.snapshot.last_included
-    if any(read != latest for read in _being_read(state)):
+    if any(read != latest for read in _snapshots_in_use(state)):
         return  # invariant 3
     before_log = state.snapshot.before_log
     if any(read.first.index <= before_log.index for read in state.entry_reads.values()):
         return  # invariant 3
-    work.to_compact = False
+    work.needs_compaction = False
     state.trace(LogCompacted, before_log)
     state.actions.append(Compact(before_log, latest))
 
 
-def _being_read(state: State) -> list[EntryId]:
+def _snapshots_in_use(state: State) -> list[EntryId]:
     work = state.snapshots
     restoring = [mark.last_included for mark in (work.restoring, work.to_restore) if mark]
-    return [*work.reading.values(), *restoring, *_being_sent(state)]
+    return [*work.reading.values(), *restoring, *_snapshots_being_sent(state)]
 
 
-def _being_sent(state: State) -> list[EntryId]:
+def _snapshots_being_sent(state: State) -> list[EntryId]:
     if not isinstance(state.role, Leader):
         return []
     transfers = (progress.transfer for progress in state.role.progress.values())
@@ -227,7 +229,7 @@ def _being_sent(state: State) -> list[EntryId]:
 def restore_when_idle(state: State) -> None:
     """Order the state machine to become what the named snapshot holds."""
     work = state.snapshots
-    if work.to_restore is None or state.applying or work.restoring is not None:
+    if work.to_restore is None or state.applying_index or work.restoring is not None:
         return
     work.restoring, work.to_restore = work.to_restore, None
     state.actions.append(RestoreSnapshot(work.restoring))

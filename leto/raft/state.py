@@ -20,14 +20,16 @@ from leto.raft.log import Log
 from leto.raft.messages import Message
 from leto.raft.read_queue import FollowerReads, ReadableAt
 from leto.raft.roles import Follower, Leader, Role
-from leto.raft.snapshot_work import SnapshotWork
+from leto.raft.snapshot_work import SnapshotState
 from leto.raft.traces import Record
-from leto.raft.types import Dice, EntryId, Index, Micros, NodeId, RequestId, Term
-from leto.raft.write_lane import WriteLane
+from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Rng, Term
+from leto.raft.write_lane import WriteQueue
 
 Fields = ParamSpec("Fields")
-HURRIED_TIMEOUT_MIN_US: Final = 50_000  # some times as long as an election takes on busy nodes
-HURRIED_TIMEOUT_MAX_US: Final = 150_000
+FAST_FAILOVER_TIMEOUT_MIN_US: Final = (
+    50_000  # some times as long as an election takes on busy nodes
+)
+FAST_FAILOVER_TIMEOUT_MAX_US: Final = 150_000
 
 
 @attrs.define(kw_only=True)
@@ -37,32 +39,32 @@ class State:
     config: Config
     node_id: NodeId
     incarnation: int
-    dice: Dice
+    rng: Rng
     now: Micros
     # Persisted (§3.8), through the lane.
     hard_state: HardState
     log: Log
     configurations: ConfigurationHistory
     snapshot: SnapshotMark | None  # named and durable
-    lane: WriteLane
+    write_queue: WriteQueue
     # Volatile.
     role: Role
     commit_index: Index
     last_applied: Index
-    applying: Index = 0  # the last index of the outstanding Apply, or 0
+    applying_index: Index = 0  # the last index of the outstanding Apply, or 0
     applied_bytes: int = 0  # since the last snapshot
     proposals: deque[tuple[EntryId, RequestId]] = attrs.field(
         factory=deque[tuple[EntryId, RequestId]]
     )  # in the log, to be answered when applied; of this node's own leadership
-    snapshots: SnapshotWork = attrs.field(factory=SnapshotWork)
+    snapshots: SnapshotState = attrs.field(factory=SnapshotState)
     # The reads that were ordered and are not answered yet, by `ReadEntries.read`.
     entry_reads: dict[int, ReadEntries] = attrs.field(factory=dict[int, ReadEntries])
     follower_reads: FollowerReads = attrs.field(factory=FollowerReads)
-    readable: deque[ReadableAt] = attrs.field(factory=deque[ReadableAt])
+    reads_awaiting_apply: deque[ReadableAt] = attrs.field(factory=deque[ReadableAt])
     ids_issued: int = 0
-    hurried_until: Micros = 0  # until then campaigns are repeated soon: the leader is dead
+    fast_failover_until: Micros = 0  # until then campaigns are repeated soon: the leader is dead
     promised_until: Micros = 0  # until then no vote is granted (§6.4.1)
-    no_disk_room_since: Micros | None = None  # None while there is room
+    disk_full_since: Micros | None = None  # None while there is room
     has_disk_reserve: bool = False  # matters while there is none: for commands that make room
     failed: bool = False  # its disk; it is silent for good
     is_traced: bool = False  # the host listens to what is done, and why
@@ -86,7 +88,7 @@ class State:
         return self.role.leader if type(self.role) is Follower else None
 
     @property
-    def has_to_apply(self) -> bool:
+    def has_unapplied_entries(self) -> bool:
         """Whether this node knows of committed entries that it has not applied.
 
         As a leader it would take no commands before it has.
@@ -94,19 +96,19 @@ class State:
         return self.last_applied < self.commit_index
 
     @property
-    def has_disk_room(self) -> bool:
+    def has_disk_space(self) -> bool:
         """Whether the disk takes further commands."""
-        return self.no_disk_room_since is None
+        return self.disk_full_since is None
 
     @property
     def disk_has_hung(self) -> bool:
         """Whether a write has been outstanding for longer than an election timeout."""
-        return self.lane.has_hung(self.now, self.config.election_timeout_min_us)
+        return self.write_queue.has_hung(self.now, self.config.election_timeout_min_us)
 
     @property
     def was_admitted(self) -> bool:
         """Whether a configuration that is committed for certain holds, or held, this node."""
-        return self.hard_state.was_admitted or self.configurations.have_admitted(
+        return self.hard_state.was_admitted or self.configurations.has_admitted(
             self.node_id, self.commit_index
         )
 
@@ -116,17 +118,17 @@ class State:
         low = config.election_timeout_min_us
         spread = config.election_timeout_max_us - low
         steps_below = self.configurations.effective.priorities_above(self.node_id)
-        return low + int(self.dice.random() * spread) + steps_below * spread // 2
+        return low + int(self.rng.random() * spread) + steps_below * spread // 2
 
     def campaign_timeout(self) -> Micros:
         """How long a campaign waits for grants or votes; not long while the leader is known dead.
 
         Two survivors that campaign at once split the votes (§3.4): chance spreads them again.
         """
-        if self.now >= self.hurried_until:
+        if self.now >= self.fast_failover_until:
             return self.election_timeout()
-        spread = HURRIED_TIMEOUT_MAX_US - HURRIED_TIMEOUT_MIN_US
-        return HURRIED_TIMEOUT_MIN_US + int(self.dice.random() * spread)
+        spread = FAST_FAILOVER_TIMEOUT_MAX_US - FAST_FAILOVER_TIMEOUT_MIN_US
+        return FAST_FAILOVER_TIMEOUT_MIN_US + int(self.rng.random() * spread)
 
     def new_id(self) -> int:
         """A number that this node never issued before, in this life or an earlier one."""
@@ -142,14 +144,14 @@ class State:
 
     def send(self, to: NodeId, message: Message) -> None:
         """Send what attests no more than the current term, once that is durable."""
-        if self.lane.hard_state_seq <= self.lane.written:
+        if self.write_queue.hard_state_seq <= self.write_queue.written_seq:
             self.actions.append(Send(to, message))
         else:
-            self.lane.hold(Send(to, message), self.lane.hard_state_seq)
+            self.write_queue.delay_message(Send(to, message), self.write_queue.hard_state_seq)
 
     def send_after(self, seq: int, to: NodeId, message: Message) -> None:
         """Send what attests what the write `seq` makes durable."""
-        if seq <= self.lane.written:
+        if seq <= self.write_queue.written_seq:
             self.actions.append(Send(to, message))
         else:
-            self.lane.hold(Send(to, message), seq)
+            self.write_queue.delay_message(Send(to, message), seq)

@@ -14,9 +14,9 @@ from leto.raft.actions import Refusal, RoleName
 from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import HardState, SnapshotMark
 from leto.raft.progress import Mode
-from leto.raft.reads import unanswered
+from leto.raft.reads import pending_read_ids
 from leto.raft.recovery import without_quorum_since
-from leto.raft.replication import growth_refusal
+from leto.raft.replication import check_disk_space
 from leto.raft.roles import Follower, Leader
 from leto.raft.state import State
 from leto.raft.types import EntryId, Index, Micros, NodeId, Term
@@ -74,7 +74,7 @@ class FollowerStatus:
 
 
 @attrs.frozen
-class SnapshotArriving:
+class SnapshotProgress:
     """A leader's snapshot, of which the first bytes are here."""
 
     last_included: EntryId
@@ -99,7 +99,7 @@ class Status:
         return self._state.role.name
 
     @property
-    def standing(self) -> tuple[RoleName, Term, Index, Index]:
+    def summary(self) -> tuple[RoleName, Term, Index, Index]:
         """Role, term, commit index and applied index, for programs that look after every event."""
         state = self._state
         return (
@@ -135,10 +135,10 @@ class Status:
         return without_quorum_since(self._state) is not None
 
     @property
-    def heard_at(self) -> Micros | None:
+    def leader_seen_at(self) -> Micros | None:
         """When a follower last heard its leader, by the follower's clock; None without a live leader."""
         role = self._state.role
-        return role.heard_at if isinstance(role, Follower) else None
+        return role.leader_seen_at if isinstance(role, Follower) else None
 
     @property
     def is_ready(self) -> bool:
@@ -186,12 +186,12 @@ class Status:
     @property
     def durable_index(self) -> Index:
         """The last index that is on the node's disk."""
-        return self._state.lane.durable_index
+        return self._state.write_queue.durable_index
 
     @property
     def writes_outstanding(self) -> int:
         """How many writes are not durable yet."""
-        return self._state.lane.issued - self._state.lane.written
+        return self._state.write_queue.issued_seq - self._state.write_queue.written_seq
 
     @property
     def snapshot(self) -> SnapshotMark | None:
@@ -269,27 +269,27 @@ class Status:
     @property
     def reads_outstanding(self) -> int:
         """How many reads of its own clients are not answered yet."""
-        return len(unanswered(self._state))
+        return len(pending_read_ids(self._state))
 
     @property
     def transfer_target(self) -> NodeId | None:
         """The node to which this leader hands leadership over at the moment."""
         role = self._state.role
-        hand_over = role.hand_over if isinstance(role, Leader) else None
+        hand_over = role.leadership_transfer if isinstance(role, Leader) else None
         return None if hand_over is None else hand_over.to
 
     @property
-    def is_withdrawing(self) -> bool:
+    def is_transferring_for_full_disk(self) -> bool:
         """Whether the leader hands over by itself, because full disks prevent commits."""
         role = self._state.role
-        hand_over = role.hand_over if isinstance(role, Leader) else None
+        hand_over = role.leadership_transfer if isinstance(role, Leader) else None
         return hand_over is not None and hand_over.request_id is None
 
     @property
     def leased_until(self) -> Micros | None:
         """Until when the leader may answer reads alone, by its own clock and its last calculation (§6.4.1)."""
         state, role = self._state, self._state.role
-        if not isinstance(role, Leader) or role.has_asked_another:
+        if not isinstance(role, Leader) or role.has_sent_timeout_now:
             return None
         return role.leased_until if state.now < role.leased_until else None
 
@@ -299,24 +299,24 @@ class Status:
         return self._state.promised_until
 
     @property
-    def snapshot_arriving(self) -> SnapshotArriving | None:
+    def snapshot_arriving(self) -> SnapshotProgress | None:
         """How far a leader's snapshot has arrived."""
         receiving = self._state.snapshots.receiving
         if receiving is None:
             return None
         mark = receiving.snapshot
-        return SnapshotArriving(mark.last_included, receiving.next_offset, mark.size_bytes)
+        return SnapshotProgress(mark.last_included, receiving.next_offset, mark.size_bytes)
 
     @property
-    def has_disk_room(self) -> bool:
+    def has_disk_space(self) -> bool:
         """Whether its disk takes more commands."""
-        return self._state.has_disk_room
+        return self._state.has_disk_space
 
     @property
     def growth_refusal(self) -> Refusal | None:
         """Why the leader takes only commands that make room; None if it takes all."""
         role = self._state.role
-        return growth_refusal(self._state, role) if isinstance(role, Leader) else None
+        return check_disk_space(self._state, role) if isinstance(role, Leader) else None
 
     @property
     def disk_has_hung(self) -> bool:
@@ -327,3 +327,20 @@ class Status:
     def has_failed(self) -> bool:
         """Whether the disk has failed, so that the node is silent for good."""
         return self._state.failed
+
+    # Names from earlier releases.
+    @property
+    def has_disk_room(self) -> bool:
+        return self.has_disk_space
+
+    @property
+    def heard_at(self) -> Micros | None:
+        return self.leader_seen_at
+
+    @property
+    def is_withdrawing(self) -> bool:
+        return self.is_transferring_for_full_disk
+
+    @property
+    def standing(self) -> tuple[RoleName, Term, Index, Index]:
+        return self.summary

@@ -17,12 +17,12 @@ Invariants:
 """
 
 from leto.raft.actions import Answer, Outcome, Refusal, Refused, Transferred, Unknown
-from leto.raft.election import ask_who_has_room, start_election
+from leto.raft.election import start_disk_space_pre_vote, start_election
 from leto.raft.events import TransferRequested
 from leto.raft.messages import TimeoutNow
 from leto.raft.progress import Mode, Progress
-from leto.raft.replication import lacks_room_on_a_quorum
-from leto.raft.roles import Follower, HandOver, Leader
+from leto.raft.replication import quorum_lacks_space
+from leto.raft.roles import Follower, Leader, LeadershipTransfer
 from leto.raft.state import State
 from leto.raft.traces.cluster import TransferAsked, TransferGivenUp, TransferStarted
 from leto.raft.traces.reads import LeaseVoided
@@ -33,18 +33,18 @@ def on_transfer_requested(state: State, event: TransferRequested) -> None:
     """Begin to hand over, or say why not."""
     leader = state.role
     if not isinstance(leader, Leader):
-        _answer(state, event.request_id, Refused(Refusal.NOT_LEADER, state.leader))
-    elif leader.hand_over is not None:
-        _answer(state, event.request_id, Refused(Refusal.TRANSFER_PENDING, state.leader))
+        _complete_request(state, event.request_id, Refused(Refusal.NOT_LEADER, state.leader))
+    elif leader.leadership_transfer is not None:
+        _complete_request(state, event.request_id, Refused(Refusal.TRANSFER_PENDING, state.leader))
     else:
         target = event.to if event.to is not None else _best_target(state, leader)
         if target is None or not _can_lead(state, leader, target):
-            _answer(state, event.request_id, Refused(Refusal.CANNOT_LEAD, state.leader))
+            _complete_request(state, event.request_id, Refused(Refusal.CANNOT_LEAD, state.leader))
         else:
-            _begin(state, leader, event.request_id, target)
+            _start_transfer(state, leader, event.request_id, target)
 
 
-def withdraw_if_full(state: State, leader: Leader) -> None:
+def transfer_if_disk_full(state: State, leader: Leader) -> None:
     """Hand over without a request, once full disks have blocked commits for an election timeout.
 
     To a follower that has said of late that it has room; and only if that may help: if those whose
@@ -52,65 +52,65 @@ def withdraw_if_full(state: State, leader: Leader) -> None:
     hear others than this node does. After an attempt that came to nothing this one leads on as
     long again, for an operator may want to change things, and asks another one then.
     """
-    if state.has_disk_room and not lacks_room_on_a_quorum(state, leader):
-        leader.withdraw_at = None
+    if state.has_disk_space and not quorum_lacks_space(state, leader):
+        leader.disk_full_transfer_at = None
         return
-    if leader.withdraw_at is None:
-        since = state.now if state.no_disk_room_since is None else state.no_disk_room_since
-        leader.withdraw_at = since + state.config.election_timeout_max_us
-    if state.now < leader.withdraw_at or leader.hand_over is not None:
+    if leader.disk_full_transfer_at is None:
+        since = state.now if state.disk_full_since is None else state.disk_full_since
+        leader.disk_full_transfer_at = since + state.config.election_timeout_max_us
+    if state.now < leader.disk_full_transfer_at or leader.leadership_transfer is not None:
         return
 
     def may_have_room(node_id: NodeId) -> bool:
         is_own = node_id == state.node_id
-        return state.has_disk_room if is_own else not leader.progress[node_id].is_full
+        return state.has_disk_space if is_own else not leader.progress[node_id].is_disk_full
 
     target = _best_target(state, leader)
-    if target is None or not _has_room(state, leader, leader.progress[target]):
+    if target is None or not _follower_has_space(state, leader, leader.progress[target]):
         return
     if state.configuration.has_quorum(may_have_room):
-        _begin(state, leader, None, target)
+        _start_transfer(state, leader, None, target)
 
 
-def hand_over_when_ready(state: State, leader: Leader) -> None:
+def send_timeout_now_when_ready(state: State, leader: Leader) -> None:
     """Ask the target to campaign once it holds everything (§3.10)."""
-    hand_over = leader.hand_over
-    if hand_over is None or hand_over.has_asked:
+    hand_over = leader.leadership_transfer
+    if hand_over is None or hand_over.has_sent_timeout_now:
         return
     progress = leader.progress.get(hand_over.to)
     if progress is not None and progress.match_index == state.log.last.index:
-        hand_over.has_asked = leader.has_asked_another = True
+        hand_over.has_sent_timeout_now = leader.has_sent_timeout_now = True
         state.trace(TransferAsked, hand_over.to)
         if state.configuration.lease_us:
             state.trace(LeaseVoided)
         # An operator knows what a transfer is for; unasked, its target looks whether it helps.
         needs_room = hand_over.request_id is None
-        state.send(hand_over.to, TimeoutNow(term=state.current_term, needs_room=needs_room))
+        state.send(hand_over.to, TimeoutNow(term=state.current_term, needs_space=needs_room))
 
 
-def give_up_overdue(state: State, leader: Leader) -> None:
+def abort_if_timed_out(state: State, leader: Leader) -> None:
     """The target did not take over in time: lead on (§3.10)."""
-    hand_over = leader.hand_over
-    if hand_over is not None and state.now >= hand_over.give_up_at:
-        leader.hand_over = None
-        leader.withdraw_at = state.now + state.config.election_timeout_max_us
-        leader.progress[hand_over.to].vain_transfers += 1
+    hand_over = leader.leadership_transfer
+    if hand_over is not None and state.now >= hand_over.deadline:
+        leader.leadership_transfer = None
+        leader.disk_full_transfer_at = state.now + state.config.election_timeout_max_us
+        leader.progress[hand_over.to].failed_transfer_count += 1
         state.trace(TransferGivenUp, hand_over.to)
         refused = Refused(Refusal.TIMED_OUT, state.leader)
         # The target may campaign yet: the message may be late.
-        outcome = Unknown(state.leader) if hand_over.has_asked else refused
-        _answer(state, hand_over.request_id, outcome)
+        outcome = Unknown(state.leader) if hand_over.has_sent_timeout_now else refused
+        _complete_request(state, hand_over.request_id, outcome)
 
 
-def conclude(state: State, leader: Leader) -> None:
+def on_leadership_ended(state: State, leader: Leader) -> None:
     """This node leads no more, for whatever reason."""
-    hand_over = leader.hand_over
+    hand_over = leader.leadership_transfer
     if hand_over is None:
         return
-    if hand_over.has_asked:
-        _answer(state, hand_over.request_id, Transferred(hand_over.to))
+    if hand_over.has_sent_timeout_now:
+        _complete_request(state, hand_over.request_id, Transferred(hand_over.to))
     else:
-        _answer(state, hand_over.request_id, Refused(Refusal.NOT_LEADER, state.leader))
+        _complete_request(state, hand_over.request_id, Refused(Refusal.NOT_LEADER, state.leader))
 
 
 def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
@@ -122,28 +122,30 @@ def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
         or not state.configuration.is_voter(state.node_id)
     ):
         return
-    if message.needs_room:
-        if state.has_disk_room:
-            ask_who_has_room(state, role)
-    elif state.has_to_apply:
-        role.takes_over_until = state.now + state.config.election_timeout_min_us
+    if message.needs_space:
+        if state.has_disk_space:
+            start_disk_space_pre_vote(state, role)
+    elif state.has_unapplied_entries:
+        role.takeover_deadline = state.now + state.config.election_timeout_min_us
     else:
         start_election(state, is_transfer=True)
 
 
 def on_log_applied(state: State, role: Follower) -> None:
     """Nothing is left to apply: take over now, if the leader still waits for that."""
-    if state.now < role.takes_over_until:
+    if state.now < role.takeover_deadline:
         start_election(state, is_transfer=True)
 
 
-def _begin(state: State, leader: Leader, request_id: RequestId | None, target: NodeId) -> None:
+def _start_transfer(
+    state: State, leader: Leader, request_id: RequestId | None, target: NodeId
+) -> None:
     give_up_at = state.now + state.config.election_timeout_max_us
-    leader.hand_over = HandOver(request_id, target, give_up_at)
+    leader.leadership_transfer = LeadershipTransfer(request_id, target, give_up_at)
     state.trace(TransferStarted, target)
 
 
-def _answer(state: State, request_id: RequestId | None, outcome: Outcome) -> None:
+def _complete_request(state: State, request_id: RequestId | None, outcome: Outcome) -> None:
     if request_id is not None:
         state.actions.append(Answer(request_id, outcome))
 
@@ -158,18 +160,18 @@ def _best_target(state: State, leader: Leader) -> NodeId | None:
     def merit(progress: Progress) -> tuple[bool, int, int, int, int]:
         member = state.configuration.member(progress.node_id)
         priority = member.priority if member is not None else 0
-        has_room = _has_room(state, leader, progress)
-        vain = progress.vain_transfers
+        has_room = _follower_has_space(state, leader, progress)
+        vain = progress.failed_transfer_count
         return has_room, -vain, priority, progress.match_index, -progress.node_id
 
     candidates = [p for p in leader.progress.values() if _can_lead(state, leader, p.node_id)]
     return max(candidates, key=merit).node_id if candidates else None
 
 
-def _has_room(state: State, leader: Leader, progress: Progress) -> bool:
+def _follower_has_space(state: State, leader: Leader, progress: Progress) -> bool:
     """Whether it has said so lately: in this term, and as lately as a quorum has to be heard."""
     is_heard = state.now - progress.last_ack_at < state.config.election_timeout_min_us
-    return is_heard and progress.match_index >= leader.noop_index and not progress.is_full
+    return is_heard and progress.match_index >= leader.noop_index and not progress.is_disk_full
 
 
 def _can_lead(state: State, leader: Leader, node_id: NodeId) -> bool:
@@ -181,5 +183,5 @@ def _can_lead(state: State, leader: Leader, node_id: NodeId) -> bool:
         and member.priority > 0
         and progress is not None
         and progress.mode is not Mode.SNAPSHOT
-        and not progress.lags
+        and not progress.is_lagging
     )

@@ -60,7 +60,7 @@ class EntryId:
 BEFORE_LOG: Final = EntryId(term=0, index=0)
 
 
-class Dice(Protocol):
+class Rng(Protocol):
     """The seeded generator that a caller passes in; `random.Random` is one."""
 
     def random(self) -> float:
@@ -70,3 +70,7 @@ class Dice(Protocol):
     def getrandbits(self, k: int, /) -> int:
         """`k` random bits."""
         ...
+
+
+# Names from earlier releases.
+Dice = Rng

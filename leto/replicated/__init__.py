@@ -13,17 +13,18 @@ from leto.replicated.calls import (
     Call,
     CommandTable,
     UnknownCommand,
-    answer_of,
+    comparable_outcome,
+    decode_response,
     encode_call,
-    outcome_of,
 )
 from leto.replicated.changes import ReadOnly
 from leto.replicated.codec import NotPlain
 from leto.replicated.commands import Command, command
 from leto.replicated.machine import Machine
-from leto.replicated.plain import PlainMachine
+from leto.replicated.plain import BytesAdapter
 
 __all__ = [
+    "BytesAdapter",
     "Call",
     "Command",
     "CommandTable",
@@ -34,6 +35,14 @@ __all__ = [
     "UnknownCommand",
     "answer_of",
     "command",
+    "comparable_outcome",
+    "decode_response",
     "encode_call",
     "outcome_of",
 ]
+
+
+# Names from earlier releases.
+PlainMachine = BytesAdapter
+answer_of = decode_response
+outcome_of = comparable_outcome

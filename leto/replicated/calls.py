@@ -15,13 +15,13 @@ import attrs
 from leto.replicated import outside
 from leto.replicated.codec import Codec, NotPlain, Type
 from leto.replicated.commands import Command, Signature
-from leto.replicated.converters import EARLIER, NEWEST
+from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
 from leto.replicated.encoding import from_bytes, to_bytes
-from leto.replicated.machine import Machine, common_of, machines_in, variables_in
-from leto.replicated.outside import Variable, outside_of
-from leto.replicated.raised import raised_in, written
-from leto.replicated.values import bound, codec_of, unknown_name
-from leto.stack import with_whole_stack
+from leto.replicated.machine import Machine, context_of, machine_type_variables, walk_machines
+from leto.replicated.outside import Variable, find_external_variables
+from leto.replicated.raised import decode_exception, encode_exception
+from leto.replicated.values import codec_of, describe_unknown_type, substitute_type_variables
+from leto.stack import call_with_full_stack
 
 
 class UnknownCommand(Exception):
@@ -41,29 +41,36 @@ class Call:
 class Codecs:
     """How the arguments and the result of a command are written."""
 
-    by_place: tuple[Codec, ...]
+    positional: tuple[Codec, ...]
     by_name: Mapping[str, Codec]
     result: Codec
 
     @classmethod
-    def of(cls, signature: Signature, variables: Mapping[Any, Type], level: int) -> "Codecs":
+    def from_signature(
+        cls, signature: Signature, variables: Mapping[Any, Type], level: int
+    ) -> "Codecs":
         """Those of a level.
 
         Raises:
             NotPlain: some cannot be written.
         """
         return cls(
-            tuple([codec_of(bound(kind, variables), level) for kind in signature.by_place]),
+            tuple(
+                [
+                    codec_of(substitute_type_variables(kind, variables), level)
+                    for kind in signature.positional
+                ]
+            ),
             {
-                name: codec_of(bound(kind, variables), level)
+                name: codec_of(substitute_type_variables(kind, variables), level)
                 for name, kind in signature.by_name.items()
             },
-            codec_of(bound(signature.result, variables), level),
+            codec_of(substitute_type_variables(signature.result, variables), level),
         )
 
 
 @attrs.frozen(kw_only=True)
-class Entry:
+class CommandEntry:
     """A command of one machine."""
 
     owner: Machine
@@ -71,10 +78,10 @@ class Entry:
     check: Callable[[tuple[object, ...], Mapping[str, object]], None]
     since: int
     codecs: Mapping[int, Codecs]  # by level
-    outside: list[Variable]  # what it could change, and must not
+    external_variables: list[Variable]  # what it could change, and must not
 
     @classmethod
-    def of(cls, owner: Machine, command: Command[Any, Any, Any]) -> "Entry":
+    def from_command(cls, owner: Machine, command: Command[Any, Any, Any]) -> "CommandEntry":
         """Find out how its arguments and its result are written.
 
         Raises:
@@ -82,21 +89,22 @@ class Entry:
         """
         name = command.function.__qualname__
         try:
-            signature, variables = command.signature, variables_in(owner)
+            signature, variables = command.signature, machine_type_variables(owner)
             return cls(
                 owner=owner,
                 function=command.function,
                 check=signature.check,
                 since=command.since,
                 codecs={
-                    level: Codecs.of(signature, variables, level) for level in (EARLIER, NEWEST)
+                    level: Codecs.from_signature(signature, variables, level)
+                    for level in (LEGACY_LEVEL, CURRENT_LEVEL)
                 },
-                outside=outside_of(
+                external_variables=find_external_variables(
                     command, cast("Any", type(owner)), frozenset(owner.__dict__["_fields"])
                 ),
             )
         except NameError as error:
-            raise NotPlain(f"{name}: {unknown_name(error)}") from error
+            raise NotPlain(f"{name}: {describe_unknown_type(error)}") from error
         except NotPlain as error:
             raise NotPlain(f"{name}: {error}") from error
 
@@ -105,14 +113,14 @@ class CommandTable:
     """The commands of a machine, and of the machines in it, by name."""
 
     def __init__(self, machine: Machine) -> None:
-        self._common = common_of(machine)
-        self._kind = type(machine).__name__
-        self._entries: dict[str, Entry] = {}
-        for path, owner in machines_in(machine):
+        self._context = context_of(machine)
+        self._class_name = type(machine).__name__
+        self._entries: dict[str, CommandEntry] = {}
+        for path, owner in walk_machines(machine):
             for name in dir(type(owner)):
                 command = getattr(type(owner), name)
                 if isinstance(command, Command):
-                    self._entries[path + name] = Entry.of(owner, command)
+                    self._entries[path + name] = CommandEntry.from_command(owner, command)
 
     @property
     def version(self) -> int:
@@ -128,10 +136,13 @@ class CommandTable:
     def parameters(self, name: str) -> Mapping[str, Type]:
         """What a command takes: the type of each parameter, by its name."""
         return {
-            key: codec.kind for key, codec in self._entries[name].codecs[NEWEST].by_name.items()
+            key: codec.kind
+            for key, codec in self._entries[name].codecs[CURRENT_LEVEL].by_name.items()
         }
 
-    def call(self, name: str, arguments: tuple[object, ...], by_name: Mapping[str, object]) -> Call:
+    def build_call(
+        self, name: str, arguments: tuple[object, ...], by_name: Mapping[str, object]
+    ) -> Call:
         """Write a call down.
 
         Raises:
@@ -139,11 +150,11 @@ class CommandTable:
         """
         entry = self._entries[name]
         entry.check(arguments, by_name)
-        codecs = entry.codecs[self._common.level]
+        codecs = entry.codecs[self._context.level]
         try:
             placed = [
                 codec.encode(value)
-                for codec, value in zip(codecs.by_place, arguments, strict=False)
+                for codec, value in zip(codecs.positional, arguments, strict=False)
             ]
             rest = {key: codecs.by_name[key].encode(value) for key, value in by_name.items()}
         except NotPlain as error:
@@ -157,53 +168,59 @@ class CommandTable:
             UnknownCommand: nothing has been done.
             Exception: the same, of the kind that is not an answer to this caller.
         """
-        changes = self._common.changes
+        changes = self._context.undo_log
         changes.begin()
         try:
             try:
-                answer = self._do(body)
+                answer = self._execute(body)
             except RecursionError:
-                changes.take_back()
+                changes.roll_back()
                 changes.begin()
-                answer = with_whole_stack(lambda: self._do(body))
+                answer = call_with_full_stack(lambda: self._execute(body))
         except (UnknownCommand, raises):
-            changes.take_back()
+            changes.roll_back()
             raise
         except Exception as error:  # noqa: BLE001 - the caller's answer
-            changes.take_back()
-            return written(error, self._common.level)
-        changes.keep()
+            changes.roll_back()
+            return encode_exception(error, self._context.level)
+        changes.commit()
         return answer
 
-    def result(self, name: str, answer: bytes) -> Any:  # noqa: ANN401 - of the command's type
+    def decode_result(self, name: str, answer: bytes) -> Any:  # noqa: ANN401 - of the command's type
         """What the caller gets.
 
         Raises:
             Exception: what the command raised.
         """
-        return self._entries[name].codecs[NEWEST].result.decode(answer_of(answer))
+        return self._entries[name].codecs[CURRENT_LEVEL].result.decode(decode_response(answer))
 
-    def _do(self, body: bytes) -> bytes:
+    def _execute(self, body: bytes) -> bytes:
         name, placed, *rest = from_bytes(body)
         entry = self._entries.get(name)
         if entry is None:
             raise UnknownCommand(
-                f"the log has the command {name!r}, which {self._kind} does not know: start the"
+                f"the log has the command {name!r}, which {self._class_name} does not know: start the"
                 " version of the program that does. Marked @command(since=...), it would have"
                 " waited until every node knows it"
             )
-        codecs = entry.codecs[self._common.level]
-        arguments = [codec.decode(one) for codec, one in zip(codecs.by_place, placed, strict=False)]
+        codecs = entry.codecs[self._context.level]
+        arguments = [
+            codec.decode(one) for codec, one in zip(codecs.positional, placed, strict=False)
+        ]
         by_name = (
             {key: codecs.by_name[key].decode(one) for key, one in rest[0].items()} if rest else {}
         )
         # Earlier releases do not look: this one does the same until all nodes have it.
-        kept = outside.keep(entry.outside) if self._common.level >= NEWEST else []
+        kept = (
+            outside.save_values(entry.external_variables)
+            if self._context.level >= CURRENT_LEVEL
+            else []
+        )
         try:
             result = entry.function(entry.owner, *arguments, **by_name)
         finally:
-            changed = outside.take_back(kept)
-        outside.refuse(changed, type(entry.owner).__name__)
+            changed = outside.restore_values(kept)
+        outside.raise_if_changed(changed, type(entry.owner).__name__)
         return to_bytes([codecs.result.encode(result)])
 
 
@@ -212,12 +229,12 @@ def encode_call(name: str, arguments: list[object], by_name: Mapping[str, object
     return to_bytes([name, arguments, dict(by_name)] if by_name else [name, arguments])
 
 
-def outcome_of(answer: bytes) -> bytes:
+def comparable_outcome(answer: bytes) -> bytes:
     """What is the same on every node: of an exception its class alone, since texts differ with Python."""
     return answer if answer.startswith(b"[") else cast("str", from_bytes(answer)["raised"]).encode()
 
 
-def answer_of(answer: bytes) -> object:
+def decode_response(answer: bytes) -> object:
     """The result in an answer, as plain data.
 
     Raises:
@@ -226,4 +243,4 @@ def answer_of(answer: bytes) -> object:
     said = from_bytes(answer)
     if isinstance(said, list):
         return cast("object", said[0])
-    raise raised_in(said)
+    raise decode_exception(said)

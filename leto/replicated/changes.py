@@ -14,7 +14,7 @@ class ReadOnly(TypeError):
     """A machine was changed outside its commands: that would change one node alone."""
 
 
-class Changes:
+class UndoLog:
     """Those of one machine, and of the machines in it."""
 
     __slots__ = ("_undo", "is_open")
@@ -23,7 +23,7 @@ class Changes:
         self.is_open = True  # while it is made, or a command works on it
         self._undo: list[tuple[Undo, tuple[object, ...]]] = []
 
-    def note(self, undo: Undo, *arguments: object) -> None:
+    def record(self, undo: Undo, *arguments: object) -> None:
         """Something changes now, and `undo` takes it back.
 
         Raises:
@@ -37,12 +37,12 @@ class Changes:
         """A command begins."""
         self.is_open = True
 
-    def keep(self) -> None:
+    def commit(self) -> None:
         """The command has returned: its changes stay."""
         self.is_open = False
         self._undo.clear()
 
-    def take_back(self) -> None:
+    def roll_back(self) -> None:
         """The command has raised: undo all its changes."""
         while self._undo:
             undo, arguments = self._undo.pop()

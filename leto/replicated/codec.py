@@ -27,17 +27,17 @@ class Codec:
 
     kind: Type
     encode: Convert  # to plain data; raises NotPlain
-    write: Convert  # like `encode`, for a value that `fit` has returned
+    encode_unchecked: Convert  # like `encode`, for a value that `normalize` has returned
     decode: Convert  # and back; raises NotPlain
-    fit: Convert  # what a field holds afterwards: as if it had been written and read again
+    normalize: Convert  # what a field holds afterwards: as if it had been written and read again
 
 
-def named(kind: Type) -> str:
+def format_type(kind: Type) -> str:
     """A type as its author has written it."""
     return kind.__name__ if isinstance(kind, type) else str(kind).replace("typing.", "")
 
 
-def shown(value: object) -> str:
+def format_value(value: object) -> str:
     """A value for a message; of one that looks like another type's, the type as well."""
     text = f"{value!r:.100}"
     is_disguised = isinstance(value, str | int | float) and type(value) not in SCALARS
@@ -49,35 +49,35 @@ def origin_of(kind: Type) -> Any:  # noqa: ANN401 - a class, or what typing has 
     return cast("Convert", get_origin)(kind) or kind
 
 
-def _int(value: object) -> int:
+def _check_int(value: object) -> int:
     if type(value) is not int:
-        raise NotPlain(f"{shown(value)} is not an int")
+        raise NotPlain(f"{format_value(value)} is not an int")
     if value.bit_length() > INT_BITS_MAX:
         raise NotPlain(f"a number of {value.bit_length()} bits is too large")
     return value
 
 
-def _float(value: object) -> float:
+def _check_float(value: object) -> float:
     if type(value) not in (int, float):
-        raise NotPlain(f"{shown(value)} is not a float")
+        raise NotPlain(f"{format_value(value)} is not a float")
     return float(value)  # type: ignore[arg-type]  # it is one of both
 
 
-def _exactly(kind: type) -> Convert:
+def _exact_type_checker(kind: type) -> Convert:
     def check(value: object) -> object:
         if type(value) is not kind:
-            raise NotPlain(f"{shown(value)} is not of type {kind.__name__}")
+            raise NotPlain(f"{format_value(value)} is not of type {kind.__name__}")
         return value
 
     return check
 
 
 SCALARS: Final[dict[Type, Convert]] = {
-    int: _int,
-    float: _float,
-    str: _exactly(str),
-    bool: _exactly(bool),
-    NoneType: _exactly(NoneType),
-    None: _exactly(NoneType),
+    int: _check_int,
+    float: _check_float,
+    str: _exact_type_checker(str),
+    bool: _exact_type_checker(bool),
+    NoneType: _exact_type_checker(NoneType),
+    None: _exact_type_checker(NoneType),
 }
 """What JSON has, and how it is checked."""

@@ -24,7 +24,7 @@ from typing import (
 
 import attrs
 
-from leto.replicated.machine import Machine, ask
+from leto.replicated.machine import Machine, submit_command
 
 if TYPE_CHECKING:
     from leto.replicated.codec import Type
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S")
-_PLACED = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_POSITIONAL_KINDS = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 
 
 class Caller(Protocol):
     """What has commands replicated."""
 
-    def ask(
+    def submit(
         self,
         name: str,
         arguments: tuple[object, ...] | None,
@@ -98,7 +98,9 @@ class BoundCommand(Generic[P, R]):
 
     def __call__(self, *arguments: P.args, **named: P.kwargs) -> Coroutine[Any, Any, R]:
         """Have it done, once, and be told its result."""
-        return cast("Coroutine[Any, Any, R]", ask(self._machine, self._name, arguments, named))
+        return cast(
+            "Coroutine[Any, Any, R]", submit_command(self._machine, self._name, arguments, named)
+        )
 
     def once(self, call: str, /, *arguments: P.args, **named: P.kwargs) -> Coroutine[Any, Any, R]:
         """Call the command under a name: another call with that name gets the first result.
@@ -106,12 +108,15 @@ class BoundCommand(Generic[P, R]):
         So a program that has died before it was told the result may call again.
         """
         return cast(
-            "Coroutine[Any, Any, R]", ask(self._machine, self._name, arguments, named, call)
+            "Coroutine[Any, Any, R]",
+            submit_command(self._machine, self._name, arguments, named, call),
         )
 
     def outcome(self, call: str, /) -> Coroutine[Any, Any, R]:
         """What a call of that name has come to. If it was not done, it never will be."""
-        return cast("Coroutine[Any, Any, R]", ask(self._machine, self._name, None, {}, call))
+        return cast(
+            "Coroutine[Any, Any, R]", submit_command(self._machine, self._name, None, {}, call)
+        )
 
 
 class Signature:
@@ -125,7 +130,7 @@ class Signature:
         hints = typing.get_type_hints(function)
         self.result: Type = hints.get("return", Any)
         self.by_name: dict[str, Type] = {}
-        self.by_place: list[Type] = []
+        self.positional: list[Type] = []
         self._signature = inspect.signature(function)
         for name, parameter in list(self._signature.parameters.items())[1:]:
             if parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
@@ -133,8 +138,8 @@ class Signature:
                     f"{function.__qualname__} takes any number of arguments: let it take a list"
                 )
             kind = self.by_name[name] = hints.get(name, Any)
-            if parameter.kind in _PLACED:
-                self.by_place.append(kind)
+            if parameter.kind in _POSITIONAL_KINDS:
+                self.positional.append(kind)
 
     def check(self, arguments: tuple[object, ...], named: Mapping[str, object]) -> None:
         """Raise the TypeError that a call with these would raise."""

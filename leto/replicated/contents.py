@@ -1,10 +1,10 @@
 """Dicts, lists and sets that stand in a machine's fields: as ever to read, and changed by commands alone.
 
 Responsible for noting each change before it is made. What is put in is kept as if it had been written
-and read again (`Codec.fit`), and never changes from then on.
+and read again (`Codec.normalize`), and never changes from then on.
 
 A set keeps the order in which its elements came: that of Python's sets differs from node to node.
-What a failed command had deleted comes back where it was; in a dict or set of more than `PLACES_KEPT`
+What a failed command had deleted comes back where it was; in a dict or set of more than `ORDERED_UNDO_ELEMENTS_MAX`
 elements it comes back as the last one, since to note all places would take longer than the command.
 """
 
@@ -12,43 +12,45 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSet
 from collections.abc import Set as AbstractSet
 from typing import Any, Final, Self, SupportsIndex, TypeVar, cast
 
-from leto.replicated.changes import Changes
+from leto.replicated.changes import UndoLog
 
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-Fit = Callable[[Any], Any]
-PLACES_KEPT: Final = 1_000  # copied in a few microseconds
+Normalize = Callable[[Any], Any]
+ORDERED_UNDO_ELEMENTS_MAX: Final = 1_000  # copied in a few microseconds
 _MISSING: Final = object()
 
 
 class SharedDict(dict[K, V]):
     """A dict in a field."""
 
-    __slots__ = ("_changes", "_fit_key", "_fit_value")
+    __slots__ = ("_normalize_key", "_normalize_value", "_undo_log")
 
-    def __init__(self, changes: Changes, fit_key: Fit, fit_value: Fit) -> None:
+    def __init__(
+        self, undo_log: UndoLog, normalize_key: Normalize, normalize_value: Normalize
+    ) -> None:
         super().__init__()
-        self._changes = changes
-        self._fit_key = fit_key
-        self._fit_value = fit_value
+        self._undo_log = undo_log
+        self._normalize_key = normalize_key
+        self._normalize_value = normalize_value
 
     def __setitem__(self, key: K, value: V) -> None:
-        key, value = self._fit_key(key), self._fit_value(value)
+        key, value = self._normalize_key(key), self._normalize_value(value)
         old = dict.get(self, key, _MISSING)
         if old is _MISSING:
-            self._changes.note(dict.__delitem__, self, key)
+            self._undo_log.record(dict.__delitem__, self, key)
         else:
-            self._changes.note(dict.__setitem__, self, key, old)
+            self._undo_log.record(dict.__setitem__, self, key, old)
         super().__setitem__(key, value)
 
     def __delitem__(self, key: K) -> None:
         value = self[key]
-        if len(self) > PLACES_KEPT or next(reversed(self)) == key:
-            self._changes.note(dict.__setitem__, self, key, value)
+        if len(self) > ORDERED_UNDO_ELEMENTS_MAX or next(reversed(self)) == key:
+            self._undo_log.record(dict.__setitem__, self, key, value)
         else:
-            self._changes.note(_become, self, dict(self))
+            self._undo_log.record(_restore_dict, self, dict(self))
         super().__delitem__(key)
 
     def __ior__(self, other: Any) -> "SharedDict[K, V]":  # type: ignore[override, misc]  # noqa: ANN401
@@ -59,7 +61,7 @@ class SharedDict(dict[K, V]):
         return dict, (dict(self),)
 
     def clear(self) -> None:
-        self._changes.note(dict.update, self, dict(self))
+        self._undo_log.record(dict.update, self, dict(self))
         super().clear()
 
     def pop(self, key: K, default: Any = _MISSING) -> Any:  # noqa: ANN401 - as of a dict
@@ -88,24 +90,24 @@ class SharedDict(dict[K, V]):
 class SharedList(list[T]):
     """A list in a field."""
 
-    __slots__ = ("_changes", "_fit")
+    __slots__ = ("_normalize", "_undo_log")
 
-    def __init__(self, changes: Changes, fit: Fit) -> None:
+    def __init__(self, undo_log: UndoLog, normalize: Normalize) -> None:
         super().__init__()
-        self._changes = changes
-        self._fit = fit
+        self._undo_log = undo_log
+        self._normalize = normalize
 
     def __setitem__(self, at: Any, value: Any) -> None:  # noqa: ANN401 - one, or several
         if isinstance(at, slice):
-            self._keep_all()
-            super().__setitem__(at, map(self._fit, value))
+            self._record_full_copy()
+            super().__setitem__(at, map(self._normalize, value))
             return
-        fitting = self._fit(value)
-        self._changes.note(list.__setitem__, self, at, self[at])
+        fitting = self._normalize(value)
+        self._undo_log.record(list.__setitem__, self, at, self[at])
         super().__setitem__(at, fitting)
 
     def __delitem__(self, at: SupportsIndex | slice) -> None:
-        self._keep_all()
+        self._record_full_copy()
         super().__delitem__(at)
 
     def __iadd__(self, values: Iterable[T]) -> "SharedList[T]":  # type: ignore[override, misc]
@@ -113,7 +115,7 @@ class SharedList(list[T]):
         return self
 
     def __imul__(self, times: SupportsIndex) -> "SharedList[T]":
-        self._keep_all()
+        self._record_full_copy()
         super().__imul__(times)
         return self
 
@@ -121,8 +123,8 @@ class SharedList(list[T]):
         return list, (list(self),)
 
     def append(self, value: T) -> None:
-        fitting = self._fit(value)
-        self._changes.note(list.pop, self)
+        fitting = self._normalize(value)
+        self._undo_log.record(list.pop, self)
         super().append(fitting)
 
     def extend(self, values: Iterable[T]) -> None:
@@ -130,36 +132,36 @@ class SharedList(list[T]):
             self.append(value)
 
     def insert(self, at: SupportsIndex, value: T) -> None:
-        fitting = self._fit(value)
-        self._keep_all()
+        fitting = self._normalize(value)
+        self._record_full_copy()
         super().insert(at, fitting)
 
     def pop(self, at: SupportsIndex = -1) -> T:
         if at == -1 and self:
-            self._changes.note(list.append, self, self[-1])
+            self._undo_log.record(list.append, self, self[-1])
         else:
-            self._keep_all()
+            self._record_full_copy()
         return super().pop(at)
 
     def remove(self, value: T) -> None:
-        self._keep_all()
+        self._record_full_copy()
         super().remove(value)
 
     def clear(self) -> None:
-        self._keep_all()
+        self._record_full_copy()
         super().clear()
 
     def reverse(self) -> None:
-        self._keep_all()
+        self._record_full_copy()
         super().reverse()
 
     def sort(self, *, key: Any = None, reverse: bool = False) -> None:  # noqa: ANN401 - as of a list
-        self._keep_all()
+        self._record_full_copy()
         super().sort(key=key, reverse=reverse)
 
-    def _keep_all(self) -> None:
+    def _record_full_copy(self) -> None:
         """Note it whole: what follows takes as long anyway."""
-        self._changes.note(list.__setitem__, self, slice(None), list(self))
+        self._undo_log.record(list.__setitem__, self, slice(None), list(self))
 
 
 class SharedSet(MutableSet[T]):
@@ -188,18 +190,18 @@ class SharedSet(MutableSet[T]):
         return SharedSet(dict.fromkeys(elements))
 
     def __or__(self, other: Any) -> Any:  # noqa: ANN401 - as of a set
-        return super().__or__(_in_order(other))
+        return super().__or__(_in_deterministic_order(other))
 
     def __xor__(self, other: Any) -> Any:  # noqa: ANN401 - the same
-        return super().__xor__(_in_order(other))
+        return super().__xor__(_in_deterministic_order(other))
 
     __ror__, __rxor__ = __or__, __xor__
 
     def __ior__(self, other: Any) -> Self:  # noqa: ANN401 - the same
-        return super().__ior__(_in_order(other))
+        return super().__ior__(_in_deterministic_order(other))
 
     def __ixor__(self, other: Any) -> Self:  # noqa: ANN401 - the same
-        return super().__ixor__(_in_order(other))
+        return super().__ixor__(_in_deterministic_order(other))
 
     def add(self, element: T) -> None:
         if element not in self._elements:
@@ -215,7 +217,7 @@ class SharedSet(MutableSet[T]):
 
     def update(self, *others: Iterable[T]) -> None:
         for other in others:
-            for element in list(_in_order(other)):
+            for element in list(_in_deterministic_order(other)):
                 self.add(element)
 
     def difference_update(self, *others: Iterable[Any]) -> None:
@@ -249,18 +251,18 @@ class SharedSet(MutableSet[T]):
         return all(element in self for element in other)
 
 
-def _in_order(elements: Any) -> Any:  # noqa: ANN401 - anything that sets take
+def _in_deterministic_order(elements: Any) -> Any:  # noqa: ANN401 - anything that sets take
     """Elements of one of Python's sets in an order that all nodes have."""
     is_pythons = isinstance(elements, set | frozenset)
     return SharedSet(dict.fromkeys(sorted(elements, key=repr))) if is_pythons else elements
 
 
-def _become(content: dict[K, V], earlier: dict[K, V]) -> None:
+def _restore_dict(content: dict[K, V], earlier: dict[K, V]) -> None:
     dict.clear(content)
     dict.update(content, earlier)
 
 
-def frozen(content: object) -> object:
+def shallow_copy(content: object) -> object:
     """A content as it is now: what it holds does not change, so that a shallow copy is enough."""
     if isinstance(content, dict):
         return dict(content)

@@ -27,11 +27,11 @@ from cattrs.preconf.json import make_converter
 
 from leto.replicated.codec import SCALARS, Convert, Structure, Type, origin_of
 
-EARLIER: Final = 3
-NEWEST: Final = 4
+LEGACY_LEVEL: Final = 3
+CURRENT_LEVEL: Final = 4
 
 # Values of these types are written as text, and constructed from that text.
-_TEXTS: Final = (
+_TYPES_ENCODED_AS_TEXT: Final = (
     Decimal,
     Fraction,
     UUID,
@@ -52,22 +52,22 @@ def _is_mapping(kind: Type) -> bool:
     return origin_of(kind) in (dict, Mapping, MutableMapping)
 
 
-def _is_other_mapping(kind: Type) -> bool:
+def _is_dict_subclass(kind: Type) -> bool:
     return origin_of(kind) in (OrderedDict, defaultdict, Counter)
 
 
-def _types_in(kind: Type) -> tuple[Type, Type]:
+def _key_and_value_types(kind: Type) -> tuple[Type, Type]:
     of_key, *of_value = get_args(kind) or (Any, Any)
     return of_key, of_value[0] if of_value else int  # a Counter
 
 
 def _write_mapping(kind: Type, converter: Converter) -> Convert:
-    write_key, write_value = map(converter.get_unstructure_hook, _types_in(kind))
+    write_key, write_value = map(converter.get_unstructure_hook, _key_and_value_types(kind))
     return lambda value: [[write_key(key), write_value(one)] for key, one in value.items()]
 
 
 def _read_mapping(kind: Type, converter: Converter) -> Structure:
-    of_key, of_value = _types_in(kind)
+    of_key, of_value = _key_and_value_types(kind)
     read_key, read_value = map(converter.get_structure_hook, (of_key, of_value))
     origin = origin_of(kind)
 
@@ -76,7 +76,7 @@ def _read_mapping(kind: Type, converter: Converter) -> Structure:
         content = {read_key(key, of_key): read_value(one, of_value) for key, one in pairs}
         if origin is defaultdict:
             return defaultdict(origin_of(of_value), content)
-        return origin(content) if _is_other_mapping(kind) else content
+        return origin(content) if _is_dict_subclass(kind) else content
 
     return read
 
@@ -84,7 +84,7 @@ def _read_mapping(kind: Type, converter: Converter) -> Structure:
 # --- time ------------------------------------------------------------------------------------
 
 
-def _write_moment(value: datetime | time) -> str:
+def _write_datetime(value: datetime | time) -> str:
     """As in ISO 8601, and behind it what that leaves out: the name of a time zone, as in RFC 9557."""
     text = value.isoformat()
     if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
@@ -92,7 +92,7 @@ def _write_moment(value: datetime | time) -> str:
     return f"{text}[fold=1]" if value.fold else text
 
 
-def _read_moment(text: str, kind: Type) -> Any:  # noqa: ANN401 - a datetime, or a time
+def _read_datetime(text: str, kind: Type) -> Any:  # noqa: ANN401 - a datetime, or a time
     text, *marks = text.replace("]", "").split("[")
     moment = kind.fromisoformat(text)
     for mark in marks:
@@ -109,7 +109,7 @@ def _read_bytes(plain: Any, _: Type) -> bytes:  # noqa: ANN401 - what was writte
     return plain if type(plain) is bytes else b85decode(plain)
 
 
-def converter_of(level: int) -> Converter:
+def create_converter(level: int) -> Converter:
     """What converts at that level; `tagged` has the rest."""
     converter = make_converter()
     converter.register_unstructure_hook_factory(_is_mapping, _write_mapping)
@@ -117,10 +117,10 @@ def converter_of(level: int) -> Converter:
     for kind in (int, float, str, bool, NoneType):
         _register_scalar(converter, kind)
     converter.register_structure_hook(bytes, _read_bytes)
-    converter.register_structure_hook(datetime, _read_moment)
-    if level < NEWEST:
+    converter.register_structure_hook(datetime, _read_datetime)
+    if level < CURRENT_LEVEL:
         return converter
-    for text in _TEXTS:
+    for text in _TYPES_ENCODED_AS_TEXT:
         converter.register_unstructure_hook(text, str)
         converter.register_structure_hook(text, lambda plain, kind: kind(plain))
     converter.register_unstructure_hook(
@@ -128,11 +128,11 @@ def converter_of(level: int) -> Converter:
     )
     converter.register_structure_hook(timedelta, lambda plain, _: timedelta(*plain))
     for moment in (datetime, time):
-        converter.register_unstructure_hook(moment, _write_moment)
-        converter.register_structure_hook(moment, _read_moment)
+        converter.register_unstructure_hook(moment, _write_datetime)
+        converter.register_structure_hook(moment, _read_datetime)
     converter.register_unstructure_hook(bytes, lambda value: value)
-    converter.register_unstructure_hook_factory(_is_other_mapping, _write_mapping)
-    converter.register_structure_hook_factory(_is_other_mapping, _read_mapping)
+    converter.register_unstructure_hook_factory(_is_dict_subclass, _write_mapping)
+    converter.register_structure_hook_factory(_is_dict_subclass, _read_mapping)
     return converter
 
 
@@ -141,7 +141,7 @@ def _register_scalar(converter: Converter, kind: type) -> None:
     converter.register_structure_hook(kind, lambda value, _: check(value))
 
 
-def register_own_scalar(converter: Converter, kind: type) -> None:
+def register_scalar_subclass(converter: Converter, kind: type) -> None:
     """Let a text or number of a class of the program's own stay one."""
     plain: type = next(one for one in (str, int, float, bytes) if issubclass(kind, one))
     converter.register_unstructure_hook(kind, plain)

@@ -10,18 +10,20 @@ text take long and much room.
 import json
 from typing import Any, Final
 
-_BYTES: Final = "\0"  # JSON escapes it, so the first zero ends the JSON
+_BYTES_PLACEHOLDER: Final = "\0"  # JSON escapes it, so the first zero ends the JSON
 
 
 class _HasBytes(Exception):
     """The data cannot be written as JSON alone."""
 
 
-def _refuse(_value: object) -> object:
+def _raise_has_bytes(_value: object) -> object:
     raise _HasBytes
 
 
-_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=_refuse)
+_ENCODER: Final = json.JSONEncoder(
+    ensure_ascii=False, separators=(",", ":"), default=_raise_has_bytes
+)
 _DECODER: Final = json.JSONDecoder()
 
 
@@ -34,7 +36,7 @@ def to_bytes(plain: object) -> bytes:
     try:
         return _ENCODER.encode(plain).encode("utf-8", "surrogatepass")
     except _HasBytes:
-        return _with_bytes(plain)
+        return _encode_with_bytes(plain)
 
 
 def from_bytes(data: bytes) -> Any:  # noqa: ANN401 - what JSON has
@@ -46,22 +48,22 @@ def from_bytes(data: bytes) -> Any:  # noqa: ANN401 - what JSON has
 
     def put_back(found: dict[str, Any]) -> object:
         nonlocal at
-        if _BYTES not in found:
+        if _BYTES_PLACEHOLDER not in found:
             return found
-        begin, at = at, at + found[_BYTES]
+        begin, at = at, at + found[_BYTES_PLACEHOLDER]
         return data[begin:at]
 
     return json.loads(data[:end].decode("utf-8", "surrogatepass"), object_hook=put_back)
 
 
-def _with_bytes(plain: object) -> bytes:
+def _encode_with_bytes(plain: object) -> bytes:
     parts: list[bytes] = []
 
     def take_out(value: object) -> object:
         if type(value) is not bytes:
             raise TypeError(f"{type(value).__name__} is not plain data")
         parts.append(value)
-        return {_BYTES: len(value)}
+        return {_BYTES_PLACEHOLDER: len(value)}
 
     encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=take_out)
     text = encoder.encode(plain).encode("utf-8", "surrogatepass")

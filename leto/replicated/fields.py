@@ -24,17 +24,23 @@ from typing import Any, ClassVar, Final, get_args
 
 import attrs
 
-from leto.replicated.changes import Changes
-from leto.replicated.codec import Codec, NotPlain, Type, named, origin_of
-from leto.replicated.contents import SharedDict, SharedList, SharedSet, frozen
+from leto.replicated.changes import UndoLog
+from leto.replicated.codec import Codec, NotPlain, Type, format_type, origin_of
+from leto.replicated.contents import SharedDict, SharedList, SharedSet, shallow_copy
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.tagged import is_union
-from leto.replicated.values import bound, codec_of, is_held_alike, unknown_name, why_it_changes
+from leto.replicated.values import (
+    check_immutable,
+    codec_of,
+    describe_unknown_type,
+    is_level_independent,
+    substitute_type_variables,
+)
 
-PIECE_ELEMENTS: Final = 100
-PIECE_BYTES: Final = 64 << 10  # larger elements are written one by one
-_NOTHING: Final = object()
-_EMPTY: Final = (int, float, str, bool, bytes, Decimal, timedelta)
+CHUNK_ELEMENTS: Final = 100
+CHUNK_BYTES: Final = 64 << 10  # larger elements are written one by one
+_NO_DEFAULT: Final = object()
+_TYPES_WITH_EMPTY_DEFAULT: Final = (int, float, str, bool, bytes, Decimal, timedelta)
 
 
 @attrs.frozen(kw_only=True)
@@ -45,37 +51,37 @@ class Field:
     codec: Codec
     default: object
 
-    def begin(self, changes: Changes) -> object:
+    def initial_value(self, changes: UndoLog) -> object:
         """What it holds in a new machine."""
-        return self.hold(self.default, changes)
+        return self.to_stored(self.default, changes)
 
-    def hold(self, value: object, _changes: Changes) -> object:
+    def to_stored(self, value: object, _changes: UndoLog) -> object:
         """What it holds once this has been put into it."""
-        return self.codec.fit(value)
+        return self.codec.normalize(value)
 
-    def convert(self, content: object, other: "Field", changes: Changes) -> object:
+    def convert(self, content: object, other: "Field", changes: UndoLog) -> object:
         """What it holds once this has been the content of a field of another level."""
-        converted = self.unread(changes)
-        if other.is_held_alike:
-            return self.fill(converted, frozen(content))
-        for piece in other.pieces(frozen(content)):
-            converted = self.add(converted, from_bytes(to_bytes(piece)))
+        converted = self.empty_value(changes)
+        if other.is_level_independent:
+            return self.fill(converted, shallow_copy(content))
+        for piece in other.encode_chunks(shallow_copy(content)):
+            converted = self.add_chunk(converted, from_bytes(to_bytes(piece)))
         return converted
 
     @property
-    def is_held_alike(self) -> bool:
+    def is_level_independent(self) -> bool:
         """Whether its values are the same at all levels."""
-        return is_held_alike(self.codec.kind)
+        return is_level_independent(self.codec.kind)
 
-    def unread(self, _changes: Changes) -> object:
+    def empty_value(self, _changes: UndoLog) -> object:
         """The content before the first piece of it is read."""
         return None
 
-    def pieces(self, content: object) -> Iterator[object]:
-        """A frozen content as JSON has it, in pieces that `add` takes."""
-        yield self.codec.write(content)
+    def encode_chunks(self, content: object) -> Iterator[object]:
+        """A frozen content as JSON has it, in pieces that `add_chunk` takes."""
+        yield self.codec.encode_unchecked(content)
 
-    def add(self, content: object, piece: Any) -> object:  # noqa: ANN401 - what JSON has
+    def add_chunk(self, content: object, piece: Any) -> object:  # noqa: ANN401 - what JSON has
         """The content with that piece."""
         return self.fill(content, self.codec.decode(piece))
 
@@ -90,26 +96,26 @@ class DictField(Field):
 
     key: Codec
 
-    def unread(self, changes: Changes) -> object:
-        return self.hold({}, changes)
+    def empty_value(self, changes: UndoLog) -> object:
+        return self.to_stored({}, changes)
 
-    def hold(self, value: object, changes: Changes) -> object:
-        content = SharedDict[Any, Any](changes, self.key.fit, self.codec.fit)
-        for one, its_value in _checked(value, Mapping, self.name).items():
-            dict.__setitem__(content, self.key.fit(one), self.codec.fit(its_value))
+    def to_stored(self, value: object, changes: UndoLog) -> object:
+        content = SharedDict[Any, Any](changes, self.key.normalize, self.codec.normalize)
+        for one, its_value in _require_instance(value, Mapping, self.name).items():
+            dict.__setitem__(content, self.key.normalize(one), self.codec.normalize(its_value))
         return content
 
-    def pieces(self, content: Any) -> Iterator[object]:  # noqa: ANN401 - a frozen one
-        write_key, write = self.key.write, self.codec.write
+    def encode_chunks(self, content: Any) -> Iterator[object]:  # noqa: ANN401 - a frozen one
+        write_key, write = self.key.encode_unchecked, self.codec.encode_unchecked
         kinds = self.key.kind, self.codec.kind
         rest = iter(content.items())
         while piece := [
-            [write_key(key), write(value)] for key, value in islice(rest, PIECE_ELEMENTS)
+            [write_key(key), write(value)] for key, value in islice(rest, CHUNK_ELEMENTS)
         ]:
-            size = sum(map(_size_of, zip(*piece, strict=True), kinds))
-            yield from [piece] if size <= PIECE_BYTES else ([one] for one in piece)
+            size = sum(map(_estimate_bytes, zip(*piece, strict=True), kinds))
+            yield from [piece] if size <= CHUNK_BYTES else ([one] for one in piece)
 
-    def add(self, content: Any, piece: Any) -> object:  # noqa: ANN401 - a SharedDict, and JSON
+    def add_chunk(self, content: Any, piece: Any) -> object:  # noqa: ANN401 - a SharedDict, and JSON
         read_key, read = self.key.decode, self.codec.decode
         return self.fill(content, [(read_key(key), read(value)) for key, value in piece])
 
@@ -118,29 +124,33 @@ class DictField(Field):
         return content
 
     @property
-    def is_held_alike(self) -> bool:
-        return is_held_alike(self.key.kind) and super().is_held_alike
+    def is_level_independent(self) -> bool:
+        return is_level_independent(self.key.kind) and super().is_level_independent
 
 
 @attrs.frozen(kw_only=True)
 class ListField(Field):
     """A list of values."""
 
-    def unread(self, changes: Changes) -> object:
-        return self.hold([], changes)
+    def empty_value(self, changes: UndoLog) -> object:
+        return self.to_stored([], changes)
 
-    def hold(self, value: object, changes: Changes) -> object:
-        content = SharedList[Any](changes, self.codec.fit)
-        list.extend(content, map(self.codec.fit, _checked(value, list | tuple, self.name)))
+    def to_stored(self, value: object, changes: UndoLog) -> object:
+        content = SharedList[Any](changes, self.codec.normalize)
+        list.extend(
+            content, map(self.codec.normalize, _require_instance(value, list | tuple, self.name))
+        )
         return content
 
-    def pieces(self, content: Any) -> Iterator[object]:  # noqa: ANN401 - a frozen one
+    def encode_chunks(self, content: Any) -> Iterator[object]:  # noqa: ANN401 - a frozen one
         rest = iter(content)
-        while piece := [self.codec.write(value) for value in islice(rest, PIECE_ELEMENTS)]:
-            is_small = _size_of(piece, self.codec.kind) <= PIECE_BYTES
+        while piece := [
+            self.codec.encode_unchecked(value) for value in islice(rest, CHUNK_ELEMENTS)
+        ]:
+            is_small = _estimate_bytes(piece, self.codec.kind) <= CHUNK_BYTES
             yield from [piece] if is_small else ([one] for one in piece)
 
-    def add(self, content: Any, piece: Any) -> object:  # noqa: ANN401 - a SharedList, and JSON
+    def add_chunk(self, content: Any, piece: Any) -> object:  # noqa: ANN401 - a SharedList, and JSON
         return self.fill(content, map(self.codec.decode, piece))
 
     def fill(self, content: Any, values: Any) -> object:  # noqa: ANN401 - a SharedList, and a list
@@ -152,16 +162,16 @@ class ListField(Field):
 class SetField(ListField):
     """A set of values."""
 
-    def unread(self, changes: Changes) -> object:
-        return self.hold(set(), changes)
+    def empty_value(self, changes: UndoLog) -> object:
+        return self.to_stored(set(), changes)
 
-    def hold(self, value: object, changes: Changes) -> object:
-        elements = SharedDict[Any, None](changes, self.codec.fit, lambda _: None)
-        came = _checked(value, set | frozenset | SharedSet, self.name)
+    def to_stored(self, value: object, changes: UndoLog) -> object:
+        elements = SharedDict[Any, None](changes, self.codec.normalize, lambda _: None)
+        came = _require_instance(value, set | frozenset | SharedSet, self.name)
         if not isinstance(came, SharedSet):  # Python's have another order on each node
             came = sorted(came, key=lambda element: to_bytes(self.codec.encode(element)))
         for element in came:
-            dict.__setitem__(elements, self.codec.fit(element), None)
+            dict.__setitem__(elements, self.codec.normalize(element), None)
         return SharedSet(elements)
 
     def fill(self, content: Any, values: Any) -> object:  # noqa: ANN401 - a SharedSet, and a list
@@ -169,24 +179,24 @@ class SetField(ListField):
         return content
 
 
-def _size_of(plain: Any, kind: Type) -> int:  # noqa: ANN401 - several of that type
+def _estimate_bytes(plain: Any, kind: Type) -> int:  # noqa: ANN401 - several of that type
     """How many bytes they will have, about."""
     if kind in (int, float, bool):
         return 0
-    return sum(map(len if kind in (str, bytes) else _length, plain))
+    return sum(map(len if kind in (str, bytes) else _string_bytes, plain))
 
 
-def _length(plain: object) -> int:
+def _string_bytes(plain: object) -> int:
     """How many bytes the texts and bytes in plain data have."""
     if isinstance(plain, str | bytes):
         return len(plain)
     if isinstance(plain, dict):
         plain = plain.values()
-    return sum(map(_length, plain)) if isinstance(plain, Iterable) else 0
+    return sum(map(_string_bytes, plain)) if isinstance(plain, Iterable) else 0
 
 
 @attrs.frozen
-class Part:
+class NestedMachine:
     """A machine in a machine."""
 
     name: str
@@ -196,7 +206,7 @@ class Part:
 
 def fields_of(
     owner: type[Any], root: type[Any], variables: Mapping[Any, Type], level: int
-) -> dict[str, Field | Part]:
+) -> dict[str, Field | NestedMachine]:
     """The fields of a class, those of its base classes first.
 
     Args:
@@ -211,8 +221,8 @@ def fields_of(
     try:
         hints = typing.get_type_hints(owner)
     except NameError as error:
-        raise NotPlain(f"{owner.__name__}: {unknown_name(error)}") from error
-    fields: dict[str, Field | Part] = {}
+        raise NotPlain(f"{owner.__name__}: {describe_unknown_type(error)}") from error
+    fields: dict[str, Field | NestedMachine] = {}
     for name, hint in hints.items():
         if origin_of(hint) is ClassVar:
             continue
@@ -220,12 +230,12 @@ def fields_of(
             raise NotPlain(
                 f"{owner.__name__}.{name}: a machine has a method of that name: choose another"
             )
-        kind = bound(hint, variables)
-        default = getattr(owner, name, _NOTHING)
+        kind = substitute_type_variables(hint, variables)
+        default = getattr(owner, name, _NO_DEFAULT)
         try:
-            fields[name] = _field(name, kind, default, root, level)
+            fields[name] = _create_field(name, kind, default, root, level)
         except TypeError as error:
-            raise NotPlain(f"{owner.__name__}.{name}: {named(kind)}: {error}") from error
+            raise NotPlain(f"{owner.__name__}.{name}: {format_type(kind)}: {error}") from error
     return fields
 
 
@@ -233,45 +243,51 @@ def _is_method(found: object) -> bool:
     return isinstance(found, property | FunctionType)
 
 
-def variables_of(kind: Type) -> dict[Any, Type]:
+def type_variables_of(kind: Type) -> dict[Any, Type]:
     """What type variables stand for in `Queue[str]`, or in a class that inherits from it."""
     origin = origin_of(kind)
     if origin is not kind:
         return dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
     found: dict[Any, Type] = {}
     for base in getattr(kind, "__orig_bases__", ()):
-        found |= variables_of(base)
+        found |= type_variables_of(base)
     return found
 
 
-def _field(name: str, kind: Type, default: Any, root: type[Any], level: int) -> Field | Part:  # noqa: ANN401 - anything
+def _create_field(
+    name: str,
+    kind: Type,
+    default: Any,  # noqa: ANN401 - anything
+    root: type[Any],
+    level: int,
+) -> Field | NestedMachine:
     origin, parts = origin_of(kind), get_args(kind)
     if isinstance(origin, type) and issubclass(origin, root):
-        if default is not _NOTHING:
+        if default is not _NO_DEFAULT:
             raise NotPlain("a machine in a machine begins as a new one: leave the default out")
-        return Part(name, origin, variables_of(kind))
-    if origin not in _MAKERS:
-        if origin in _INSTEAD:
-            raise NotPlain(f"a {origin.__name__} may change: write {_INSTEAD[origin]}")
-        if reason := why_it_changes(kind):
+        return NestedMachine(name, origin, type_variables_of(kind))
+    if origin not in _COLLECTION_FIELDS:
+        if origin in _SUGGESTED_TYPES:
+            raise NotPlain(f"a {origin.__name__} may change: write {_SUGGESTED_TYPES[origin]}")
+        if reason := check_immutable(kind):
             raise NotPlain(reason)
-        if default is _NOTHING:
-            default = _empty(kind)
+        if default is _NO_DEFAULT:
+            default = _implicit_default(kind)
         codec = codec_of(kind, level)
-        return Field(name=name, codec=codec, default=codec.fit(default))
+        return Field(name=name, codec=codec, default=codec.normalize(default))
     for part in parts:
-        if reason := why_it_changes(part):
+        if reason := check_immutable(part):
             raise NotPlain(f"its values must not change, but {reason}")
     codecs = [codec_of(part, level) for part in parts] or [codec_of(Any, level)] * 2
-    made, make = _MAKERS[origin]
-    default = made() if default is _NOTHING else copy.copy(default)
+    made, make = _COLLECTION_FIELDS[origin]
+    default = made() if default is _NO_DEFAULT else copy.copy(default)
     if make is DictField:
         return DictField(name=name, key=codecs[0], codec=codecs[1], default=default)
     return make(name=name, codec=codecs[0], default=default)
 
 
 # What collections begin as, and their fields.
-_MAKERS: Final[Mapping[Any, tuple[type[Any], Callable[..., Field]]]] = {
+_COLLECTION_FIELDS: Final[Mapping[Any, tuple[type[Any], Callable[..., Field]]]] = {
     dict: (dict, DictField),
     Mapping: (dict, DictField),
     MutableMapping: (dict, DictField),
@@ -280,7 +296,7 @@ _MAKERS: Final[Mapping[Any, tuple[type[Any], Callable[..., Field]]]] = {
     set: (set, SetField),
     MutableSet: (set, SetField),
 }
-_INSTEAD: Final[Mapping[Any, str]] = {
+_SUGGESTED_TYPES: Final[Mapping[Any, str]] = {
     deque: "list[...], which has append and pop(0)",
     OrderedDict: "dict[..., ...], which keeps its order, too",
     defaultdict: "dict[..., ...], and get or setdefault",
@@ -288,9 +304,9 @@ _INSTEAD: Final[Mapping[Any, str]] = {
 }
 
 
-def _empty(kind: Type) -> object:
+def _implicit_default(kind: Type) -> object:
     """What a field begins as that was given no default."""
-    if kind in _EMPTY:
+    if kind in _TYPES_WITH_EMPTY_DEFAULT:
         return kind()
     if kind in (None, NoneType) or (is_union(kind) and NoneType in get_args(kind)):
         return None
@@ -299,7 +315,7 @@ def _empty(kind: Type) -> object:
     raise NotPlain("it needs a default")
 
 
-def _checked(value: Any, kind: Any, name: str) -> Any:  # noqa: ANN401 - of that kind
+def _require_instance(value: Any, kind: Any, name: str) -> Any:  # noqa: ANN401 - of that kind
     if not isinstance(value, kind):
         raise NotPlain(f"{name} cannot become {value!r:.100}")
     return value

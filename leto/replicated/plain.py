@@ -10,19 +10,19 @@ from typing import Final
 
 from leto.replicated.calls import CommandTable
 from leto.replicated.changes import ReadOnly
-from leto.replicated.machine import Machine, common_of
-from leto.replicated.state import StateReader, freeze, lines_of
+from leto.replicated.machine import Machine, context_of
+from leto.replicated.state import StateReader, encode_lines, freeze
 
 _SIZE: Final = Struct(">I")
 
 
-class PlainMachine:
+class BytesAdapter:
     """A `StateMachine` of a `Machine`, which is changed through it alone from now on."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.commands = CommandTable(machine)
-        common_of(machine).changes.keep()
+        context_of(machine).undo_log.commit()
 
     def apply(self, command: bytes) -> bytes:
         """Do a call; its answer.
@@ -34,11 +34,11 @@ class PlainMachine:
 
     def snapshot(self) -> bytes:
         """All its fields."""
-        return b"".join([_SIZE.pack(len(line)) + line for line in self.lines()])
+        return b"".join([_SIZE.pack(len(line)) + line for line in self.snapshot_lines()])
 
-    def lines(self) -> Iterable[bytes]:
+    def snapshot_lines(self) -> Iterable[bytes]:
         """What a snapshot consists of."""
-        return lines_of(freeze(self.machine))
+        return encode_lines(freeze(self.machine))
 
     def restore(self, content: bytes) -> None:
         """Have its fields hold what a snapshot said."""

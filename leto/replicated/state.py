@@ -10,33 +10,33 @@ something would be lost.
 from collections.abc import Iterator
 from typing import Any
 
-from leto.replicated.contents import frozen
+from leto.replicated.contents import shallow_copy
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.fields import Field
-from leto.replicated.machine import Machine, common_of, fields_in, put
+from leto.replicated.machine import Machine, context_of, restore_field, walk_fields
 
 
 class UnknownField(ValueError):
     """A snapshot holds something for which the program has no field."""
 
 
-Frozen = list[tuple[str, Field, object]]
+FrozenFields = list[tuple[str, Field, object]]
 
 
-def freeze(machine: Machine) -> Frozen:
+def freeze(machine: Machine) -> FrozenFields:
     """Its fields as they are now: some 5 ms for a dict of 500,000 elements."""
     return [
-        (path, field, frozen(owner.__dict__[field.name]))
-        for path, owner, field in fields_in(machine)
+        (path, field, shallow_copy(owner.__dict__[field.name]))
+        for path, owner, field in walk_fields(machine)
     ]
 
 
-def lines_of(fields: Frozen) -> Iterator[bytes]:
+def encode_lines(fields: FrozenFields) -> Iterator[bytes]:
     """What was frozen, a few elements at a time."""
     for path, field, content in fields:
         is_first = True
         is_default = type(content) is type(field.default) and content == field.default
-        for piece in field.pieces(content):
+        for piece in field.encode_chunks(content):
             yield to_bytes([path, piece, True] if is_default else [path, piece]) + b"\n"
             is_first = False
         if is_first and field.default:  # it is empty, and began with something
@@ -48,7 +48,7 @@ class StateReader:
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
-        self._fields = {path: (owner, field) for path, owner, field in fields_in(machine)}
+        self._fields = {path: (owner, field) for path, owner, field in walk_fields(machine)}
         self._contents: dict[str, Any] = {}
 
     def read(self, line: bytes) -> None:
@@ -69,12 +69,14 @@ class StateReader:
             )
         _, field = self._fields[path]
         if path not in self._contents:
-            self._contents[path] = field.unread(common_of(self._machine).changes)
-        self._contents[path] = field.add(self._contents[path], piece)
+            self._contents[path] = field.empty_value(context_of(self._machine).undo_log)
+        self._contents[path] = field.add_chunk(self._contents[path], piece)
 
     def finish(self) -> None:
         """Have the machine hold all that was read, and nothing else."""
         for path, (owner, field) in self._fields.items():
-            changes = common_of(owner).changes
-            content = self._contents.pop(path) if path in self._contents else field.begin(changes)
-            put(owner, field.name, content)
+            changes = context_of(owner).undo_log
+            content = (
+                self._contents.pop(path) if path in self._contents else field.initial_value(changes)
+            )
+            restore_field(owner, field.name, content)

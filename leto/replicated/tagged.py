@@ -23,12 +23,12 @@ from leto.replicated.codec import (
     NotPlain,
     Structure,
     Type,
-    named,
+    format_type,
     origin_of,
 )
 
 _TUPLE, _DICT = "tuple", "dict"
-_AS_THEY_ARE: Final = {*SCALARS, bytes}
+_UNTAGGED_TYPES: Final = {*SCALARS, bytes}
 
 
 def register_tagged(
@@ -38,7 +38,7 @@ def register_tagged(
 
     def write_any(value: Any) -> Any:  # noqa: ANN401 - anything
         kind = type(value)
-        if kind in _AS_THEY_ARE:
+        if kind in _UNTAGGED_TYPES:
             return codec_of(kind).encode(value)
         if isinstance(value, list):
             return [write_any(one) for one in value]
@@ -60,24 +60,32 @@ def register_tagged(
             return tuple(map(read_any, content))
         if tag == _DICT:
             return {read_any(key): read_any(one) for key, one in content}
-        return codec_of(class_named(*tag.split(":"))).decode(content)
+        return codec_of(find_class(*tag.split(":"))).decode(content)
 
     def write_class(kind: Type) -> Convert:
         origin = origin_of(kind)
-        write = _write_model if is_model(origin) else converter.gen_unstructure_attrs_fromdict(kind)
+        write = (
+            _write_model
+            if is_pydantic_model(origin)
+            else converter.gen_unstructure_attrs_fromdict(kind)
+        )
 
         def write_it(value: Any) -> Any:  # noqa: ANN401 - of that class, it is hoped
             if type(value) is origin:
                 return write(value)
             if not isinstance(value, origin):
-                raise NotPlain(f"{value!r:.100} is not of type {named(kind)}")
+                raise NotPlain(f"{value!r:.100} is not of type {format_type(kind)}")
             return write_any(value)
 
         return write_it
 
     def read_class(kind: Type) -> Structure:
         origin = origin_of(kind)
-        read = _read_model if is_model(origin) else converter.gen_structure_attrs_fromdict(kind)
+        read = (
+            _read_model
+            if is_pydantic_model(origin)
+            else converter.gen_structure_attrs_fromdict(kind)
+        )
 
         def read_it(plain: Any, _: Type) -> Any:  # noqa: ANN401 - of that class
             is_tagged = isinstance(plain, dict) and len(plain) == 1 and ":" in next(iter(plain))
@@ -96,7 +104,7 @@ def register_tagged(
                     return {str(number): codec_of(one).encode(value)}
                 except NotPlain:
                     continue
-            raise NotPlain(f"{value!r:.100} is not of type {named(kind)}")
+            raise NotPlain(f"{value!r:.100} is not of type {format_type(kind)}")
 
         return write_it
 
@@ -132,7 +140,7 @@ def register_tagged(
     converter.register_structure_hook_func(_is_any, read_any)
 
 
-def class_named(module: str, name: str) -> type[Any]:
+def find_class(module: str, name: str) -> type[Any]:
     """The class of that name, which the program has imported.
 
     Raises:
@@ -148,7 +156,7 @@ def class_named(module: str, name: str) -> type[Any]:
     return found
 
 
-def is_model(kind: Type) -> bool:
+def is_pydantic_model(kind: Type) -> bool:
     """Whether it is a model of pydantic, which Leto does not import."""
     return hasattr(kind, "model_validate") and hasattr(kind, "model_dump")
 
@@ -164,7 +172,7 @@ def _read_model(plain: Any, kind: Type) -> Any:  # noqa: ANN401 - a model
 def _has_fields(kind: Type) -> bool:
     origin = origin_of(kind)
     return isinstance(origin, type) and (
-        attrs.has(origin) or is_dataclass(origin) or is_model(origin)
+        attrs.has(origin) or is_dataclass(origin) or is_pydantic_model(origin)
     )
 
 

@@ -19,7 +19,7 @@ from leto.resp.replies import (
     BigNumber,
     Double,
     ErrorReply,
-    Listing,
+    IncrementalAggregate,
     MapReply,
     NullArray,
     PairsReply,
@@ -29,13 +29,13 @@ from leto.resp.replies import (
     SetReply,
     Simple,
     Verbatim,
-    bytes_in,
     encode_in_steps,
     encode_parts,
     encode_reply,
-    is_long,
+    is_large_reply,
+    reply_size_bytes,
 )
-from leto.resp.reply_cutter import ReplyCutter, read_reply
+from leto.resp.reply_cutter import ReplySplitter, decode_reply
 from leto.resp.reply_parser import ReplyLimits, ReplyParser
 from leto.resp.requests import (
     Request,
@@ -58,6 +58,7 @@ __all__ = [
     "BigNumber",
     "Double",
     "ErrorReply",
+    "IncrementalAggregate",
     "Listing",
     "MapReply",
     "NullArray",
@@ -68,6 +69,7 @@ __all__ = [
     "ReplyCutter",
     "ReplyLimits",
     "ReplyParser",
+    "ReplySplitter",
     "Request",
     "RequestLimits",
     "RequestParser",
@@ -75,6 +77,7 @@ __all__ = [
     "Simple",
     "Verbatim",
     "bytes_in",
+    "decode_reply",
     "encode_in_steps",
     "encode_long_requests",
     "encode_parts",
@@ -83,8 +86,18 @@ __all__ = [
     "encode_request_in_steps",
     "encode_requests",
     "format_double",
+    "is_large_reply",
     "is_long",
     "parse_double",
     "parse_integer",
     "read_reply",
+    "reply_size_bytes",
 ]
+
+
+# Names from earlier releases.
+Listing = IncrementalAggregate
+ReplyCutter = ReplySplitter
+bytes_in = reply_size_bytes
+is_long = is_large_reply
+read_reply = decode_reply

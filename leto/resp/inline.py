@@ -22,7 +22,7 @@ _ARGUMENT: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _ESCAPE: Final = re.compile(rb"\\(?: x([0-9a-fA-F]{2}) | (.) )", re.VERBOSE | re.DOTALL)
-_NAMED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+_NAMED_ESCAPES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 def split_inline(line: bytes) -> tuple[bytes, ...] | None:
@@ -48,4 +48,4 @@ def _read_argument(match: re.Match[bytes]) -> bytes:
 
 def _read_escape(match: re.Match[bytes]) -> bytes:
     code, named = match.groups()
-    return bytes.fromhex(code.decode()) if code is not None else _NAMED.get(named, named)
+    return bytes.fromhex(code.decode()) if code is not None else _NAMED_ESCAPES.get(named, named)

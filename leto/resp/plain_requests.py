@@ -8,7 +8,7 @@ the lengths that announce them. If each piece has exactly its announced length, 
 real one, so the cut is exact. Compiled, it looks at each byte instead: `native/plain_requests.py`.
 """
 
-from leto.resp.announced import ARGUMENT_COUNT, BULK_BYTES, WINDOW_BYTES
+from leto.resp.announced import ARGUMENT_COUNT_BY_HEADER, BULK_LENGTH_BY_HEADER, WINDOW_BYTES
 
 
 def take_plain(buffer: bytes, at: int, room: int, into: list[tuple[bytes, ...]]) -> int:
@@ -22,9 +22,9 @@ def take_plain(buffer: bytes, at: int, room: int, into: list[tuple[bytes, ...]])
     pieces = window.split(b"\r\n")
     last = len(pieces) - 1  # no CRLF behind this one
     first = 0
-    announced, append = BULK_BYTES.get, into.append
+    announced, append = BULK_LENGTH_BY_HEADER.get, into.append
     while first < last and room:
-        count = ARGUMENT_COUNT.get(pieces[first], last)
+        count = ARGUMENT_COUNT_BY_HEADER.get(pieces[first], last)
         after = first + 1 + 2 * count
         if after > last:
             break

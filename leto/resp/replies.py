@@ -17,7 +17,7 @@ import attrs
 
 from leto.resp.doubles import format_double
 from leto.ropes import LONG_BYTES
-from leto.steps import ELEMENTS_AT_ONCE, Long, Steps
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
 Protocol: TypeAlias = Literal[2, 3]
 RESP2: Final = 2
@@ -26,7 +26,7 @@ RESP3: Final = 3
 _ONE_LINE: Final = str.maketrans("\r\n", "  ")
 
 
-def _one_line(text: str) -> str:
+def _to_single_line(text: str) -> str:
     return text.translate(_ONE_LINE)
 
 
@@ -34,7 +34,7 @@ def _one_line(text: str) -> str:
 class Simple:
     """A status line."""
 
-    text: str = attrs.field(converter=_one_line)
+    text: str = attrs.field(converter=_to_single_line)
     # Statuses are few and sent often: written once, when they are made.
     encoded: bytes = attrs.field(init=False, eq=False, repr=False)
 
@@ -51,7 +51,7 @@ class ErrorReply:
     leave as they came.
     """
 
-    message: str = attrs.field(converter=_one_line)
+    message: str = attrs.field(converter=_to_single_line)
 
 
 @attrs.frozen
@@ -66,7 +66,7 @@ class Verbatim:
 class BigNumber:
     """An integer of any size, as its digits; a bulk string in RESP2."""
 
-    text: str = attrs.field(converter=_one_line)
+    text: str = attrs.field(converter=_to_single_line)
 
 
 @attrs.frozen
@@ -137,8 +137,8 @@ Reply: TypeAlias = (
 _Atom: TypeAlias = Simple | ErrorReply | Double | BigNumber | Verbatim | NullArray
 _Aggregate: TypeAlias = tuple["Reply", ...] | MapReply | PairsReply | SetReply | Push
 
-_FEW: Final = 16
-_SHORT: Final = (bytes, Simple, int)  # once: a union would be made anew for each reply
+_FEW_MEMBERS: Final = 16
+_SCALAR_TYPES: Final = (bytes, Simple, int)  # once: a union would be made anew for each reply
 
 OK: Final = Simple("OK")
 PONG: Final = Simple("PONG")
@@ -171,30 +171,30 @@ def encode_reply(reply: Reply, protocol: Protocol) -> bytes:
             text = written or format_double(number)
             return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == RESP2 else b",%b\r\n" % text
         case _:
-            header, members = _take_apart(reply, protocol)
+            header, members = _header_and_members(reply, protocol)
             return header + b"".join([encode_reply(member, protocol) for member in members])
 
 
-def bytes_in(reply: Reply) -> int:
+def reply_size_bytes(reply: Reply) -> int:
     """About how many bytes the reply takes: those of its strings."""
     if isinstance(reply, bytes):
         return len(reply)
     if isinstance(reply, tuple):
-        return sum(map(bytes_in, reply))
+        return sum(map(reply_size_bytes, reply))
     if isinstance(reply, MapReply | PairsReply):
-        return sum([bytes_in(key) + bytes_in(value) for key, value in reply.pairs])
-    return sum(map(bytes_in, reply.members)) if isinstance(reply, SetReply) else 0
+        return sum([reply_size_bytes(key) + reply_size_bytes(value) for key, value in reply.pairs])
+    return sum(map(reply_size_bytes, reply.members)) if isinstance(reply, SetReply) else 0
 
 
-def is_long(reply: Reply) -> bool:
+def is_large_reply(reply: Reply) -> bool:
     """Tell if it has more members or bytes than one step writes; of a few, one alone may have them."""
-    if isinstance(reply, _SHORT):
+    if isinstance(reply, _SCALAR_TYPES):
         return isinstance(reply, bytes) and len(reply) > LONG_BYTES
     members: tuple[object, ...]
     match reply:
         case tuple():
-            if len(reply) <= _FEW:
-                return any(map(is_long, reply)) or bytes_in(reply) > LONG_BYTES
+            if len(reply) <= _FEW_MEMBERS:
+                return any(map(is_large_reply, reply)) or reply_size_bytes(reply) > LONG_BYTES
             members = reply
         case MapReply(pairs=pairs) | PairsReply(pairs=pairs):
             members = pairs
@@ -202,36 +202,36 @@ def is_long(reply: Reply) -> bool:
             members = found
         case _:
             return False
-    return len(members) > ELEMENTS_AT_ONCE or bytes_in(reply) > LONG_BYTES
+    return len(members) > ELEMENTS_AT_ONCE or reply_size_bytes(reply) > LONG_BYTES
 
 
 def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:
     """Write one reply, however long: a piece in each step. Long strings are pieces, and not copied."""
-    if not is_long(reply):
+    if not is_large_reply(reply):
         yield encode_reply(reply, protocol)
         return
     if isinstance(reply, bytes):
         yield from (b"$%d\r\n" % len(reply), reply, b"\r\n")
         return
     assert not isinstance(reply, int | _Atom | None), "these are short"
-    header, members = _take_apart(reply, protocol)
+    header, members = _header_and_members(reply, protocol)
     yield header
     rest = iter(members)
     while some := list(islice(rest, ELEMENTS_AT_ONCE)):
-        is_one_step = len(some) > _FEW and bytes_in(tuple(some)) <= LONG_BYTES
-        for group in (some,) if is_one_step else _groups(some):
+        is_one_step = len(some) > _FEW_MEMBERS and reply_size_bytes(tuple(some)) <= LONG_BYTES
+        for group in (some,) if is_one_step else _batch_members(some):
             if len(group) == 1:
                 yield from encode_in_steps(group[0], protocol)
             else:
                 yield b"".join([encode_reply(member, protocol) for member in group])
 
 
-def _groups(members: list[Reply]) -> Iterator[list[Reply]]:
+def _batch_members(members: list[Reply]) -> Iterator[list[Reply]]:
     """Cut members so that each group is short, or one long member."""
     group: list[Reply] = []
     room_bytes = LONG_BYTES  # left in the group
     for member in members:
-        size_bytes, stands_alone = bytes_in(member), is_long(member)
+        size_bytes, stands_alone = reply_size_bytes(member), is_large_reply(member)
         if group and (size_bytes > room_bytes or stands_alone):
             yield group
             group, room_bytes = [], LONG_BYTES
@@ -240,7 +240,7 @@ def _groups(members: list[Reply]) -> Iterator[list[Reply]]:
     yield group
 
 
-class Listing(Long[Reply]):
+class IncrementalAggregate(Incremental[Reply]):
     """A long aggregate in `parts`, which are made when they are written.
 
     All members at once would take much memory, and a while to be freed. Either the parts are taken
@@ -260,7 +260,7 @@ def encode_parts(parts: Iterable[Reply], protocol: Protocol) -> Steps[list[bytes
     mark, count = b"*", 0
     for part in parts:
         assert not isinstance(part, bytes | int | _Atom | None), "it has members"
-        header, members = _take_apart(part, protocol)
+        header, members = _header_and_members(part, protocol)
         mark, count = header[:1], count + int(header[1:])
         written.append(b"".join([encode_reply(member, protocol) for member in members]))
         yield
@@ -268,7 +268,7 @@ def encode_parts(parts: Iterable[Reply], protocol: Protocol) -> Steps[list[bytes
     return written
 
 
-def _take_apart(reply: _Aggregate, protocol: Protocol) -> tuple[bytes, Iterable[Reply]]:
+def _header_and_members(reply: _Aggregate, protocol: Protocol) -> tuple[bytes, Iterable[Reply]]:
     """Return what stands before the members, and these."""
     match reply:
         case tuple():

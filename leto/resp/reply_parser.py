@@ -50,20 +50,20 @@ DEFAULT_LIMITS: Final = ReplyLimits()
 
 
 @attrs.define
-class _Open:
+class _PartialAggregate:
     """An aggregate whose members are still arriving."""
 
-    mark: bytes
-    missing: int
+    type_marker: bytes
+    remaining_members: int
     members: list[Reply] = attrs.field(factory=list[Reply])
 
-    def close(self) -> Reply:
-        if self.mark == b"%":
+    def to_reply(self) -> Reply:
+        if self.type_marker == b"%":
             return MapReply(tuple(zip(self.members[::2], self.members[1::2], strict=True)))
         members = tuple(self.members)
-        if self.mark == b">":
+        if self.type_marker == b">":
             return Push(members)
-        return SetReply(members) if self.mark == b"~" else members
+        return SetReply(members) if self.type_marker == b"~" else members
 
 
 class ReplyParser(StreamParser):
@@ -84,8 +84,8 @@ class ReplyParser(StreamParser):
         self._keeps_digits = keeps_digits
         self._replies: list[Reply] = []
         # The reply that the buffer has cut in two: what is known of it.
-        self._open: list[_Open] = []  # outermost first
-        self._bulk: tuple[bytes, int] | None = None  # mark and length of the bulk to come
+        self._open_aggregates: list[_PartialAggregate] = []  # outermost first
+        self._pending_bulk: tuple[bytes, int] | None = None  # mark and length of the bulk to come
         self._member_count = 0
         self._reply_bytes = 0
 
@@ -96,43 +96,43 @@ class ReplyParser(StreamParser):
 
     def take(self, limit: int) -> list[Reply]:
         """Return the next replies that are complete, in order, at most `limit`."""
-        if self._join_fed():
-            while len(self._replies) < limit and self._at < len(self._buffer):
-                if not self._take_value():
+        if self._join_fed_chunks():
+            while len(self._replies) < limit and self._offset < len(self._buffer):
+                if not self._parse_value():
                     break
         replies, self._replies = self._replies, []
         return replies
 
-    def _take_value(self) -> bool:
+    def _parse_value(self) -> bool:
         """Consume one value or the opening of an aggregate; False if it has to wait."""
-        if self._bulk is not None:
-            return self._take_bulk(*self._bulk)
-        line = self._take_line("too big line")
+        if self._pending_bulk is not None:
+            return self._parse_bulk(*self._pending_bulk)
+        line = self._read_line("too big line")
         if line is None:
             return False
         mark, text = line[:1], line[1:]
         if mark in _BULKS:
-            return self._begin_bulk(mark, text)
+            return self._parse_bulk_header(mark, text)
         if mark in _AGGREGATES:
-            return self._begin_aggregate(mark, text)
-        return self._take_scalar(mark, text)
+            return self._parse_aggregate_header(mark, text)
+        return self._parse_scalar(mark, text)
 
-    def _take_scalar(self, mark: bytes, text: bytes) -> bool:
+    def _parse_scalar(self, mark: bytes, text: bytes) -> bool:
         match mark:
             case b"+":
-                return self._deliver(Simple(text.decode("utf-8", "surrogateescape")))
+                return self._add_value(Simple(text.decode("utf-8", "surrogateescape")))
             case b"-":
-                return self._deliver(ErrorReply(text.decode("utf-8", "surrogateescape")))
+                return self._add_value(ErrorReply(text.decode("utf-8", "surrogateescape")))
             case b":":
                 number = parse_integer(text)
-                return self._fail("invalid integer") if number is None else self._deliver(number)
+                return self._fail("invalid integer") if number is None else self._add_value(number)
             case b",":
                 double = self._parse_double(text)
-                return self._fail("invalid double") if double is None else self._deliver(double)
+                return self._fail("invalid double") if double is None else self._add_value(double)
             case b"(":
-                return self._deliver(BigNumber(text.decode("utf-8", "surrogateescape")))
+                return self._add_value(BigNumber(text.decode("utf-8", "surrogateescape")))
             case b"_" if not text:
-                return self._deliver(None)
+                return self._add_value(None)
             case _:
                 return self._fail(f"unexpected reply type {mark!r}")
 
@@ -144,60 +144,60 @@ class ReplyParser(StreamParser):
             number = float(text)
         return None if number is None else Double(number, text)
 
-    def _begin_bulk(self, mark: bytes, text: bytes) -> bool:
+    def _parse_bulk_header(self, mark: bytes, text: bytes) -> bool:
         length = parse_integer(text)
         if length == -1 and mark == b"$":
-            return self._deliver(None)
+            return self._add_value(None)
         smallest = _FORMAT_BYTES if mark == b"=" else 0
         if length is None or not smallest <= length <= self._limits.bulk_bytes_max:
             return self._fail("invalid bulk length")
         if self._reply_bytes + length > self._limits.reply_bytes_max:
             return self._fail("too big reply")
-        self._bulk = mark, length
+        self._pending_bulk = mark, length
         return True
 
-    def _take_bulk(self, mark: bytes, length: int) -> bool:
-        data = self._take_bytes(length)
+    def _parse_bulk(self, mark: bytes, length: int) -> bool:
+        data = self._read_bytes(length)
         if data is None:
             return False
-        self._bulk = None
+        self._pending_bulk = None
         self._reply_bytes += length
         is_text = mark == b"="
-        return self._deliver(Verbatim(data[_FORMAT_BYTES:], data[:3]) if is_text else data)
+        return self._add_value(Verbatim(data[_FORMAT_BYTES:], data[:3]) if is_text else data)
 
-    def _begin_aggregate(self, mark: bytes, text: bytes) -> bool:
+    def _parse_aggregate_header(self, mark: bytes, text: bytes) -> bool:
         count = parse_integer(text)
         if count == -1 and mark == b"*":
-            return self._deliver(None)
+            return self._add_value(None)
         if count is None or count < 0:
             return self._fail("invalid aggregate length")
         members = count * 2 if mark == b"%" else count
         self._member_count += members
         if self._member_count > self._limits.members_max:
             return self._fail("too many members")
-        if len(self._open) == self._limits.nesting_max:
+        if len(self._open_aggregates) == self._limits.nesting_max:
             return self._fail("too deep nesting")
-        aggregate = _Open(mark, members)
+        aggregate = _PartialAggregate(mark, members)
         if not members:
-            return self._deliver(aggregate.close())
-        self._open.append(aggregate)
+            return self._add_value(aggregate.to_reply())
+        self._open_aggregates.append(aggregate)
         return True
 
-    def _deliver(self, value: Reply) -> bool:
+    def _add_value(self, value: Reply) -> bool:
         """Put a value where it belongs, and close every aggregate that it completes."""
-        while self._open:
-            innermost = self._open[-1]
+        while self._open_aggregates:
+            innermost = self._open_aggregates[-1]
             innermost.members.append(value)
-            innermost.missing -= 1
-            if innermost.missing:
+            innermost.remaining_members -= 1
+            if innermost.remaining_members:
                 return True
-            self._open.pop()
-            value = innermost.close()
+            self._open_aggregates.pop()
+            value = innermost.to_reply()
         self._replies.append(value)
         self._member_count = self._reply_bytes = 0
         return True
 
     def _fail(self, reason: str) -> bool:
-        self._open.clear()
-        self._bulk, self._reply_bytes = None, 0
+        self._open_aggregates.clear()
+        self._pending_bulk, self._reply_bytes = None, 0
         return super()._fail(reason)

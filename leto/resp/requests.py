@@ -26,10 +26,10 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.resp.announced import (
-    ARGUMENT_COUNT,
+    ARGUMENT_COUNT_BY_HEADER,
     ARGUMENTS_MAX,
-    BULK_BYTES,
     BULK_BYTES_MAX,
+    BULK_LENGTH_BY_HEADER,
     WINDOW_BYTES,
 )
 from leto.resp.inline import split_inline
@@ -42,15 +42,17 @@ from leto.steps import ELEMENTS_AT_ONCE, Steps
 Request: TypeAlias = tuple[bytes, ...]
 """A command's name and its arguments; never empty."""
 
-_STRANGER_ARGUMENTS_MAX: Final = 10  # Redis's, and the next
-_STRANGER_BULK_BYTES_MAX: Final = 16_384
+_UNAUTHENTICATED_ARGUMENTS_MAX: Final = 10  # Redis's, and the next
+_UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16_384
 _ARRAY: Final = ord("*")
-_HTTP: Final = frozenset({b"POST", b"HOST:"})  # the first words, as for Redis
+_HTTP_KEYWORDS: Final = frozenset({b"POST", b"HOST:"})  # the first words, as for Redis
 _UNKNOWN: Final = -1
-_WINDOWED_MIN: Final = 100  # arguments: to split a window takes longer than to read fewer singly
+_WINDOWED_ARGUMENTS_MIN: Final = (
+    100  # arguments: to split a window takes longer than to read fewer singly
+)
 
-_LOOKED_UP_BYTES: Final = 256  # to look a line up is faster than to write it
-_BULK_LINES: Final = [b"$%d\r\n" % size for size in range(_LOOKED_UP_BYTES)]
+_BULK_HEADER_TABLE_SIZE: Final = 256  # to look a line up is faster than to write it
+_BULK_HEADERS: Final = [b"$%d\r\n" % size for size in range(_BULK_HEADER_TABLE_SIZE)]
 _ENCODED_PER_STEP: Final = 5 * ELEMENTS_AT_ONCE  # they take less time than others
 
 
@@ -89,66 +91,66 @@ class RequestParser(StreamParser):
 
     def __init__(self, limits: RequestLimits = DEFAULT_LIMITS) -> None:
         super().__init__(limits.inline_bytes_max)
-        self.is_of_stranger = False  # who has yet to say a password: only that is to be held
+        self.is_unauthenticated = False  # who has yet to say a password: only that is to be held
         self._limits = limits
         # The bytes of all requests of the last `take`, if `encode_requests` would write the same.
-        self.taken = b""
+        self.last_raw_requests = b""
         # The request that the buffer has cut in two: what is known of it.
         self._arguments: list[bytes] = []
         self._argument_bytes = 0
-        self._missing = 0  # arguments; 0 is "between two requests"
+        self._remaining_arguments = 0  # arguments; 0 is "between two requests"
         self._bulk_bytes = _UNKNOWN
 
     @property
     def buffered_bytes(self) -> int:
         """Bytes held that no request has carried away yet."""
-        if self._long is not None:
+        if self._large_bulk is not None:
             return self._unread_bytes + self._argument_bytes
         # `_unread_bytes` without the call: this is asked for every piece that comes.
-        return len(self._buffer) - self._at + self._fed_bytes + self._argument_bytes
+        return len(self._buffer) - self._offset + self._fed_bytes + self._argument_bytes
 
     def take(self, limit: int) -> list[Request]:
         """Return the next requests that are complete, in order, at most `limit`."""
         requests: list[Request] = []
-        self.taken = b""
-        if (self._fed or self._wanted_bytes) and not self._join_fed():
+        self.last_raw_requests = b""
+        if (self._fed or self._needed_bytes) and not self._join_fed_chunks():
             return requests
-        if self._missing and not self._take_any(requests):
+        if self._remaining_arguments and not self._parse_slow_path(requests):
             return requests
         # A stranger may say less than the fast path takes.
-        buffer, began_at, are_plain = self._buffer, self._at, not self.is_of_stranger
-        while len(requests) < limit and self._at < len(buffer):
+        buffer, began_at, are_plain = self._buffer, self._offset, not self.is_unauthenticated
+        while len(requests) < limit and self._offset < len(buffer):
             if are_plain:
-                at, self._at = (
-                    self._at,
-                    take_plain(buffer, self._at, limit - len(requests), requests),
+                at, self._offset = (
+                    self._offset,
+                    take_plain(buffer, self._offset, limit - len(requests), requests),
                 )
-                if self._at > at:
+                if self._offset > at:
                     continue
                 # Not again in this call: to look at a window for each odd request
                 # would cost the square of the buffer.
                 are_plain = False
-            if not self._take_any(requests):
+            if not self._parse_slow_path(requests):
                 break
-        if are_plain and began_at == 0 and self._at == len(buffer):
-            self.taken = buffer
+        if are_plain and began_at == 0 and self._offset == len(buffer):
+            self.last_raw_requests = buffer
         return requests
 
-    def _take_any(self, requests: list[Request]) -> bool:
+    def _parse_slow_path(self, requests: list[Request]) -> bool:
         """Go on with one request of any shape; False if it needs bytes that are not here."""
-        if not self._missing:
-            if self._buffer[self._at] != _ARRAY:
-                return self._take_inline(requests)
-            if not self._begin_array():
+        if not self._remaining_arguments:
+            if self._buffer[self._offset] != _ARRAY:
+                return self._parse_inline(requests)
+            if not self._parse_array_header():
                 return False
-        may_be_plain = self._missing > _WINDOWED_MIN
-        while self._missing:
+        may_be_plain = self._remaining_arguments > _WINDOWED_ARGUMENTS_MIN
+        while self._remaining_arguments:
             if may_be_plain and self._bulk_bytes == _UNKNOWN:
-                may_be_plain = self._take_plain_bulks()
+                may_be_plain = self._parse_small_bulks()
                 continue
-            if self._bulk_bytes == _UNKNOWN and not self._begin_bulk():
+            if self._bulk_bytes == _UNKNOWN and not self._parse_bulk_header():
                 return False
-            if not self._take_bulk():
+            if not self._parse_bulk():
                 return False
         if self._arguments:
             requests.append(tuple(self._arguments))
@@ -156,41 +158,41 @@ class RequestParser(StreamParser):
             self._argument_bytes = 0
         return True
 
-    def _take_inline(self, requests: list[Request]) -> bool:
-        end = self._buffer.find(b"\n", self._at)
+    def _parse_inline(self, requests: list[Request]) -> bool:
+        end = self._buffer.find(b"\n", self._offset)
         if self._is_line_too_big(end):
             return self._fail("too big inline request")
         if end < 0:
             return False
-        arguments = split_inline(self._buffer[self._at : end].removesuffix(b"\r"))
+        arguments = split_inline(self._buffer[self._offset : end].removesuffix(b"\r"))
         if arguments is None:
             return self._fail("unbalanced quotes in request")
-        if arguments and arguments[0].upper() in _HTTP:
+        if arguments and arguments[0].upper() in _HTTP_KEYWORDS:
             return self._fail("that is HTTP")
-        self._at = end + 1
+        self._offset = end + 1
         if arguments:
             requests.append(arguments)
         return True
 
-    def _begin_array(self) -> bool:
-        line = self._take_line("too big mbulk count string")
+    def _parse_array_header(self) -> bool:
+        line = self._read_line("too big mbulk count string")
         if line is None:
             return False
-        count = ARGUMENT_COUNT.get(line)
+        count = ARGUMENT_COUNT_BY_HEADER.get(line)
         if count is None:
             count = parse_integer(line[1:])
         if count is None or count > self._limits.arguments_max:
             return self._fail("invalid multibulk length")
-        if self.is_of_stranger and count > _STRANGER_ARGUMENTS_MAX:
+        if self.is_unauthenticated and count > _UNAUTHENTICATED_ARGUMENTS_MAX:
             return self._fail("unauthenticated multibulk length")
-        self._missing = max(count, 0)
+        self._remaining_arguments = max(count, 0)
         return True
 
-    def _begin_bulk(self) -> bool:
-        line = self._take_line("too big bulk count string")
+    def _parse_bulk_header(self) -> bool:
+        line = self._read_line("too big bulk count string")
         if line is None:
             return False
-        length = BULK_BYTES.get(line)
+        length = BULK_LENGTH_BY_HEADER.get(line)
         if length is None and not line.startswith(b"$"):
             got = line[:1].decode("utf-8", "surrogateescape") or "\r"
             return self._fail(f"expected '$', got '{got}'")
@@ -198,41 +200,41 @@ class RequestParser(StreamParser):
             length = parse_integer(line[1:])
         if length is None or not 0 <= length <= self._limits.bulk_bytes_max:
             return self._fail("invalid bulk length")
-        if self.is_of_stranger and length > _STRANGER_BULK_BYTES_MAX:
+        if self.is_unauthenticated and length > _UNAUTHENTICATED_BULK_BYTES_MAX:
             return self._fail("unauthenticated bulk length")
         if self._argument_bytes + length > self._limits.request_bytes_max:
             return self._fail("too big request")
         self._bulk_bytes = length
         return True
 
-    def _take_plain_bulks(self) -> bool:
+    def _parse_small_bulks(self) -> bool:
         """Take in the small arguments of the next window; False if there may be none in the next."""
-        window = self._buffer[self._at : self._at + WINDOW_BYTES]
+        window = self._buffer[self._offset : self._offset + WINDOW_BYTES]
         pieces = window.split(b"\r\n")
-        count = min(self._missing, (len(pieces) - 1) // 2)
+        count = min(self._remaining_arguments, (len(pieces) - 1) // 2)
         arguments = pieces[1 : 2 * count : 2]
         lengths = list(map(len, arguments))
         taken_bytes = sum(lengths)
         if (
             not count
-            or list(map(BULK_BYTES.get, pieces[: 2 * count : 2])) != lengths
+            or list(map(BULK_LENGTH_BY_HEADER.get, pieces[: 2 * count : 2])) != lengths
             or self._argument_bytes + taken_bytes > self._limits.request_bytes_max
         ):
             return False
         self._arguments += arguments
         self._argument_bytes += taken_bytes
-        self._missing -= count
-        self._at += sum(map(len, pieces[: 2 * count])) + 4 * count  # each has two CRLFs
+        self._remaining_arguments -= count
+        self._offset += sum(map(len, pieces[: 2 * count])) + 4 * count  # each has two CRLFs
         return True
 
-    def _take_bulk(self) -> bool:
-        argument = self._take_bytes(self._bulk_bytes)
+    def _parse_bulk(self) -> bool:
+        argument = self._read_bytes(self._bulk_bytes)
         if argument is None:
             return False
         self._arguments.append(argument)
         self._argument_bytes += self._bulk_bytes
         self._bulk_bytes = _UNKNOWN
-        self._missing -= 1
+        self._remaining_arguments -= 1
         return True
 
     def _fail(self, reason: str) -> bool:
@@ -260,7 +262,7 @@ def encode_request_in_steps(arguments: Sequence[bytes]) -> Steps[Rope]:
     """Encode a request with very many arguments in steps."""
     parts = [b"*%d\r\n" % len(arguments)]
     for at in range(0, len(arguments), _ENCODED_PER_STEP):
-        parts += _bulks_in_parts(arguments[at : at + _ENCODED_PER_STEP])
+        parts += _encode_bulks_as_parts(arguments[at : at + _ENCODED_PER_STEP])
         yield
     return Rope(parts)
 
@@ -269,13 +271,13 @@ def _encode_bulks(arguments: Sequence[bytes]) -> bytes:
     parts: list[bytes] = []
     for argument in arguments:
         size = len(argument)
-        parts.append(_BULK_LINES[size] if size < _LOOKED_UP_BYTES else b"$%d\r\n" % size)
+        parts.append(_BULK_HEADERS[size] if size < _BULK_HEADER_TABLE_SIZE else b"$%d\r\n" % size)
         parts.append(argument)
         parts.append(b"\r\n")
     return b"".join(parts)
 
 
-def _bulks_in_parts(arguments: Sequence[bytes]) -> list[bytes]:
+def _encode_bulks_as_parts(arguments: Sequence[bytes]) -> list[bytes]:
     """Encode arguments as parts; a long argument is a part of its own, and is not copied."""
     if max(map(len, arguments)) <= LONG_BYTES:
         return [_encode_bulks(arguments)]
@@ -304,5 +306,5 @@ def encode_long_requests(requests: Sequence[Sequence[bytes]]) -> Body:
         return encode_requests(requests)
     parts: list[bytes] = []
     for arguments in requests:
-        parts += (b"*%d\r\n" % len(arguments), *_bulks_in_parts(arguments))
+        parts += (b"*%d\r\n" % len(arguments), *_encode_bulks_as_parts(arguments))
     return Rope(parts)

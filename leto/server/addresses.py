@@ -23,12 +23,12 @@ class Address:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
-    def names_a_host(self) -> bool:
+    def has_specific_host(self) -> bool:
         """Whether another machine could dial this address."""
         return self.host not in {"", "*", "0.0.0.0", "::"}  # noqa: S104 - nothing is bound here
 
     @property
-    def is_name(self) -> bool:
+    def is_hostname(self) -> bool:
         """Whether the host is a name, which is looked up at each dial."""
         try:
             ip_address(self.host.partition("%")[0])
@@ -61,7 +61,7 @@ def parse_address(text: str) -> Address | None:
     return Address(host, int(port))
 
 
-def complete_address(text: str, default_port: int) -> Address | None:
+def parse_partial_address(text: str, default_port: int) -> Address | None:
     """Parse an address as people write it, without the host or the port.
 
     An IPv6 address needs brackets only if a port follows.

@@ -11,7 +11,7 @@ from leto.server.world import KEEPALIVE_S
 
 
 @attrs.define(kw_only=True)
-class Adjustable:
+class RuntimeConfig:
     """The current values."""
 
     clients_max: int  # maxclients
@@ -28,7 +28,7 @@ class Adjustable:
     tracked_keys_max: int = 1_000_000  # tracking-table-max-keys; 0: no limit
 
     @classmethod
-    def of(cls, limits: Limits) -> "Adjustable":
+    def from_limits(cls, limits: Limits) -> "RuntimeConfig":
         """Begin with the operator's settings."""
         return cls(
             clients_max=min(limits.clients_max, limits.clients_possible),

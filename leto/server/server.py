@@ -8,21 +8,21 @@ from collections.abc import Callable
 from leto.kv import KeyValueMachine
 from leto.kv.lua import Sandbox
 from leto.raft.entries import Entry
-from leto.raft.types import Dice, Micros
-from leto.server.admin.door import AdminDoor
+from leto.raft.types import Micros, Rng
+from leto.server.admin.door import AdminFrontend
 from leto.server.host.host import Host
-from leto.server.inner_server import InnerServer
+from leto.server.inner_server import ServerLoop
 from leto.server.keys import declarations  # noqa: F401 - completes the table of commands
-from leto.server.log.applier import ShowAnswer
-from leto.server.log.log import Log
+from leto.server.log.applier import ReplyObserver
+from leto.server.log.log import ReplicatedLog
 from leto.server.log.machine import LoggedMachine
 from leto.server.program.program import Program
 from leto.server.program.program_machine import ProgramMachine
 from leto.server.settings import Settings, WriteMode
-from leto.server.world import ProcessUse
+from leto.server.world import ProcessUsage
 
 
-class Server(InnerServer):
+class Server(ServerLoop):
     """One node of a cluster: takes facts, such as bytes of clients, and returns orders.
 
     Args:
@@ -39,29 +39,29 @@ class Server(InnerServer):
     def __init__(
         self,
         settings: Settings,
-        rng: Dice,
+        rng: Rng,
         observer: Callable[[tuple[Entry, ...]], None] | None = None,
         machine: LoggedMachine | None = None,
-        process_use: Callable[[], ProcessUse] | None = None,
+        process_use: Callable[[], ProcessUsage] | None = None,
         clock: Callable[[], Micros] | None = None,
-        show_answer: ShowAnswer | None = None,
+        show_answer: ReplyObserver | None = None,
     ) -> None:
-        host = Host.of(settings, rng, self.end)
+        host = Host.create(settings, rng, self.terminate)
         if machine is None:
             turn_us = None if clock is None else lambda: clock() - host.turn.now
             machine = KeyValueMachine(sandbox=Sandbox(turn_us))
-        door: AdminDoor
+        door: AdminFrontend
         if isinstance(machine, ProgramMachine):
             # A program has no other way to the leader than its own node.
-            log = Log.of(host, machine, forwards=True, show_answer=show_answer)
-            door = AdminDoor.alone(host, log, process_use, clock)
-            outcomes = machine.outcomes
+            log = ReplicatedLog.create(host, machine, forwards=True, on_reply=show_answer)
+            door = AdminFrontend.for_embedded_node(host, log, process_use, clock)
+            outcomes = machine.result_checksum
         else:
             # A program that embeds a node does not need the memory of this door's modules.
-            from leto.server.keys.door import KeyDoor  # noqa: PLC0415
+            from leto.server.keys.door import KeyValueFrontend  # noqa: PLC0415
 
             assert isinstance(machine, KeyValueMachine), "there are no other machines"
             forwards = settings.writes is WriteMode.FORWARD
-            log = Log.of(host, machine, forwards=forwards, show_answer=show_answer)
-            door, outcomes = KeyDoor(host, log, machine, process_use, clock), None
+            log = ReplicatedLog.create(host, machine, forwards=forwards, on_reply=show_answer)
+            door, outcomes = KeyValueFrontend(host, log, machine, process_use, clock), None
         super().__init__(host, log, door, Program(host, log, door, outcomes), observer)

@@ -10,15 +10,15 @@ import attrs
 
 from leto.raft.config import KIB, MIB, Config
 from leto.raft.errors import LetoError
-from leto.server.addresses import Address, complete_address
+from leto.server.addresses import Address, parse_partial_address
 from leto.version import NUMBER
-from leto.wal import AHEAD_BYTES, LOG_PIECE_BYTES, SEGMENT_BYTES, SNAPSHOT_PIECE_BYTES
+from leto.wal import LOG_READ_BYTES, PREALLOCATE_BYTES, SEGMENT_BYTES, SNAPSHOT_READ_BYTES
 
 NAME_LENGTH_MAX = 64
 CLIENT_PORT: Final = 5379
 PEER_PORT: Final = 15379
 
-USUAL_CONFIG: Final = Config(commit_delay_us=10_000, log_memory_bytes=16 * MIB)
+DEFAULT_RAFT_CONFIG: Final = Config(commit_delay_us=10_000, log_memory_bytes=16 * MIB)
 """A client that sends one write after the other needs less than `commit_delay_us` between them, so the entry of the next write
 tells the followers that the last one is committed."""
 
@@ -86,9 +86,9 @@ class Limits:
     disk_reserve_bytes: int = 64 * MIB
 
     segment_bytes: int = SEGMENT_BYTES  # the log's file beyond which the next one begins
-    log_ahead_bytes: int = AHEAD_BYTES  # of zeros, written before the log comes there
-    log_piece_bytes: int = LOG_PIECE_BYTES  # read at a time when the node starts
-    snapshot_piece_bytes: int = SNAPSHOT_PIECE_BYTES  # read at a time to be restored
+    log_ahead_bytes: int = PREALLOCATE_BYTES  # of zeros, written before the log comes there
+    log_piece_bytes: int = LOG_READ_BYTES  # read at a time when the node starts
+    snapshot_piece_bytes: int = SNAPSHOT_READ_BYTES  # read at a time to be restored
 
     # A chunk is about 2 ms of the state machine's work. Clients pay for one in five
     # milliseconds: a snapshot of a million keys takes some five seconds.
@@ -121,7 +121,7 @@ class Settings:
     protected_mode: bool = False  # refuse other machines' clients while there is no password
     requirepass: str = attrs.field(default="", repr=False)  # of the default user, in a new cluster
     limits: Limits = attrs.field(factory=Limits)
-    raft: Config = USUAL_CONFIG
+    raft: Config = DEFAULT_RAFT_CONFIG
     version: str = NUMBER  # that the node says it runs; a build knows its commit, too
     pass_over: tuple[int, ...] = ()  # entries of the log that no node can apply, by index
     program_version: int = 0  # of the program around the node, if that has commands of its own
@@ -129,24 +129,24 @@ class Settings:
     def __attrs_post_init__(self) -> None:
         _check_name("-id", self.name, "give every node its own short name, such as -id id1")
         _check_name("-master-name", self.master_name, "give the one that clients ask for")
-        _address("-listen", self.listen, CLIENT_PORT)
-        _address("-raftbind", self.peer_bind, PEER_PORT)
-        for text in _parts_of(self.join):
-            if not _address("-join", text, CLIENT_PORT).names_a_host:
+        _parse_flag_address("-listen", self.listen, CLIENT_PORT)
+        _parse_flag_address("-raftbind", self.peer_bind, PEER_PORT)
+        for text in _split_join_list(self.join):
+            if not _parse_flag_address("-join", text, CLIENT_PORT).has_specific_host:
                 raise InvalidSettings(
                     f"-join {text!r} names no host: give the client address of a member,"
                     " such as 127.0.0.1:5379"
                 )
         if self.advertise is not None:
-            advertised = complete_address(self.advertise, PEER_PORT)
-            if advertised is None or not advertised.names_a_host:
+            advertised = parse_partial_address(self.advertise, PEER_PORT)
+            if advertised is None or not advertised.has_specific_host:
                 raise InvalidSettings(
                     f"-advertise {self.advertise!r} is not a host or host:port that other nodes"
                     " could dial"
                 )
         if self.announce is not None:
-            announced = _address("-announce", self.announce, CLIENT_PORT)
-            if not announced.names_a_host:
+            announced = _parse_flag_address("-announce", self.announce, CLIENT_PORT)
+            if not announced.has_specific_host:
                 raise InvalidSettings(f"-announce {self.announce!r} names no host for clients")
 
     @property
@@ -157,18 +157,21 @@ class Settings:
     @property
     def listen_address(self) -> Address:
         """Where clients connect."""
-        return _address("-listen", self.listen, CLIENT_PORT)
+        return _parse_flag_address("-listen", self.listen, CLIENT_PORT)
 
     @property
     def join_addresses(self) -> tuple[str, ...]:
         """Where to ask for the cluster: clients' addresses of nodes, perhaps this one among them."""
-        addresses = (str(_address("-join", text, CLIENT_PORT)) for text in _parts_of(self.join))
+        addresses = (
+            str(_parse_flag_address("-join", text, CLIENT_PORT))
+            for text in _split_join_list(self.join)
+        )
         return tuple(dict.fromkeys(addresses))
 
     @property
     def peer_bind_address(self) -> Address:
         """Where peers connect, as this machine sees it."""
-        return _address("-raftbind", self.peer_bind, PEER_PORT)
+        return _parse_flag_address("-raftbind", self.peer_bind, PEER_PORT)
 
     @property
     def has_one_port(self) -> bool:
@@ -180,17 +183,17 @@ class Settings:
         """The peer address that the operator wants others to use; None if not said."""
         if self.advertise is None:
             return None
-        return _address("-advertise", self.advertise, self.peer_bind_address.port)
+        return _parse_flag_address("-advertise", self.advertise, self.peer_bind_address.port)
 
     @property
     def announced(self) -> Address | None:
         """The address that the operator wants clients to be told; None if not said."""
         if self.announce is None:
             return None
-        return _address("-announce", self.announce, self.listen_address.port)
+        return _parse_flag_address("-announce", self.announce, self.listen_address.port)
 
 
-def is_name(text: str) -> bool:
+def is_valid_name(text: str) -> bool:
     """Whether texts and files can name a thing so."""
     is_short = 0 < len(text) <= NAME_LENGTH_MAX
     return is_short and text.isascii() and text.isprintable() and " " not in text
@@ -199,19 +202,19 @@ def is_name(text: str) -> bool:
 def _check_name(flag: str, name: str, remedy: str) -> None:
     if not name:
         raise InvalidSettings(f"{flag} is missing: {remedy}")
-    if not is_name(name):
+    if not is_valid_name(name):
         raise InvalidSettings(
             f"{flag} {name!r} is not a name of at most {NAME_LENGTH_MAX} printable ASCII"
             f" characters without spaces: {remedy}"
         )
 
 
-def _parts_of(join: str | None) -> list[str]:
+def _split_join_list(join: str | None) -> list[str]:
     return [] if join is None else [text.strip() for text in join.split(",")]
 
 
-def _address(flag: str, text: str, default_port: int) -> Address:
-    address = complete_address(text, default_port)
+def _parse_flag_address(flag: str, text: str, default_port: int) -> Address:
+    address = parse_partial_address(text, default_port)
     if address is None:
         raise InvalidSettings(f"{flag} {text!r} is not host:port or :port")
     return address

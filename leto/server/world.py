@@ -15,7 +15,7 @@ The contract of a world:
        world performs no later job. Only what a `SyncFile` or `SyncDirectory` step
        covered is durable; anything else may be lost in part at a power cut. A step other than
        these two that finds no room on the disk is not a failure: the world tells
-       `DiskRoomMeasured(0)`, goes on with that step when there is room, and meanwhile
+       `DiskSpaceMeasured(0)`, goes on with that step when there is room, and meanwhile
        performs nothing.
     5. File names are plain names inside the node's own directory.
 """
@@ -169,7 +169,7 @@ class FilesRead:
 
 
 @attrs.frozen
-class DiskRoomMeasured:
+class DiskSpaceMeasured:
     """How much the node may still write to its disk.
 
     Told at the beginning, some four times a second and after every few MiB while the node
@@ -180,7 +180,7 @@ class DiskRoomMeasured:
 
 
 @attrs.frozen(kw_only=True)
-class ProcessUse:
+class ProcessUsage:
     """The memory and processor time of the process. This is not a fact: INFO asks for it."""
 
     process_id: int
@@ -205,7 +205,7 @@ Fact: TypeAlias = (
     | ConnectionClosed
     | DiskJobDone
     | DiskJobFailed
-    | DiskRoomMeasured
+    | DiskSpaceMeasured
     | FilesRead
     | StopRequested
 )
@@ -285,7 +285,7 @@ class LogLevel(Enum):
 
 
 @attrs.frozen
-class Log:
+class LogLine:
     """Tell the operator: one event, its fields, never a key's value."""
 
     level: LogLevel
@@ -302,5 +302,11 @@ class Stop:
 
 
 Order: TypeAlias = (
-    Dial | Transmit | PauseReading | ResumeReading | Close | KeepAlive | DiskJob | Log | Stop
+    Dial | Transmit | PauseReading | ResumeReading | Close | KeepAlive | DiskJob | LogLine | Stop
 )
+
+
+# Names from earlier releases.
+DiskRoomMeasured = DiskSpaceMeasured
+Log = LogLine
+ProcessUse = ProcessUsage

@@ -41,7 +41,7 @@ class Sessions:
 
     def apply(self, command: bytes) -> bytes:
         """Perform a command of `register`, `perform` or `close`; return its reply."""
-        return encode_reply(self._reply(command))
+        return encode_reply(self._execute(command))
 
     def snapshot(self) -> bytes:
         """The sessions with what they remember, and the wrapped machine."""
@@ -54,7 +54,7 @@ class Sessions:
         assert reader.is_done, "a snapshot of sessions has all of them"
         self._machine.restore(content[at:])
 
-    def _reply(self, command: bytes) -> Reply:
+    def _execute(self, command: bytes) -> Reply:
         try:
             kind, stamp_ms, session_id, number, waiting_from = COMMAND.unpack_from(command)
         except StructError:

@@ -13,7 +13,7 @@ from typing import Final
 
 NAMES_MAX: Final = 100_000
 NAME_TTL_MS: Final = 7 * 86_400_000
-_SWEPT: Final = 2  # by each call, so that what is due goes as fast as it came
+_SWEPT_PER_CALL: Final = 2  # by each call, so that what is due goes as fast as it came
 
 
 class NamedAnswers:
@@ -21,13 +21,13 @@ class NamedAnswers:
 
     def __init__(self) -> None:
         # A plain dict would take long to find its first element behind many that are gone.
-        self._answers: OrderedDict[str, tuple[int, bytes | None]] = OrderedDict()  # None: given up
+        self._results: OrderedDict[str, tuple[int, bytes | None]] = OrderedDict()  # None: given up
 
     def perform(self, name: str, stamp_ms: int, do: Callable[[], bytes | None]) -> bytes | None:
         """The first answer to the call of that name; None if it was given up."""
-        if name not in self._answers:
+        if name not in self._results:
             self._remember(name, stamp_ms, do())
-        return self._answers[name][1]
+        return self._results[name][1]
 
     def settle(self, name: str, stamp_ms: int) -> bytes | None:
         """Return the answer to the call of this name; without an answer yet, give the call up."""
@@ -39,29 +39,29 @@ class NamedAnswers:
         Raises:
             KeyError: neither was called.
         """
-        return self._answers[name][1]
+        return self._results[name][1]
 
     def _remember(self, name: str, stamp_ms: int, answer: bytes | None) -> None:
-        for _ in range(_SWEPT):
-            oldest = next(iter(self._answers), None)
+        for _ in range(_SWEPT_PER_CALL):
+            oldest = next(iter(self._results), None)
             if oldest is None:
                 break
-            is_due = self._answers[oldest][0] < stamp_ms - NAME_TTL_MS
-            if not is_due and len(self._answers) < NAMES_MAX:
+            is_due = self._results[oldest][0] < stamp_ms - NAME_TTL_MS
+            if not is_due and len(self._results) < NAMES_MAX:
                 break
-            del self._answers[oldest]
-        self._answers[name] = stamp_ms, answer
+            del self._results[oldest]
+        self._results[name] = stamp_ms, answer
 
     # --- snapshots -----------------------------------------------------------------------
 
     def freeze(self) -> Sequence[tuple[str, tuple[int, bytes | None]]]:
         """All of them as they are now."""
-        return list(self._answers.items())
+        return list(self._results.items())
 
     def clear(self) -> None:
         """Be as new."""
-        self._answers = OrderedDict()
+        self._results = OrderedDict()
 
     def restore(self, name: str, stamp_ms: int, answer: bytes | None) -> None:
         """Take in the next one of a snapshot."""
-        self._answers[name] = stamp_ms, answer
+        self._results[name] = stamp_ms, answer

@@ -56,9 +56,9 @@ class SessionsReader:
         self.wanted_bytes = _HEADER.size  # with fewer there is nothing to read
         self._table = table
         self._with_owners = with_owners
-        self._has_begun = False
-        self._missing = 0  # sessions
-        self._results_missing = 0  # of the last session
+        self._has_read_header = False
+        self._sessions_remaining = 0  # sessions
+        self._results_remaining = 0  # of the last session
         self._session_id = 0
 
     def read(self, data: bytes, at: int) -> int:
@@ -68,9 +68,9 @@ class SessionsReader:
         return at
 
     def _read_part(self, data: bytes, at: int) -> int:
-        if not self._has_begun:
+        if not self._has_read_header:
             after = self._read_header(data, at)
-        elif self._results_missing:
+        elif self._results_remaining:
             after = self._read_result(data, at)
         elif self._with_owners:
             after = self._read_owner_and_session(data, at)
@@ -78,14 +78,14 @@ class SessionsReader:
             after = self._read_session(data, at, None)
         if after == at:
             return at  # the part is incomplete, and `wanted_bytes` is its size
-        self.wanted_bytes = _RESULT.size if self._results_missing else _SESSION.size
-        self.is_done = not self._missing and not self._results_missing
+        self.wanted_bytes = _RESULT.size if self._results_remaining else _SESSION.size
+        self.is_done = not self._sessions_remaining and not self._results_remaining
         return after
 
     def _read_header(self, data: bytes, at: int) -> int:
-        stamp_ms, registered, self._missing = _HEADER.unpack_from(data, at)
+        stamp_ms, registered, self._sessions_remaining = _HEADER.unpack_from(data, at)
         self._table.restore(stamp_ms, registered)
-        self._has_begun = True
+        self._has_read_header = True
         return at + _HEADER.size
 
     def _read_owner_and_session(self, data: bytes, at: int) -> int:
@@ -98,9 +98,9 @@ class SessionsReader:
         return self._read_session(data, session_at, data[name_at:session_at] if marker else None)
 
     def _read_session(self, data: bytes, at: int, owner: bytes | None) -> int:
-        self._session_id, *numbers, self._results_missing = _SESSION.unpack_from(data, at)
+        self._session_id, *numbers, self._results_remaining = _SESSION.unpack_from(data, at)
         self._table.restore_session(self._session_id, *numbers, owner=owner)
-        self._missing -= 1
+        self._sessions_remaining -= 1
         return at + _SESSION.size
 
     def _read_result(self, data: bytes, at: int) -> int:
@@ -110,5 +110,5 @@ class SessionsReader:
         if after > len(data):
             return at
         self._table.restore_result(self._session_id, number, data[at + _RESULT.size : after])
-        self._results_missing -= 1
+        self._results_remaining -= 1
         return after

@@ -34,11 +34,11 @@ COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # results kept for one session
 SESSION_OVERHEAD_BYTES: Final = 450
 RESULT_OVERHEAD_BYTES: Final = 110
 
-_FORKED: Final = -1  # the generation of forks: they copy each session that they change
+_FORK_GENERATION: Final = -1  # the generation of forks: they copy each session that they change
 
 _active_ms = attrgetter("active_ms")
 
-_SWEPT_SESSIONS: Final = 256  # well below 1 ms
+_SWEPT_SESSIONS_MAX: Final = 256  # well below 1 ms
 
 
 class Verdict(IntEnum):
@@ -103,7 +103,7 @@ class SessionTable:
         self._registered = 0
         self._generation = 0
         self._sessions: OrderedDict[int, LiveSession] = OrderedDict()  # invariant 2
-        self._left_behind: list[OrderedDict[int, LiveSession]] = []  # seen no more, not freed yet
+        self._pending_free: list[OrderedDict[int, LiveSession]] = []  # seen no more, not freed yet
         self._result_count = 0
         self._result_bytes = 0
         self._owner_bytes = 0
@@ -117,13 +117,13 @@ class SessionTable:
     def count(self) -> int:
         """How many sessions live. O(sessions), though quick."""
         sessions = list(self._sessions.values())
-        return len(sessions) - self._due_count(sessions)
+        return len(sessions) - self._expired_count(sessions)
 
     @property
     def memory_bytes(self) -> int:
         """An estimate of what sessions and results occupy."""
         return (
-            (len(self._sessions) + sum(map(len, self._left_behind))) * SESSION_OVERHEAD_BYTES
+            (len(self._sessions) + sum(map(len, self._pending_free))) * SESSION_OVERHEAD_BYTES
             + self._result_count * RESULT_OVERHEAD_BYTES
             + self._result_bytes
             + self._owner_bytes
@@ -132,11 +132,11 @@ class SessionTable:
     def advance_time(self, stamp_ms: int) -> None:
         """Let time pass, and with it the sessions that were idle too long; never back."""
         self._stamp_ms = max(self._stamp_ms, stamp_ms)  # a new leader's clock may be behind
-        if self._left_behind:
-            for _ in range(_SWEPT_SESSIONS):
+        if self._pending_free:
+            for _ in range(_SWEPT_SESSIONS_MAX):
                 self._free_one()
-        for _ in range(_SWEPT_SESSIONS):
-            if not self._sessions or not self._is_due(next(iter(self._sessions.values()))):
+        for _ in range(_SWEPT_SESSIONS_MAX):
+            if not self._sessions or not self._is_expired(next(iter(self._sessions.values()))):
                 break
             self._drop_oldest()
 
@@ -163,8 +163,8 @@ class SessionTable:
         if session is None or not session.admits(user):
             return Verdict.NO_SESSION
         del self._sessions[session_id]
-        self._uncount(session)
-        return Verdict.NO_SESSION if self._is_due(session) else Verdict.DONE
+        self._subtract_result_sizes(session)
+        return Verdict.NO_SESSION if self._is_expired(session) else Verdict.DONE
 
     def perform(
         self,
@@ -186,10 +186,10 @@ class SessionTable:
                 `NO_SESSION`.
         """
         session = self._sessions.get(session_id)
-        if session is None or self._is_due(session) or not session.admits(user):
+        if session is None or self._is_expired(session) or not session.admits(user):
             return Reply(Verdict.NO_SESSION)
-        session = self._touch(session)
-        self._forget_answered(session, waiting_from)
+        session = self._mark_active(session)
+        self._drop_acknowledged_results(session, waiting_from)
         if number in session.results:
             return Reply(Verdict.DONE, session.results[number])
         if number < session.waiting_from:
@@ -215,7 +215,7 @@ class SessionTable:
         """The table as it is now, to be changed and thrown away before this one changes again."""
         fork = SessionTable(ttl_ms=self._ttl_ms, sessions_max=self._sessions_max)
         fork._stamp_ms, fork._registered = self._stamp_ms, self._registered
-        fork._generation = _FORKED
+        fork._generation = _FORK_GENERATION
         fork._sessions = self._sessions.copy()
         return fork
 
@@ -223,7 +223,7 @@ class SessionTable:
         """Take a view that later commands do not change."""
         self._generation += 1
         sessions = list(self._sessions.values())
-        del sessions[: self._due_count(sessions)]
+        del sessions[: self._expired_count(sessions)]
         return FrozenSessions(
             stamp_ms=self._stamp_ms, registered=self._registered, sessions=sessions
         )
@@ -234,7 +234,7 @@ class SessionTable:
 
     def restore(self, stamp_ms: int, registered: int) -> None:
         """Be a table without sessions; those of a snapshot follow, in its order."""
-        self._left_behind.append(self._sessions)
+        self._pending_free.append(self._sessions)
         self._sessions = OrderedDict()
         self._result_count = self._result_bytes = self._owner_bytes = 0
         self._stamp_ms = stamp_ms
@@ -259,14 +259,14 @@ class SessionTable:
         self._sessions[session.session_id] = session
         self._owner_bytes += len(session.owner or b"")
 
-    def _is_due(self, session: LiveSession) -> bool:
+    def _is_expired(self, session: LiveSession) -> bool:
         return session.active_ms < self._stamp_ms - self._ttl_ms
 
-    def _due_count(self, sessions: Sequence[LiveSession]) -> int:
+    def _expired_count(self, sessions: Sequence[LiveSession]) -> int:
         """How many of them all are due: they stand in front (invariant 2)."""
         return bisect_left(sessions, self._stamp_ms - self._ttl_ms, key=_active_ms)
 
-    def _touch(self, session: LiveSession) -> LiveSession:
+    def _mark_active(self, session: LiveSession) -> LiveSession:
         """The session as it may be changed, last now: invariants 2 and 4."""
         if session.generation != self._generation:
             session = self._sessions[session.session_id] = session.copy(self._generation)
@@ -274,7 +274,7 @@ class SessionTable:
         self._sessions.move_to_end(session.session_id)
         return session
 
-    def _forget_answered(self, session: LiveSession, waiting_from: int) -> None:
+    def _drop_acknowledged_results(self, session: LiveSession, waiting_from: int) -> None:
         if waiting_from <= session.waiting_from:
             return
         session.waiting_from = waiting_from
@@ -284,18 +284,18 @@ class SessionTable:
 
     def _free_one(self) -> None:
         """Free one of the sessions that a restore has left behind: all at once would take long."""
-        if self._left_behind:
-            sessions = self._left_behind[-1]
+        if self._pending_free:
+            sessions = self._pending_free[-1]
             if sessions:
                 sessions.popitem()
             else:
-                self._left_behind.pop()
+                self._pending_free.pop()
 
     def _drop_oldest(self) -> None:
         _, session = self._sessions.popitem(last=False)
-        self._uncount(session)
+        self._subtract_result_sizes(session)
 
-    def _uncount(self, session: LiveSession) -> None:
+    def _subtract_result_sizes(self, session: LiveSession) -> None:
         self._owner_bytes -= len(session.owner or b"")
         self._result_count -= len(session.results)
         self._result_bytes -= sum(map(len, session.results.values()))

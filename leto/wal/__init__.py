@@ -13,19 +13,26 @@ each `Write` becomes `WriteAheadLog.steps_for(write)`, and `synced(end)` when th
 
 from leto.wal.corruption import Corrupt
 from leto.wal.frames import Frame, SegmentReader, segment_name, segment_number
-from leto.wal.log import AHEAD_BYTES, SEGMENT_BYTES, Opened, WriteAheadLog, create_log, open_log
-from leto.wal.old_entries import entries_in
-from leto.wal.read_back import ReadBack
+from leto.wal.log import (
+    PREALLOCATE_BYTES,
+    SEGMENT_BYTES,
+    Opened,
+    WriteAheadLog,
+    create_log,
+    open_log,
+)
+from leto.wal.old_entries import extract_entries
+from leto.wal.read_back import SnapshotVerifier
 from leto.wal.records import ClusterJoined, Owner, Position, Record, SegmentHead
-from leto.wal.recovery import LOG_PIECE_BYTES, Recovered, Recovery
+from leto.wal.recovery import LOG_READ_BYTES, Recovered, Recovery
 from leto.wal.snapshots import (
-    SNAPSHOT_PIECE_BYTES,
+    SNAPSHOT_READ_BYTES,
     SnapshotFiles,
     SnapshotReader,
     SnapshotWriter,
     has_file,
+    parse_received_name,
     read_chunk,
-    received_entry,
     snapshot_name,
 )
 from leto.wal.steps import (
@@ -44,8 +51,11 @@ Identity = Owner  # an earlier name, which programs may still import
 __all__ = [
     "AHEAD_BYTES",
     "LOG_PIECE_BYTES",
+    "LOG_READ_BYTES",
+    "PREALLOCATE_BYTES",
     "SEGMENT_BYTES",
     "SNAPSHOT_PIECE_BYTES",
+    "SNAPSHOT_READ_BYTES",
     "ClusterJoined",
     "Corrupt",
     "Delete",
@@ -64,6 +74,7 @@ __all__ = [
     "SegmentReader",
     "SnapshotFiles",
     "SnapshotReader",
+    "SnapshotVerifier",
     "SnapshotWriter",
     "Step",
     "SyncDirectory",
@@ -73,11 +84,22 @@ __all__ = [
     "WriteAt",
     "create_log",
     "entries_in",
+    "extract_entries",
     "has_file",
     "open_log",
+    "parse_received_name",
     "read_chunk",
     "received_entry",
     "segment_name",
     "segment_number",
     "snapshot_name",
 ]
+
+
+# Names from earlier releases.
+AHEAD_BYTES = PREALLOCATE_BYTES
+LOG_PIECE_BYTES = LOG_READ_BYTES
+ReadBack = SnapshotVerifier
+SNAPSHOT_PIECE_BYTES = SNAPSHOT_READ_BYTES
+entries_in = extract_entries
+received_entry = parse_received_name

@@ -8,11 +8,11 @@ from typing import Final
 
 import attrs
 
-START_OVER: Final = (
+REJOIN_REMEDY: Final = (
     "Check the disk. Then LEAVE this node's name on a live member, move the data directory "
     "away, and start the node again with -join: it fetches everything from the others."
 )
-UPGRADE: Final = "Start a Leto at least as new as the one that wrote this directory."
+UPGRADE_REMEDY: Final = "Start a Leto at least as new as the one that wrote this directory."
 
 
 @attrs.frozen
@@ -22,7 +22,7 @@ class Corrupt:
     file: str
     offset: int
     reason: str
-    remedy: str = START_OVER
+    remedy: str = REJOIN_REMEDY
 
     def __str__(self) -> str:
         return f"{self.file} at offset {self.offset}: {self.reason}. {self.remedy}"

@@ -20,7 +20,7 @@ believed; from a damaged header it looks for the next four bytes that begin a he
 for a header whose checksum is right. Only marks behind a bad frame can speak
 against it (a mark names a place before its own frame), so this look is needed.
 
-Behind the last frame stands `NO_FRAME`, whatever an earlier segment has left in the file. So the
+Behind the last frame stands `END_MARKER`, whatever an earlier segment has left in the file. So the
 end of a log that is whole is not taken for a torn frame, and a later frame still bears witness
 against zeros where one was synced.
 
@@ -37,17 +37,19 @@ from zlib import crc32
 
 import attrs
 
-from leto.checksums import join, strings, sum_up
+from leto.checksums import crc32_of_parts, join_parts, raw_parts
 from leto.ropes import LONG_BYTES, Body, Rope
 from leto.wal.records import NOWHERE, Position, Record, decode_record, encode_record
 from leto.wire.values import U32, U64, MalformedError
 
 _MAGIC: Final = b"\x1eLeW"
-_COVERED: Final = Struct(">4sIQQQI")  # magic, size, sequence, sync mark, checksum of the record
-_HEADER: Final = Struct(_COVERED.format + "I")  # and the checksum of all that
+_CHECKSUMMED_HEADER: Final = Struct(
+    ">4sIQQQI"
+)  # magic, size, sequence, sync mark, checksum of the record
+_HEADER: Final = Struct(_CHECKSUMMED_HEADER.format + "I")  # and the checksum of all that
 HEADER_BYTES: Final = _HEADER.size
 
-NO_FRAME: Final = bytes(len(_MAGIC))
+END_MARKER: Final = bytes(len(_MAGIC))
 """What stands where the next frame is going to begin."""
 
 _PREFIX: Final = "wal-"
@@ -76,28 +78,30 @@ def segment_number(name: str) -> int | None:
 
 
 def encode_frame(
-    segment: int, sequence: int, synced: Position, record: Record, behind: bytes = b""
+    segment: int, sequence: int, synced: Position, record: Record, suffix: bytes = b""
 ) -> Body:
     """The bytes of a frame, for that segment and no other; and others behind it."""
     parts = encode_record(record)
     body_bytes = sum(map(len, parts))
     place = segment, sequence, synced
     if body_bytes > LONG_BYTES:
-        return Rope([_encode_header(*place, body_bytes, sum_up(parts)), *strings(parts), behind])
-    body = join(parts)
-    return b"".join((_encode_header(*place, body_bytes, crc32(body)), body, behind))
+        return Rope(
+            [_encode_header(*place, body_bytes, crc32_of_parts(parts)), *raw_parts(parts), suffix]
+        )
+    body = join_parts(parts)
+    return b"".join((_encode_header(*place, body_bytes, crc32(body)), body, suffix))
 
 
 def _encode_header(
     segment: int, sequence: int, synced: Position, body_bytes: int, body_checksum: int
 ) -> bytes:
     numbers = body_bytes, sequence, synced.segment, synced.offset, body_checksum
-    covered = _COVERED.pack(_MAGIC, *numbers)
-    return covered + U32.pack(crc32(covered, _checksum_of(segment)))
+    covered = _CHECKSUMMED_HEADER.pack(_MAGIC, *numbers)
+    return covered + U32.pack(crc32(covered, _checksum_seed(segment)))
 
 
 @lru_cache(maxsize=64)
-def _checksum_of(segment: int) -> int:
+def _checksum_seed(segment: int) -> int:
     """Where the checksum of each header in that segment begins."""
     return crc32(U64.pack(segment))
 
@@ -124,7 +128,7 @@ class SegmentReader:
 
     `decode` makes a record of a frame's body, or raises `MalformedError`.
     `end` is where its good frames end. `error` says why what follows is none, and
-    `furthest` is the furthest sync mark of any header seen, also behind a bad frame.
+    `furthest_synced` is the furthest sync mark of any header seen, also behind a bad frame.
     """
 
     def __init__(
@@ -133,12 +137,12 @@ class SegmentReader:
         """The first bytes to come are those at the offset `begin`, where a frame begins."""
         self.segment = segment
         self._decode = decode
-        self._segment_checksum = _checksum_of(segment)
+        self._segment_checksum = _checksum_seed(segment)
         self.error: str | None = None
-        self.is_foreign = False  # the bad frame is whole: another version's, not torn
+        self.is_unknown_format = False  # the bad frame is whole: another version's, not torn
         self.is_blank = False  # there is no bad frame: nothing was written behind the last one
-        self.is_strange = False  # the file begins with what no write, torn or not, leaves there
-        self.furthest = NOWHERE
+        self.is_not_a_log = False  # the file begins with what no write, torn or not, leaves there
+        self.furthest_synced = NOWHERE
         self.last_sequence = 0
         self._buffer = bytearray()
         self._start = begin  # the offset of the buffer in the segment
@@ -164,14 +168,14 @@ class SegmentReader:
             consumed = self._end - self._start
         self._drop(consumed)
         if self.error is not None:
-            self._look_for_marks()
+            self._scan_sync_marks()
         return frames
 
     def finish(self) -> None:
         """The segment ends here: what is left is not a frame."""
         if self.error is None and any(self._buffer):
-            self._break_off(0, "the file ends inside a frame")
-            self._look_for_marks()
+            self._set_error(0, "the file ends inside a frame")
+            self._scan_sync_marks()
 
     def resume(self) -> None:
         """Be fed again from `end` on, where something has been written since."""
@@ -181,14 +185,14 @@ class SegmentReader:
 
     def _next_frame(self, at: int) -> Frame | None:
         """The frame at that place of the buffer; None if it is bad, or has not all come."""
-        if self._buffer.startswith(NO_FRAME, at):
+        if self._buffer.startswith(END_MARKER, at):
             self.error, self.is_blank = "there are zeros in place of a frame", True
             return None
         if len(self._buffer) - at < HEADER_BYTES:
             return None
-        header = self._header(at)
+        header = self._parse_header(at)
         if header is None:
-            self._break_off(at, "the header of a frame is damaged")
+            self._set_error(at, "the header of a frame is damaged")
             return None
         body_at = at + HEADER_BYTES
         end = body_at + header.body_bytes
@@ -196,32 +200,32 @@ class SegmentReader:
             return None
         with memoryview(self._buffer) as view:
             body = bytes(view[body_at:end])
-        record = self._record(header, body)
+        record = self._parse_record(header, body)
         if record is None:
             return None
         frame = Frame(header.sequence, self._end, header.synced, record)
         self._end += end - at
         self.last_sequence = header.sequence
-        self.furthest = max(self.furthest, header.synced)
+        self.furthest_synced = max(self.furthest_synced, header.synced)
         return frame
 
-    def _break_off(self, at: int, error: str) -> None:
+    def _set_error(self, at: int, error: str) -> None:
         self.error = error
         first = bytes(self._buffer[at : at + len(_MAGIC)])
-        torn = (_MAGIC[:count] + NO_FRAME for count in range(1, len(_MAGIC) + 1))
-        self.is_strange = self._end == 0 and not any(one.startswith(first) for one in torn)
+        torn = (_MAGIC[:count] + END_MARKER for count in range(1, len(_MAGIC) + 1))
+        self.is_not_a_log = self._end == 0 and not any(one.startswith(first) for one in torn)
 
-    def _header(self, at: int) -> _Header | None:
+    def _parse_header(self, at: int) -> _Header | None:
         buffer = self._buffer
         magic, body_bytes, sequence, segment, offset, body_checksum, checksum = _HEADER.unpack_from(
             buffer, at
         )
-        covered = buffer[at : at + _COVERED.size]
+        covered = buffer[at : at + _CHECKSUMMED_HEADER.size]
         if magic != _MAGIC or crc32(covered, self._segment_checksum) != checksum:
             return None
         return _Header(body_bytes, sequence, Position(segment, offset), body_checksum)
 
-    def _record(self, header: _Header, body: bytes) -> Record | None:
+    def _parse_record(self, header: _Header, body: bytes) -> Record | None:
         if self.last_sequence and header.sequence != self.last_sequence + 1:
             self.error = f"frame {header.sequence} follows frame {self.last_sequence}"
         elif crc32(body) != header.body_checksum:
@@ -231,10 +235,10 @@ class SegmentReader:
                 return self._decode(body)
             except MalformedError as malformed:
                 self.error = f"a frame cannot be read: {malformed}"
-                self.is_foreign = True
+                self.is_unknown_format = True
         return None
 
-    def _look_for_marks(self) -> None:
+    def _scan_sync_marks(self) -> None:
         """Note the sync marks of the headers in the buffer, and keep only what may begin one."""
         at = min(self._skip_bytes, len(self._buffer))
         self._seen_sequence = max(self._seen_sequence, self.last_sequence)
@@ -243,7 +247,7 @@ class SegmentReader:
             if len(self._buffer) - found < HEADER_BYTES:
                 self._drop(found)
                 return
-            header = self._header(found)
+            header = self._parse_header(found)
             if header is None:
                 at = found + 1
                 continue
@@ -251,7 +255,7 @@ class SegmentReader:
                 at = found + 1  # a copy: whatever it would skip may be what bears witness
                 continue
             self._seen_sequence = header.sequence
-            self.furthest = max(self.furthest, header.synced)
+            self.furthest_synced = max(self.furthest_synced, header.synced)
             at = found + HEADER_BYTES + header.body_bytes
         self._skip_bytes += max(0, at - len(self._buffer))
         # The last bytes may be the first of a header's mark.

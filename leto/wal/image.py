@@ -5,7 +5,7 @@ for noticing a log that contradicts itself. It does not know frames or files.
 
 A replay may begin at a later segment than the log did: then the entries of the earlier
 ones are *absent*. That is right if the log has let go of them by its end, so an
-image says at the end what it lacks (`lacking`).
+image says at the end what it lacks (`check_missing_entries`).
 """
 
 import attrs
@@ -25,14 +25,14 @@ class LogImage:
     snapshot: SnapshotMark | None
     last_index: Index  # of the log, whether the entry is at hand or absent
     absent_until: Index  # entries up to here are not at hand; those after it are
-    had_others: bool  # a configuration had more members than this node
+    had_peers: bool  # a configuration had more members than this node
     entries: list[Entry] = attrs.field(factory=list[Entry])
 
     @classmethod
-    def beginning_with(cls, head: SegmentHead) -> "LogImage":
+    def from_head(cls, head: SegmentHead) -> "LogImage":
         """The image at the beginning of a segment, without those before it."""
         last_index, mark = head.last_index, head.snapshot
-        had_others = head.had_others or (mark is not None and mark.configuration.has_company)
+        had_others = head.had_peers or (mark is not None and mark.configuration.has_company)
         return cls(head.hard_state, mark, last_index, last_index, had_others)
 
     @property
@@ -44,14 +44,14 @@ class LogImage:
         """Do what the write ordered; says what is wrong if that contradicts the log."""
         if write.hard_state is not None:
             self.hard_state = write.hard_state
-        return self._truncate(write) or self._append(write) or self._name(write)
+        return self._truncate(write) or self._append(write) or self._apply_snapshot(write)
 
     def contradicts(self, head: SegmentHead) -> bool:
         """Whether the head of the next segment tells another story."""
         told = (head.hard_state, head.snapshot, head.last_index)
         return told != (self.hard_state, self.snapshot, self.last_index)
 
-    def lacking(self) -> str | None:
+    def check_missing_entries(self) -> str | None:
         """Which entries the log should hold and does not."""
         first = self.before_log.index + 1
         if self.absent_until < first:
@@ -76,10 +76,10 @@ class LogImage:
             self.entries.append(entry)
             self.last_index += 1
             if type(entry.payload) is Configuration and entry.payload.has_company:
-                self.had_others = True
+                self.had_peers = True
         return None
 
-    def _name(self, write: Write) -> str | None:
+    def _apply_snapshot(self, write: Write) -> str | None:
         mark = write.snapshot
         if mark is None:
             return None
@@ -90,14 +90,14 @@ class LogImage:
             return f"a log that ends at {self.last_index} is said to begin at {before}"
         if mark.last_included.index > max(self.last_index, before.index):
             return f"a log that ends at {self.last_index} is said to hold {mark.last_included}"
-        if any(self._differs(entry_id) for entry_id in (before, mark.last_included)):
+        if any(self._conflicts_with(entry_id) for entry_id in (before, mark.last_included)):
             return f"snapshot {mark.last_included} contradicts the log"
         self.snapshot = mark
-        self.had_others |= mark.configuration.has_company
+        self.had_peers |= mark.configuration.has_company
         self._forget_until(before.index)
         return None
 
-    def _differs(self, entry_id: EntryId) -> bool:
+    def _conflicts_with(self, entry_id: EntryId) -> bool:
         at = entry_id.index - 1 - self.absent_until
         return 0 <= at < len(self.entries) and self.entries[at].id != entry_id
 

@@ -37,7 +37,7 @@ from leto.raft.entries import HardState, Restored, SnapshotMark
 from leto.raft.types import BEFORE_LOG, Index
 from leto.ropes import Body, join_short
 from leto.wal.chain import Segment
-from leto.wal.frames import NO_FRAME, SPARE_NAME, encode_frame, segment_name
+from leto.wal.frames import END_MARKER, SPARE_NAME, encode_frame, segment_name
 from leto.wal.records import FORMAT, ClusterJoined, Owner, Position, Record, SegmentHead
 from leto.wal.recovery import Recovered
 from leto.wal.snapshots import SnapshotFiles, received_name
@@ -50,12 +50,12 @@ SEGMENT_BYTES: Final = 64 << 20
 As much as the log grows from one snapshot to the next: so a segment is free when one is wanted.
 """
 
-AHEAD_BYTES: Final = 256 << 10
+PREALLOCATE_BYTES: Final = 256 << 10
 """How much is filled with zeros at a time: a millisecond of the disk's, for hundreds of writes."""
 
-_WORTH_ROLLING_BYTES: Final = 64 << 10
+_ROLL_MIN_BYTES: Final = 64 << 10
 
-_LIFE: Final = 1 << 32
+_INCARNATION_SEQUENCE_GAP: Final = 1 << 32
 """More frames than a life can have had in flight when it ended."""
 
 
@@ -84,15 +84,17 @@ class WriteAheadLog:
         self._hard_state = head.hard_state
         self._snapshot = head.snapshot
         self._segments = deque(recovered.segments)
-        self._places = recovered.places
-        self._sequence = recovered.last_sequence + _LIFE
+        self._entry_positions = recovered.entry_positions
+        self._sequence = recovered.last_sequence + _INCARNATION_SEQUENCE_GAP
         self._end = recovered.end
         self._synced = recovered.end  # before anything else is written
         self._segment_bytes = segment_bytes
         self._frame_bytes = 0  # of the last frame
         self._file_bytes = 0  # of the newest segment
-        self._next_bytes = recovered.next_bytes  # of the file that is prepared for the next segment
-        self.snapshots = SnapshotFiles.found(head.snapshot, recovered.part)
+        self._next_segment_bytes = (
+            recovered.next_segment_bytes
+        )  # of the file that is prepared for the next segment
+        self.snapshots = SnapshotFiles.after_recovery(head.snapshot, recovered.part)
 
     @property
     def identity(self) -> Owner:
@@ -110,14 +112,14 @@ class WriteAheadLog:
         return self._head.incarnation
 
     @property
-    def had_others(self) -> bool:
+    def had_peers(self) -> bool:
         """Whether the node once had other members beside it."""
-        return self._head.had_others
+        return self._head.had_peers
 
-    def note_others(self) -> None:
+    def record_has_peers(self) -> None:
         """The node has other members beside it: each later segment says so."""
-        if not self._head.had_others:
-            self._head = attrs.evolve(self._head, had_others=True)
+        if not self._head.had_peers:
+            self._head = attrs.evolve(self._head, had_peers=True)
 
     @property
     def end(self) -> Position:
@@ -133,12 +135,12 @@ class WriteAheadLog:
         """The steps that make the write durable. Tell `synced(end)` when they are done."""
         steps: tuple[Step, ...] = ()
         if write.chunk is not None:
-            steps += self.snapshots.keep(write.chunk)
+            steps += self.snapshots.steps_for_chunk(write.chunk)
         if write.snapshot is not None:
             steps += self.snapshots.finish(write.snapshot)
-        if write.chunk is None or _says_more_than_its_chunk(write):
+        if write.chunk is None or _needs_log_record(write):
             steps += self._append(write)
-            self._remember(write)
+            self._track_write(write)
         return steps
 
     def steps_for_cluster(self, cluster_id: ClusterId) -> tuple[Step, ...]:
@@ -147,35 +149,35 @@ class WriteAheadLog:
         self._head = attrs.evolve(self._head, cluster_id=cluster_id)
         return steps
 
-    def steps_for_compaction(self, compact: Compact, *, has_room: bool = True) -> tuple[Step, ...]:
+    def steps_for_compaction(self, compact: Compact, *, has_space: bool = True) -> tuple[Step, ...]:
         """The steps that delete what is needed no more (invariant 5). Often there are none.
 
         One full segment becomes the next one, if the disk `has_room` for it. If it has none, the
         newest segment goes too, once all its entries are needed no more.
         """
-        self._places.forget_until(compact.before_log.index)
-        steps = self.snapshots.let_go_before(compact.last_included)
+        self._entry_positions.forget_until(compact.before_log.index)
+        steps = self.snapshots.delete_older_than(compact.last_included)
         newest = self._segments[-1]
         if (
-            not has_room
+            not has_space
             and newest.highest_index <= compact.before_log.index
-            and self._end.offset >= _WORTH_ROLLING_BYTES
+            and self._end.offset >= _ROLL_MIN_BYTES
         ):
-            steps += self._next_segment()
+            steps += self._roll_segment()
             self._synced = self._end  # by the steps so far, before any that follow
         following = segment_name(self._end.segment + 1)
-        if not has_room and self._next_bytes:  # of a segment that was to be used again
-            self._next_bytes = 0
+        if not has_space and self._next_segment_bytes:  # of a segment that was to be used again
+            self._next_segment_bytes = 0
             steps += (Truncate(following, 0),)
         reuse: tuple[Step, ...] = ()
         while self._is_superseded(self._segments[0], compact.before_log.index):
             segment = self._segments.popleft()
-            if has_room and segment.full_bytes > self._next_bytes:
-                self._next_bytes = segment.full_bytes
+            if has_space and segment.full_bytes > self._next_segment_bytes:
+                self._next_segment_bytes = segment.full_bytes
                 # Under a name that no recovery reads until its old frames cannot be found there.
                 steps += (Rename(segment_name(segment.number), SPARE_NAME),)
                 reuse = (
-                    *(WriteAt(SPARE_NAME, 0, NO_FRAME), SyncFile(SPARE_NAME)),
+                    *(WriteAt(SPARE_NAME, 0, END_MARKER), SyncFile(SPARE_NAME)),
                     *(Rename(SPARE_NAME, following), SyncDirectory()),
                 )
             else:
@@ -183,20 +185,20 @@ class WriteAheadLog:
         return (*steps, SyncDirectory(), *reuse) if steps else ()
 
     def step_for_entries(self, order: ReadEntries) -> ReadAt:
-        """The step that reads old entries; `entries_in` finds them in its result."""
-        return self._places.step_for(order, self._end)
+        """The step that reads old entries; `extract_entries` finds them in its result."""
+        return self._entry_positions.step_for(order, self._end)
 
     def steps_before_snapshot(self) -> tuple[Step, ...]:
         """The steps after which a snapshot can let go of all that the log holds now.
 
         For a full disk: else a single later entry would keep a whole segment.
         """
-        if self._end.offset < _WORTH_ROLLING_BYTES:
+        if self._end.offset < _ROLL_MIN_BYTES:
             return ()
         self._segments[-1].full_bytes = self._end.offset
-        return self._next_segment()
+        return self._roll_segment()
 
-    def steps_ahead(self, piece_bytes: int, *, is_idle: bool) -> tuple[Step, ...]:
+    def steps_to_preallocate(self, chunk_bytes: int, *, is_idle: bool) -> tuple[Step, ...]:
         """The steps that fill the next piece of the segment with zeros. Mostly there are none.
 
         They hold up the writes behind them, so it is done early if the disk `is_idle`. Large
@@ -204,14 +206,14 @@ class WriteAheadLog:
         """
         start = self._file_bytes
         if (
-            start - self._end.offset >= piece_bytes // (2 if is_idle else 4)
+            start - self._end.offset >= chunk_bytes // (2 if is_idle else 4)
             or start >= self._segment_bytes
-            or self._frame_bytes > piece_bytes // 4
+            or self._frame_bytes > chunk_bytes // 4
         ):
             return ()
-        self._file_bytes += piece_bytes
+        self._file_bytes += chunk_bytes
         file = segment_name(self._end.segment)
-        return WriteAt(file, start, bytes(piece_bytes)), SyncFile(file)
+        return WriteAt(file, start, bytes(chunk_bytes)), SyncFile(file)
 
     def steps_to_stop(self) -> tuple[Step, ...]:
         """The steps after which no bit of the log can turn unnoticed; nothing is written behind.
@@ -219,8 +221,8 @@ class WriteAheadLog:
         They begin a segment, whose head says how far the log went.
         """
         old = self._end
-        begin = self._next_segment()
-        return (*begin, _cut(old), _cut(self._end))
+        begin = self._roll_segment()
+        return (*begin, _truncate_at(old), _truncate_at(self._end))
 
     def synced(self, end: Position) -> None:
         """The steps up to those after which `end` was the log's end are done."""
@@ -232,12 +234,15 @@ class WriteAheadLog:
     def _append(self, record: Record) -> tuple[Step, ...]:
         if self._end.offset >= self._segment_bytes:
             self._segments[-1].full_bytes = self._file_bytes
-            return self._next_segment(record)
+            return self._roll_segment(record)
         file, offset = segment_name(self._end.segment), self._end.offset
-        return (*self._put(file, offset, self._frame(record, NO_FRAME)), SyncFile(file))
+        return (
+            *self._write_frames(file, offset, self._encode_next_frame(record, END_MARKER)),
+            SyncFile(file),
+        )
 
-    def _put(self, file: str, offset: int, *frames: Body) -> list[WriteAt]:
-        """Write what goes to the end of the log, and ends with `NO_FRAME`."""
+    def _write_frames(self, file: str, offset: int, *frames: Body) -> list[WriteAt]:
+        """Write what goes to the end of the log, and ends with `END_MARKER`."""
         writes: list[WriteAt] = []
         for data in join_short(frames):
             writes.append(WriteAt(file, offset, data))
@@ -245,7 +250,7 @@ class WriteAheadLog:
         self._file_bytes = max(self._file_bytes, offset)
         return writes
 
-    def _next_segment(self, *records: Record) -> tuple[Step, ...]:
+    def _roll_segment(self, *records: Record) -> tuple[Step, ...]:
         """Open a new segment with the records, once the old one is durable (invariant 2)."""
         old = self._end.segment
         return (SyncFile(segment_name(old)), *self.begin_segment(old + 1, *records))
@@ -260,25 +265,30 @@ class WriteAheadLog:
             hard_state=self._hard_state,
             snapshot=self._snapshot,
         )
-        self._places.leave_segment(self._end)
+        self._entry_positions.close_segment(self._end)
         # Whatever is written from now on is written after the old segment was synced.
         self._synced = max(self._synced, self._end)
         self._segments.append(Segment(number))
         self._end = Position(number, 0)
-        frames = [self._frame(record) for record in (self._head, *records)]
+        frames = [self._encode_next_frame(record) for record in (self._head, *records)]
         file, following = segment_name(number), segment_name(number + 1)
-        self._file_bytes, self._next_bytes = self._next_bytes, 0
+        self._file_bytes, self._next_segment_bytes = self._next_segment_bytes, 0
         made = WriteAt(following, 0, b""), SyncDirectory()
-        return (*self._put(file, 0, *frames, NO_FRAME), SyncFile(file), SyncDirectory(), *made)
+        return (
+            *self._write_frames(file, 0, *frames, END_MARKER),
+            SyncFile(file),
+            SyncDirectory(),
+            *made,
+        )
 
-    def _frame(self, record: Record, behind: bytes = b"") -> Body:
+    def _encode_next_frame(self, record: Record, behind: bytes = b"") -> Body:
         self._sequence += 1
         data = encode_frame(self._end.segment, self._sequence, self._synced, record, behind)
         self._frame_bytes = len(data) - len(behind)
         self._end = Position(self._end.segment, self._end.offset + self._frame_bytes)
         return data
 
-    def _remember(self, write: Write) -> None:
+    def _track_write(self, write: Write) -> None:
         """What the head of the next segment will say."""
         if write.hard_state is not None:
             self._hard_state = write.hard_state
@@ -290,13 +300,15 @@ class WriteAheadLog:
             self._last_index = write.entries[-1].id.index
             newest = self._segments[-1]
             newest.highest_index = max(newest.highest_index, self._last_index)
-        self._places.note(write, self._end.segment, self._end.offset - self._frame_bytes)
+        self._entry_positions.record_write(
+            write, self._end.segment, self._end.offset - self._frame_bytes
+        )
         if write.snapshot is not None:
             self._last_index = max(self._last_index, write.snapshot.before_log.index)
             self._snapshot = write.snapshot
 
 
-def _says_more_than_its_chunk(write: Write) -> bool:
+def _needs_log_record(write: Write) -> bool:
     return bool(
         write.entries
         or write.hard_state is not None
@@ -309,7 +321,7 @@ def open_log(recovered: Recovered, *, segment_bytes: int = SEGMENT_BYTES) -> Ope
     """Go on with a log that holds a node, in its next incarnation."""
     head = recovered.head
     assert head is not None, "an empty directory holds no node: create_log"
-    return _begin_life(
+    return _start_incarnation(
         attrs.evolve(head, incarnation=head.incarnation + 1), recovered, segment_bytes
     )
 
@@ -338,10 +350,10 @@ def create_log(
         snapshot=founding,
         last_index=last_included.index,
     )
-    return _begin_life(head, recovered, segment_bytes)
+    return _start_incarnation(head, recovered, segment_bytes)
 
 
-def _begin_life(head: SegmentHead, recovered: Recovered, segment_bytes: int) -> Opened:
+def _start_incarnation(head: SegmentHead, recovered: Recovered, segment_bytes: int) -> Opened:
     log = WriteAheadLog(head, recovered, segment_bytes)
     restored = Restored(
         node_id=head.identity.node_id,
@@ -355,22 +367,22 @@ def _begin_life(head: SegmentHead, recovered: Recovered, segment_bytes: int) -> 
         log,
         restored,
         (
-            *_sync(recovered),
-            *_trim(recovered),
+            *_sync_recovered(recovered),
+            *_trim_partial_snapshot(recovered),
             *log.begin_segment(recovered.next_segment),
-            *_clean(recovered),
+            *_delete_leftovers(recovered),
         ),
     )
 
 
-def _sync(recovered: Recovered) -> tuple[Step, ...]:
+def _sync_recovered(recovered: Recovered) -> tuple[Step, ...]:
     """Make durable what was read: after a mere kill it may exist in the system's memory only."""
     if recovered.end.segment == 0:
         return (SyncDirectory(),)
     return SyncFile(segment_name(recovered.end.segment)), SyncDirectory()
 
 
-def _trim(recovered: Recovered) -> tuple[Step, ...]:
+def _trim_partial_snapshot(recovered: Recovered) -> tuple[Step, ...]:
     """Cut off what of a received part may be torn: no reader may find it behind the rest."""
     if recovered.part is None:
         return ()
@@ -378,13 +390,13 @@ def _trim(recovered: Recovered) -> tuple[Step, ...]:
     return Truncate(file, recovered.part.size_bytes), SyncFile(file)
 
 
-def _clean(recovered: Recovered) -> tuple[Step, ...]:
+def _delete_leftovers(recovered: Recovered) -> tuple[Step, ...]:
     """Give back the room behind the log's old end, and delete what no frame names."""
-    steps = () if recovered.end.segment == 0 else (_cut(recovered.end),)
+    steps = () if recovered.end.segment == 0 else (_truncate_at(recovered.end),)
     if not recovered.leftovers:
         return steps
     return (*steps, *map(Delete, recovered.leftovers), SyncDirectory())
 
 
-def _cut(end: Position) -> Truncate:
+def _truncate_at(end: Position) -> Truncate:
     return Truncate(segment_name(end.segment), end.offset)

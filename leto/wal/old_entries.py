@@ -4,7 +4,7 @@ A leader keeps only its newest entries in memory (`leto.raft.log`), and follower
 Responsible for remembering where in the files the entries are, and for finding entries in the bytes that
 were read there. It reads nothing itself.
 
-The node remembers one place for each `MARKED_EVERY_BYTES` of the log, not one for each entry. A read
+The node remembers one place for each `INDEX_INTERVAL_BYTES` of the log, not one for each entry. A read
 begins at such a place. So it also brings frames before the wanted ones, and entries that another leader
 has replaced since: a term and an index name one entry (§3.5), so these are recognised by their term.
 
@@ -26,12 +26,12 @@ from leto.wal.frames import SegmentReader, segment_name, segment_number
 from leto.wal.records import Position
 from leto.wal.steps import ReadAt
 
-MARKED_EVERY_BYTES: Final = 64 << 10
+INDEX_INTERVAL_BYTES: Final = 64 << 10
 """One order reads this much, and at most one frame more: some 5 ms of parsing if all writes were small."""
 
 
 @attrs.define
-class _Mark:
+class _IndexPoint:
     """A place in the log: the frame there begins with the entry at `index`."""
 
     index: Index
@@ -40,57 +40,61 @@ class _Mark:
 
 
 @attrs.define
-class Places:
+class EntryPositions:
     """Where the entries of the log are. Written by its own methods only."""
 
-    _marks: list[_Mark] = attrs.field(factory=list[_Mark])
+    _points: list[_IndexPoint] = attrs.field(factory=list[_IndexPoint])
     _next_offset: int = 0  # the first frame from here on in the newest segment gets a mark
-    _ends: dict[int, int] = attrs.field(factory=dict[int, int])  # of older segments with marks
+    _segment_ends: dict[int, int] = attrs.field(
+        factory=dict[int, int]
+    )  # of older segments with marks
 
-    def note(self, write: Write, segment: int, offset: int) -> None:
+    def record_write(self, write: Write, segment: int, offset: int) -> None:
         """The frame of this write begins there."""
         if write.truncate_from is not None:
-            while self._marks and self._marks[-1].index >= write.truncate_from:
-                self._marks.pop()
+            while self._points and self._points[-1].index >= write.truncate_from:
+                self._points.pop()
             self._next_offset = 0
         if write.entries and offset >= self._next_offset:
-            self._marks.append(_Mark(write.entries[0].id.index, segment, offset))
-            self._next_offset = offset + MARKED_EVERY_BYTES
+            self._points.append(_IndexPoint(write.entries[0].id.index, segment, offset))
+            self._next_offset = offset + INDEX_INTERVAL_BYTES
 
-    def leave_segment(self, end: Position) -> None:
+    def close_segment(self, end: Position) -> None:
         """The segment ends there, and the log goes on in the next one."""
-        if self._marks and self._marks[-1].segment == end.segment:
-            self._ends[end.segment] = end.offset
+        if self._points and self._points[-1].segment == end.segment:
+            self._segment_ends[end.segment] = end.offset
         self._next_offset = 0
 
     def forget_until(self, index: Index) -> None:
         """Nothing will read the entries up to `index` any more."""
-        marks = self._marks
-        del marks[: max(_last_until(marks, index + 1), 0)]
-        self._ends = {n: end for n, end in self._ends.items() if marks and n >= marks[0].segment}
+        marks = self._points
+        del marks[: max(_last_point_at_or_before(marks, index + 1), 0)]
+        self._segment_ends = {
+            n: end for n, end in self._segment_ends.items() if marks and n >= marks[0].segment
+        }
 
     def step_for(self, order: ReadEntries, end: Position) -> ReadAt:
         """The step that reads at least the first of these entries. The log ends at `end`."""
-        marks = self._marks
-        at = _last_until(marks, order.first.index)
+        marks = self._points
+        at = _last_point_at_or_before(marks, order.first.index)
         assert at >= 0, f"the log begins after {order.first}"
         mark = marks[at]
-        until = self._ends.get(mark.segment, end.offset)
+        until = self._segment_ends.get(mark.segment, end.offset)
         if at + 1 < len(marks) and marks[at + 1].segment == mark.segment:
             until = marks[at + 1].offset
         return ReadAt(segment_name(mark.segment), mark.offset, until - mark.offset)
 
 
-def _last_until(marks: list[_Mark], index: Index) -> int:
+def _last_point_at_or_before(marks: list[_IndexPoint], index: Index) -> int:
     """The position of the last mark at or before `index`; -1 if there is none."""
     return bisect_right(marks, index, key=_index_of) - 1
 
 
-def _index_of(mark: _Mark) -> Index:
+def _index_of(mark: _IndexPoint) -> Index:
     return mark.index
 
 
-def entries_in(data: bytes, step: ReadAt, order: ReadEntries) -> tuple[Entry, ...] | Corrupt:
+def extract_entries(data: bytes, step: ReadAt, order: ReadEntries) -> tuple[Entry, ...] | Corrupt:
     """The first of the ordered entries, as many as `step` has read; or why the first is not there."""
     segment = segment_number(step.file)
     assert segment is not None, "entries are in segments"

@@ -14,37 +14,37 @@ from zlib import crc32
 
 from leto.raft.entries import SnapshotMark, SnapshotPart
 from leto.raft.types import EntryId
-from leto.wal.snapshots import received_entry, received_name
+from leto.wal.snapshots import parse_received_name, received_name
 from leto.wal.steps import ReadAt
 
 
-def find_part(files: Mapping[str, int], named: SnapshotMark | None) -> EntryId | None:
+def find_partial_snapshot(files: Mapping[str, int], named: SnapshotMark | None) -> EntryId | None:
     """The latest snapshot of which a part is there, and which the named one does not replace."""
     replaced = EntryId(0, 0) if named is None else named.last_included
-    found = (entry for name in files if (entry := received_entry(name)) is not None)
+    found = (entry for name in files if (entry := parse_received_name(name)) is not None)
     return max((entry for entry in found if entry > replaced), default=None)
 
 
-class PartReader:
+class PartialSnapshotReader:
     """Reads a part in pieces, as far as it is sure to be durable.
 
     Perform `step`, `feed` its result, until `step` is None; then `part` says what there is.
     """
 
     def __init__(
-        self, last_included: EntryId, size_bytes: int, *, chunk_bytes: int, piece_bytes: int
+        self, last_included: EntryId, size_bytes: int, *, chunk_bytes: int, read_bytes: int
     ) -> None:
         """The file has `size_bytes`, more than the `chunk_bytes` that a chunk has."""
         self._last_included = last_included
         self._size_bytes = size_bytes - chunk_bytes
-        self._piece_bytes = piece_bytes
+        self._read_bytes = read_bytes
         self._offset = 0
         self._checksum = 0
 
     @property
     def step(self) -> ReadAt | None:
         """The next read; None when all has been read."""
-        size_bytes = min(self._piece_bytes, self._size_bytes - self._offset)
+        size_bytes = min(self._read_bytes, self._size_bytes - self._offset)
         if size_bytes == 0:
             return None
         return ReadAt(received_name(self._last_included), self._offset, size_bytes)

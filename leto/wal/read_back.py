@@ -24,25 +24,25 @@ TRANSFERS_MAX: Final = 64
 
 
 @attrs.define
-class _Read:
+class _ReadProgress:
     """How much of a snapshot has been read in a row, and the checksum of that."""
 
     size_bytes: int = 0
     checksum: int = 0
 
 
-class ReadBack:
+class SnapshotVerifier:
     """Follows the transfers. O(bytes) in all."""
 
     def __init__(self) -> None:
-        self._reads: dict[int, _Read] = {}  # by transfer, the oldest first
+        self._reads: dict[int, _ReadProgress] = {}  # by transfer, the oldest first
 
     def check(self, order: ReadSnapshotChunk, mark: SnapshotMark, data: bytes) -> Corrupt | None:
         """A chunk of the snapshot of that mark was read; says what is wrong, if anything."""
         if len(data) < order.size_bytes:
-            return _damaged(order, len(data), "it ends too early")
+            return _corruption(order, len(data), "it ends too early")
         if order.offset == 0:
-            self._begin(order.transfer)
+            self._start_transfer(order.transfer)
         read = self._reads.get(order.transfer)
         if read is None or read.size_bytes != order.offset:
             return None  # it was asked for from the middle on, or once more
@@ -52,16 +52,16 @@ class ReadBack:
             return None
         del self._reads[order.transfer]
         if read.checksum != mark.checksum:
-            return _damaged(order, len(data), "its checksum does not match")
+            return _corruption(order, len(data), "its checksum does not match")
         return None
 
-    def _begin(self, transfer: int) -> None:
+    def _start_transfer(self, transfer: int) -> None:
         self._reads.pop(transfer, None)
-        self._reads[transfer] = _Read()
+        self._reads[transfer] = _ReadProgress()
         if len(self._reads) > TRANSFERS_MAX:
             del self._reads[next(iter(self._reads))]
 
 
-def _damaged(order: ReadSnapshotChunk, read_bytes: int, what: str) -> Corrupt:
+def _corruption(order: ReadSnapshotChunk, read_bytes: int, what: str) -> Corrupt:
     name = snapshot_name(order.last_included)
     return Corrupt(name, order.offset + read_bytes, f"the snapshot is damaged: {what}")

@@ -28,10 +28,10 @@ from leto.wire.values import (
     Reader,
     put_entries,
     put_hard_state,
-    put_mark,
+    put_snapshot_mark,
     read_entries,
     read_hard_state,
-    read_mark,
+    read_snapshot_mark,
     text_parts,
 )
 
@@ -42,8 +42,8 @@ Since 2 a hard state may say that the node was admitted. One of 1 never does: th
 the log holds tells, as it did. Since 3 the file of the next segment bears witness that a
 segment was begun. A start begins a segment of the present format.
 """
-_FORMATS_READ: Final = (1, 2, 3)
-WITNESSED_SINCE: Final = 3
+_READABLE_FORMATS: Final = (1, 2, 3)
+NEXT_FILE_SINCE_FORMAT: Final = 3
 """The format since which a segment is begun only where its file had been made before."""
 
 
@@ -74,7 +74,7 @@ class SegmentHead:
     """The first record of each segment: what the log amounts to at its beginning.
 
     `previous` is where the log ended before. What the previous segment holds beyond
-    that was a tail that a power cut tore, and does not count. `had_others` says that the node
+    that was a tail that a power cut tore, and does not count. `had_peers` says that the node
     once had other members beside it: the log may have forgotten them. Older releases neither
     write it nor mind it.
     """
@@ -86,7 +86,7 @@ class SegmentHead:
     snapshot: SnapshotMark | None = None
     last_index: Index = 0
     previous: Position = NOWHERE
-    had_others: bool = False
+    had_peers: bool = False
     format: int = FORMAT
 
 
@@ -151,7 +151,7 @@ def _put_write(write: Write) -> Parts:
         put_hard_state(parts, write.hard_state)
     put_entries(parts, write.entries)
     if write.snapshot is not None:
-        put_mark(parts, write.snapshot)
+        put_snapshot_mark(parts, write.snapshot)
     if write.cluster_id is not None:
         parts.append(U64.pack(write.cluster_id))
     return parts
@@ -164,7 +164,7 @@ def _read_write(reader: Reader) -> Write:
         hard_state=read_hard_state(reader) if has & _HAS_HARD_STATE else None,
         truncate_from=truncate_from if has & _HAS_TRUNCATION else None,
         entries=read_entries(reader),
-        snapshot=read_mark(reader) if has & _HAS_SNAPSHOT else None,
+        snapshot=read_snapshot_mark(reader) if has & _HAS_SNAPSHOT else None,
         cluster_id=reader.number(U64) if has & _HAS_CLUSTER else None,
     )
 
@@ -183,14 +183,14 @@ def _put_head(head: SegmentHead) -> Parts:
     put_hard_state(parts, head.hard_state)
     parts.append(U8.pack(head.snapshot is not None))
     if head.snapshot is not None:
-        put_mark(parts, head.snapshot)
-    parts.append(U8.pack(head.had_others))
+        put_snapshot_mark(parts, head.snapshot)
+    parts.append(U8.pack(head.had_peers))
     return parts
 
 
 def _read_head(reader: Reader) -> SegmentHead:
     version = reader.number(U16)
-    if version not in _FORMATS_READ:
+    if version not in _READABLE_FORMATS:
         raise MalformedError(f"this is a log of format {version}, this Leto reads {FORMAT}")
     node_id, cluster_id, incarnation, last_index, segment, offset = reader.unpack(_HEAD_NUMBERS)
     return SegmentHead(
@@ -201,6 +201,6 @@ def _read_head(reader: Reader) -> SegmentHead:
         previous=Position(segment, offset),
         format=version,
         hard_state=read_hard_state(reader),
-        snapshot=read_mark(reader) if reader.flag() else None,
-        had_others=reader.flag() if reader.remaining else False,
+        snapshot=read_snapshot_mark(reader) if reader.flag() else None,
+        had_peers=reader.flag() if reader.remaining else False,
     )

@@ -39,12 +39,12 @@ from typing import Final
 import attrs
 
 from leto.raft.entries import Entry, SnapshotMark, SnapshotPart
-from leto.wal.chain import Chain, Objection, Segment
-from leto.wal.corruption import UPGRADE, Corrupt
+from leto.wal.chain import Damage, Segment, SegmentChain
+from leto.wal.corruption import UPGRADE_REMEDY, Corrupt
 from leto.wal.frames import SPARE_NAME, Frame, SegmentReader, segment_name, segment_number
-from leto.wal.old_entries import Places
-from leto.wal.parts import PartReader, find_part
-from leto.wal.records import NOWHERE, WITNESSED_SINCE, Position, SegmentHead
+from leto.wal.old_entries import EntryPositions
+from leto.wal.parts import PartialSnapshotReader, find_partial_snapshot
+from leto.wal.records import NEXT_FILE_SINCE_FORMAT, NOWHERE, Position, SegmentHead
 from leto.wal.snapshots import (
     has_file,
     is_finished_snapshot,
@@ -54,7 +54,7 @@ from leto.wal.snapshots import (
 )
 from leto.wal.steps import ReadAt
 
-LOG_PIECE_BYTES: Final = 256 << 10
+LOG_READ_BYTES: Final = 256 << 10
 """How much is read at a time: some 20 ms of parsing, if every write was small. A node that reads
 its log serves no client yet."""
 
@@ -71,9 +71,11 @@ class Recovered:
     end: Position = NOWHERE
     last_sequence: int = 0  # the number of the log's last frame
     segments: tuple[Segment, ...] = ()
-    places: Places = attrs.field(factory=Places, eq=False)  # where the entries are
+    entry_positions: EntryPositions = attrs.field(
+        factory=EntryPositions, eq=False
+    )  # where the entries are
     next_segment: int = 1
-    next_bytes: int = 0  # that its file has already
+    next_segment_bytes: int = 0  # that its file has already
     part: SnapshotPart | None = None  # of a snapshot that was being received
     leftovers: tuple[str, ...] = ()  # files of ours that nothing names, but for that part
     dropped_tail: str | None = None  # what was torn and where, for the operator
@@ -90,24 +92,26 @@ class Recovery:
         files: Iterable[tuple[str, int]],
         *,
         chunk_bytes: int,
-        piece_bytes: int = LOG_PIECE_BYTES,
+        piece_bytes: int = LOG_READ_BYTES,
     ) -> None:
         """The files of the directory, each with its name and its size in bytes.
 
         `chunk_bytes` is the size of the chunks in which snapshots are received.
         """
         self._files: Final = dict(files)
-        self._piece_bytes = piece_bytes
+        self._read_bytes = piece_bytes
         self._chunk_bytes = chunk_bytes
         numbers = (segment_number(name) for name in self._files)
-        self._numbers = sorted(number for number in numbers if number is not None)
-        self._to_read = iter(self._numbers)
-        self._chain = Chain()
+        self._segment_numbers = sorted(number for number in numbers if number is not None)
+        self._to_read = iter(self._segment_numbers)
+        self._chain = SegmentChain()
         self._reader = SegmentReader(0)
         self._size_bytes = self._offset = 0
-        self._part: tuple[PartReader, Recovered] | None = None  # when all else has been read
+        self._part: tuple[PartialSnapshotReader, Recovered] | None = (
+            None  # when all else has been read
+        )
         self.outcome: Recovered | Corrupt | None = None  # written once
-        self._open_next()
+        self._open_next_segment()
 
     @property
     def step(self) -> ReadAt | None:
@@ -116,7 +120,7 @@ class Recovery:
             return None
         if self._part is not None:
             return self._part[0].step
-        size_bytes = min(self._piece_bytes, self._size_bytes - self._offset)
+        size_bytes = min(self._read_bytes, self._size_bytes - self._offset)
         return ReadAt(segment_name(self._reader.segment), self._offset, size_bytes)
 
     @property
@@ -127,45 +131,47 @@ class Recovery:
     def feed(self, data: bytes) -> None:
         """The result of the last `step`."""
         if self._part is not None:
-            self._feed_part(*self._part, data)
+            self._feed_partial_snapshot(*self._part, data)
             return
         self._offset += len(data)
         for frame in self._reader.feed(data):
-            objection = self._objection_to(frame)
-            if objection is not None:
-                self.outcome = objection.as_corrupt
+            rejection = self._replay_frame(frame)
+            if rejection is not None:
+                self.outcome = rejection.as_corrupt
                 return
         is_unused = self._reader.is_blank and self._reader.end.offset == 0
         if not data or self._offset >= self._size_bytes or is_unused:
-            self._close()
+            self._close_segment()
 
-    def _open_next(self) -> None:
+    def _open_next_segment(self) -> None:
         """Turn to the next segment that has any bytes; conclude if there is none."""
         for number in self._to_read:
             self._size_bytes = self._files[segment_name(number)]
             self._reader, self._offset = SegmentReader(number), 0
             if self._size_bytes > 0:
                 return
-        self._look_for_part(self._conclude())
+        self._find_partial_snapshot(self._build_outcome())
 
-    def _look_for_part(self, recovered: Recovered | Corrupt) -> None:
+    def _find_partial_snapshot(self, recovered: Recovered | Corrupt) -> None:
         if isinstance(recovered, Corrupt) or recovered.head is None:
             self.outcome = recovered
             return
-        last_included = find_part(self._files, recovered.head.snapshot)
+        last_included = find_partial_snapshot(self._files, recovered.head.snapshot)
         size_bytes = 0 if last_included is None else self._files[received_name(last_included)]
         if last_included is None or size_bytes <= self._chunk_bytes:
             self.outcome = recovered
             return
-        reader = PartReader(
+        reader = PartialSnapshotReader(
             last_included,
             size_bytes,
             chunk_bytes=self._chunk_bytes,
-            piece_bytes=self._piece_bytes,
+            read_bytes=self._read_bytes,
         )
         self._part = reader, recovered
 
-    def _feed_part(self, reader: PartReader, recovered: Recovered, data: bytes) -> None:
+    def _feed_partial_snapshot(
+        self, reader: PartialSnapshotReader, recovered: Recovered, data: bytes
+    ) -> None:
         reader.feed(data)
         if reader.step is not None:
             return
@@ -174,57 +180,61 @@ class Recovery:
         leftovers = tuple(name for name in recovered.leftovers if name not in kept)
         self.outcome = attrs.evolve(recovered, part=part, leftovers=leftovers)
 
-    def _close(self) -> None:
+    def _close_segment(self) -> None:
         self._reader.finish()
-        self._chain.close(self._reader)
+        self._chain.close_segment(self._reader)
         place, reason = self._reader.end, self._reader.error or ""
-        if self._reader.is_foreign:
-            self.outcome = Corrupt(segment_name(place.segment), place.offset, reason, UPGRADE)
-        elif self._reader.is_strange:
+        if self._reader.is_unknown_format:
+            self.outcome = Corrupt(
+                segment_name(place.segment), place.offset, reason, UPGRADE_REMEDY
+            )
+        elif self._reader.is_not_a_log:
             self.outcome = Corrupt(segment_name(place.segment), 0, "this is not a log")
         else:
-            self._open_next()
+            self._open_next_segment()
 
-    def _objection_to(self, frame: Frame) -> Objection | None:
+    def _replay_frame(self, frame: Frame) -> Damage | None:
         """Let the frame count, unless something speaks against it."""
         at = Position(self._reader.segment, frame.offset)
         is_head = isinstance(frame.record, SegmentHead)
         if is_head != (frame.offset == 0):
-            return Objection(at, "a segment has one head, and begins with it")
+            return Damage(at, "a segment has one head, and begins with it")
         if isinstance(frame.record, SegmentHead):
-            return self._chain.enter(at.segment, frame.record, frame.sequence, self._numbers)
+            return self._chain.enter_segment(
+                at.segment, frame.record, frame.sequence, self._segment_numbers
+            )
         return self._chain.replay(at, frame.record)
 
-    def _conclude(self) -> Recovered | Corrupt:
+    def _build_outcome(self) -> Recovered | Corrupt:
         chain = self._chain
-        objection = chain.final_objection() or self._lost_segment()
-        if objection is not None:
-            return objection.as_corrupt
-        if chain.head is None and (widow := self._finished_snapshot()) is not None:
+        rejection = chain.check_complete() or self._check_lost_segment()
+        if rejection is not None:
+            return rejection.as_corrupt
+        if chain.head is None and (widow := self._find_finished_snapshot()) is not None:
             return Corrupt(widow, 0, "there is a snapshot, but no log that names it")
         mark = None if chain.image is None else chain.image.snapshot
-        next_segment = max([chain.end.segment + 1, *self._numbers])
-        return self._corrupt_snapshot(mark) or Recovered(
+        next_segment = max([chain.end.segment + 1, *self._segment_numbers])
+        return self._check_snapshot_file(mark) or Recovered(
             head=self._final_head(),
             entries=self.entries,
             end=chain.end,
             last_sequence=chain.last_sequence,
             segments=tuple(chain.segments),
-            places=chain.places,
+            entry_positions=chain.entry_positions,
             next_segment=next_segment,
-            next_bytes=self._files.get(segment_name(next_segment), 0),
-            leftovers=self._leftovers(mark, next_segment),
+            next_segment_bytes=self._files.get(segment_name(next_segment), 0),
+            leftovers=self._find_leftovers(mark, next_segment),
             dropped_tail=None if chain.torn is None else str(chain.torn),
         )
 
-    def _lost_segment(self) -> Objection | None:
+    def _check_lost_segment(self) -> Damage | None:
         """One that was durable, since the file after it was made, and is not there to be read."""
-        head, newest = self._chain.head, max(self._numbers, default=0)
-        is_witness = head is None or head.format >= WITNESSED_SINCE
+        head, newest = self._chain.head, max(self._segment_numbers, default=0)
+        is_witness = head is None or head.format >= NEXT_FILE_SINCE_FORMAT
         if not is_witness or newest <= self._chain.end.segment + 1:
             return None
         reason = f"the log went on here before {segment_name(newest)} was made, and cannot be read"
-        return Objection(Position(newest - 1, 0), reason)
+        return Damage(Position(newest - 1, 0), reason)
 
     def _final_head(self) -> SegmentHead | None:
         """What the head of the next segment has to say."""
@@ -236,15 +246,15 @@ class Recovery:
             hard_state=image.hard_state,
             snapshot=image.snapshot,
             last_index=image.last_index,
-            had_others=head.had_others or image.had_others,
+            had_peers=head.had_peers or image.had_peers,
             previous=self._chain.end,
         )
 
-    def _finished_snapshot(self) -> str | None:
+    def _find_finished_snapshot(self) -> str | None:
         """A file of a name that a snapshot gets when a log is there to name it."""
         return next(filter(is_finished_snapshot, sorted(self._files)), None)
 
-    def _corrupt_snapshot(self, mark: SnapshotMark | None) -> Corrupt | None:
+    def _check_snapshot_file(self, mark: SnapshotMark | None) -> Corrupt | None:
         if mark is None or not has_file(mark):
             return None
         name = snapshot_name(mark.last_included)
@@ -256,13 +266,17 @@ class Recovery:
             return Corrupt(name, min(size_bytes, mark.size_bytes), reason)
         return None
 
-    def _leftovers(self, mark: SnapshotMark | None, next_segment: int) -> tuple[str, ...]:
+    def _find_leftovers(self, mark: SnapshotMark | None, next_segment: int) -> tuple[str, ...]:
         named = {segment_name(segment.number) for segment in self._chain.segments}
         named.add(segment_name(next_segment))
         if mark is not None:
             named.add(snapshot_name(mark.last_included))
-        return tuple(sorted(name for name in self._files if _is_ours(name) and name not in named))
+        return tuple(
+            sorted(
+                name for name in self._files if _is_wal_or_snapshot_file(name) and name not in named
+            )
+        )
 
 
-def _is_ours(name: str) -> bool:
+def _is_wal_or_snapshot_file(name: str) -> bool:
     return segment_number(name) is not None or is_snapshot_file(name) or name == SPARE_NAME

@@ -29,27 +29,27 @@ from leto.raft.types import EntryId
 from leto.wal.corruption import Corrupt
 from leto.wal.steps import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, WriteAt
 
-SNAPSHOT_PIECE_BYTES: Final = 256 << 10
+SNAPSHOT_READ_BYTES: Final = 256 << 10
 """How much of a snapshot is read at a time."""
 
 _PREFIX: Final = "snapshot-"
-_FINISHED: Final = ".snapshot"
-_TAKEN: Final = ".partial"
-_RECEIVED: Final = ".received.partial"
+_FINISHED_SUFFIX: Final = ".snapshot"
+_PARTIAL_SUFFIX: Final = ".partial"
+_RECEIVED_SUFFIX: Final = ".received.partial"
 _RECEIVED_NAME: Final = re.compile(r"snapshot-([1-9]\d*)-([1-9]\d*)\.received\.partial", re.ASCII)
 
 
 def snapshot_name(last_included: EntryId) -> str:
     """The file of a finished snapshot."""
-    return _name(last_included, _FINISHED)
+    return _file_name(last_included, _FINISHED_SUFFIX)
 
 
 def received_name(last_included: EntryId) -> str:
     """The file of a leader's snapshot that is being received."""
-    return _name(last_included, _RECEIVED)
+    return _file_name(last_included, _RECEIVED_SUFFIX)
 
 
-def received_entry(name: str) -> EntryId | None:
+def parse_received_name(name: str) -> EntryId | None:
     """The snapshot that was being received in the file; None if that is no such file."""
     match = _RECEIVED_NAME.fullmatch(name)
     return None if match is None else EntryId(term=int(match[2]), index=int(match[1]))
@@ -57,12 +57,12 @@ def received_entry(name: str) -> EntryId | None:
 
 def is_snapshot_file(name: str) -> bool:
     """Whether the file is ours to delete if no mark names it."""
-    return name.startswith(_PREFIX) and name.endswith((_FINISHED, _TAKEN))
+    return name.startswith(_PREFIX) and name.endswith((_FINISHED_SUFFIX, _PARTIAL_SUFFIX))
 
 
 def is_finished_snapshot(name: str) -> bool:
     """Whether the file has been a snapshot that counts, or was about to."""
-    return name.startswith(_PREFIX) and name.endswith(_FINISHED)
+    return name.startswith(_PREFIX) and name.endswith(_FINISHED_SUFFIX)
 
 
 def has_file(mark: SnapshotMark) -> bool:
@@ -70,7 +70,7 @@ def has_file(mark: SnapshotMark) -> bool:
     return mark.size_bytes > 0
 
 
-def _name(last_included: EntryId, suffix: str) -> str:
+def _file_name(last_included: EntryId, suffix: str) -> str:
     return f"{_PREFIX}{last_included.index}-{last_included.term}{suffix}"
 
 
@@ -91,7 +91,7 @@ class SnapshotWriter:
         self.last_included = last_included
         self.size_bytes = 0
         self.checksum = 0
-        self.file = _name(last_included, _TAKEN)
+        self.file = _file_name(last_included, _PARTIAL_SUFFIX)
 
     def append(self, data: bytes) -> tuple[Step, ...]:
         """The steps that keep the next piece."""
@@ -107,7 +107,7 @@ class SnapshotWriter:
             last_included=self.last_included, size_bytes=self.size_bytes, checksum=self.checksum
         )
 
-    def wrote(self, mark: SnapshotMark) -> bool:
+    def matches(self, mark: SnapshotMark) -> bool:
         """Whether the mark names what was written here."""
         return (self.last_included, self.size_bytes, self.checksum) == (
             mark.last_included,
@@ -125,7 +125,9 @@ class SnapshotFiles:
     _receiving: EntryId | None = None
 
     @classmethod
-    def found(cls, mark: SnapshotMark | None, part: SnapshotPart | None = None) -> "SnapshotFiles":
+    def after_recovery(
+        cls, mark: SnapshotMark | None, part: SnapshotPart | None = None
+    ) -> "SnapshotFiles":
         """What there is after a boot, which deletes all but the named one and a part."""
         finished = {mark.last_included: mark} if mark is not None and has_file(mark) else {}
         return cls(finished, None, None if part is None else part.last_included)
@@ -144,17 +146,17 @@ class SnapshotFiles:
         self._writer = SnapshotWriter(last_included)
         return self._writer
 
-    def keep(self, chunk: SnapshotChunk) -> tuple[Step, ...]:
+    def steps_for_chunk(self, chunk: SnapshotChunk) -> tuple[Step, ...]:
         """The steps that keep a piece of a snapshot that is being received."""
         file = received_name(chunk.last_included)
         write = (WriteAt(file, chunk.offset, chunk.data), SyncFile(file))
         if chunk.offset > 0:
             return write
         # A transfer begins, or begins again. That the file is there is durable from now on.
-        fresh = tuple(Delete(received_name(i)) for i in self._begin(chunk.last_included))
+        fresh = tuple(Delete(received_name(i)) for i in self._start_receiving(chunk.last_included))
         return (*fresh, *write, SyncDirectory())
 
-    def _begin(self, last_included: EntryId) -> tuple[EntryId, ...]:
+    def _start_receiving(self, last_included: EntryId) -> tuple[EntryId, ...]:
         given_up, self._receiving = self._receiving, last_included
         if given_up is None or given_up == last_included:
             return (last_included,)
@@ -165,16 +167,16 @@ class SnapshotFiles:
         if not has_file(mark) or mark.last_included in self._finished:
             return ()
         self._finished[mark.last_included] = mark
-        source = self._source(mark)
+        source = self._take_source_file(mark)
         return (
             SyncFile(source),
             Rename(source, snapshot_name(mark.last_included)),
             SyncDirectory(),
         )
 
-    def _source(self, mark: SnapshotMark) -> str:
+    def _take_source_file(self, mark: SnapshotMark) -> str:
         writer = self._writer
-        if writer is not None and writer.wrote(mark):
+        if writer is not None and writer.matches(mark):
             self._writer = None
             return writer.file
         assert self._receiving == mark.last_included, (
@@ -183,7 +185,7 @@ class SnapshotFiles:
         self._receiving = None
         return received_name(mark.last_included)
 
-    def let_go_before(self, last_included: EntryId) -> tuple[Step, ...]:
+    def delete_older_than(self, last_included: EntryId) -> tuple[Step, ...]:
         """The steps that delete every finished snapshot that this one replaces.
 
         A later one may be there already: the frame that names it is on its way. A part
@@ -210,9 +212,9 @@ class SnapshotReader:
     at once; but unless the last `feed` returned None, it was not the snapshot.
     """
 
-    def __init__(self, mark: SnapshotMark, piece_bytes: int = SNAPSHOT_PIECE_BYTES) -> None:
+    def __init__(self, mark: SnapshotMark, piece_bytes: int = SNAPSHOT_READ_BYTES) -> None:
         self._mark = mark
-        self._piece_bytes = piece_bytes
+        self._read_bytes = piece_bytes
         self._offset = 0
         self._checksum = 0
         self.file = snapshot_name(mark.last_included)
@@ -220,7 +222,7 @@ class SnapshotReader:
     @property
     def step(self) -> ReadAt | None:
         """The next read; None when all has been read."""
-        size_bytes = min(self._piece_bytes, self._mark.size_bytes - self._offset)
+        size_bytes = min(self._read_bytes, self._mark.size_bytes - self._offset)
         return ReadAt(self.file, self._offset, size_bytes) if size_bytes > 0 else None
 
     def feed(self, data: bytes) -> Corrupt | None:

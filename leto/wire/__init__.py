@@ -5,18 +5,18 @@ shares them), `frames` (cutting a stream into pieces), `handshake` (which nodes 
 talk), `proof` (of the cluster's secret), `forwarding` (what leaders do for other nodes' clients), `comparing` (what all of them hold), `messages` (the table of all that nodes say).
 
 A link feeds what arrives to its `FrameReader`, `decode`s each frame, and transmits
-what `encode` returns. The first word on each side is `Hello`; `judge_hello` decides.
+what `encode` returns. The first word on each side is `Hello`; `check_hello` decides.
 """
 
-from leto.wire.comparing import ComparisonWord, Subject
+from leto.wire.comparing import CheckMessage, Subject
 from leto.wire.forwarding import (
-    BatchRefused,
+    AdminCommandResponse,
+    BatchRejected,
+    ForwardedAdminCommand,
     ForwardedBatch,
-    ForwardedOrder,
-    OrderAnswered,
-    RefusalCode,
+    RejectionCode,
 )
-from leto.wire.frames import FRAME_BYTES_MAX, FRAME_MARK, Frame, FrameReader
+from leto.wire.frames import FRAME_BYTES_MAX, FRAME_MAGIC, Frame, FrameReader
 from leto.wire.handshake import (
     NO_NODE,
     WIRE_MAJOR,
@@ -25,25 +25,39 @@ from leto.wire.handshake import (
     GoodbyeCode,
     Hello,
     Ping,
-    judge_hello,
+    check_hello,
 )
-from leto.wire.messages import LONG_AT, ForServers, Unreadable, Word, decode, encode, frame_for
-from leto.wire.proof import NONCE_BYTES, Proof, prove
+from leto.wire.messages import (
+    LONG_STRING_OFFSETS,
+    PeerMessage,
+    ServerMessage,
+    Unreadable,
+    decode,
+    encode,
+    encode_as_body,
+)
+from leto.wire.proof import NONCE_BYTES, Proof, compute_proof
 from leto.wire.values import NO_CLUSTER, ClusterId
 
 __all__ = [
     "FRAME_BYTES_MAX",
+    "FRAME_MAGIC",
     "FRAME_MARK",
     "LONG_AT",
+    "LONG_STRING_OFFSETS",
     "NONCE_BYTES",
     "NO_CLUSTER",
     "NO_NODE",
     "WIRE_MAJOR",
     "WIRE_MINOR",
+    "AdminCommandResponse",
     "BatchRefused",
+    "BatchRejected",
+    "CheckMessage",
     "ClusterId",
     "ComparisonWord",
     "ForServers",
+    "ForwardedAdminCommand",
     "ForwardedBatch",
     "ForwardedOrder",
     "Frame",
@@ -52,15 +66,36 @@ __all__ = [
     "GoodbyeCode",
     "Hello",
     "OrderAnswered",
+    "PeerMessage",
     "Ping",
     "Proof",
     "RefusalCode",
+    "RejectionCode",
+    "ServerMessage",
     "Subject",
     "Unreadable",
     "Word",
+    "check_hello",
+    "compute_proof",
     "decode",
     "encode",
+    "encode_as_body",
     "frame_for",
     "judge_hello",
     "prove",
 ]
+
+
+# Names from earlier releases.
+BatchRefused = BatchRejected
+ComparisonWord = CheckMessage
+FRAME_MARK = FRAME_MAGIC
+ForServers = ServerMessage
+ForwardedOrder = ForwardedAdminCommand
+LONG_AT = LONG_STRING_OFFSETS
+OrderAnswered = AdminCommandResponse
+RefusalCode = RejectionCode
+Word = PeerMessage
+frame_for = encode_as_body
+judge_hello = check_hello
+prove = compute_proof

@@ -19,34 +19,34 @@ class Subject(IntEnum):
     """What is said, or asked for."""
 
     DIGESTS = 0  # of the sender's content: to the leader
-    KEYS_ASKED = 1  # those of one part, with digests
+    KEYS_REQUEST = 1  # those of one part, with digests
     KEYS = 2
-    CONTENT_ASKED = 3  # one piece of it
+    CONTENT_REQUEST = 3  # one piece of it
     CONTENT = 4  # which is empty behind the last one
     RESULT = 5  # of a comparison: from the leader
 
 
 @attrs.frozen
-class ComparisonWord:
+class CheckMessage:
     """Something about a comparison."""
 
     subject: Subject
-    comparison: int
-    place: int = 0  # the number of the part, or of the piece
+    check_id: int
+    index: int = 0  # the number of the part, or of the piece
     data: bytes = b""
 
 
-def put_comparison(word: ComparisonWord) -> Parts:
+def put_check_message(word: CheckMessage) -> Parts:
     """The body of a ComparisonWord."""
-    return [_HEAD.pack(word.subject, word.comparison, word.place), *blob_parts(word.data)]
+    return [_HEAD.pack(word.subject, word.check_id, word.index), *blob_parts(word.data)]
 
 
-def read_comparison(reader: Reader) -> ComparisonWord:
-    """Undoes `put_comparison`."""
+def read_check_message(reader: Reader) -> CheckMessage:
+    """Undoes `put_check_message`."""
     subject, comparison, place = reader.unpack(_HEAD)
     if subject not in _SUBJECTS:
         raise MalformedError(f"a comparison has no subject {subject}")
-    return ComparisonWord(Subject(subject), comparison, place, read_blob(reader))
+    return CheckMessage(Subject(subject), comparison, place, read_blob(reader))
 
 
 _SUBJECTS: Final = frozenset(int(subject) for subject in Subject)

@@ -1,7 +1,7 @@
 """What a node that follows has its leader do for its clients.
 
 Responsible for four words: a batch of writes for the log (`ForwardedBatch`), and why one was not
-taken (`BatchRefused`); an operator's order (`ForwardedOrder`), and its answer (`OrderAnswered`).
+taken (`BatchRejected`); an operator's order (`ForwardedAdminCommand`), and its answer (`AdminCommandResponse`).
 That a batch was taken needs no word: the log tells.
 """
 
@@ -12,14 +12,23 @@ from typing import Final
 import attrs
 
 from leto.raft.types import Term
-from leto.wire.values import U32, U64, Parts, Reader, blob_parts, bounded, read_blob, text_parts
+from leto.wire.values import (
+    U32,
+    U64,
+    Parts,
+    Reader,
+    blob_parts,
+    read_blob,
+    text_parts,
+    validate_counter,
+)
 
 _BATCH: Final = Struct(">QQQQB")  # term, life, number, users, and these:
-BATCH_DATA_AT: Final = _BATCH.size + U32.size
+BATCH_DATA_OFFSET: Final = _BATCH.size + U32.size
 _MAY_GROW: Final = 1
 _HAS_SCRIPTS: Final = 2
 _IS_WITHDRAWN: Final = 4
-_REFUSED: Final = Struct(">QH")  # number, reason
+_REJECTED: Final = Struct(">QH")  # number, reason
 
 
 @attrs.frozen(kw_only=True)
@@ -31,9 +40,9 @@ class ForwardedBatch:
     """
 
     term: Term
-    life: int  # of the sender's process
-    number: int  # of its batches in that life: one that comes again is the same
-    users: int  # the fingerprint of the users by which the sender has judged its clients
+    incarnation: int  # of the sender's process
+    batch_id: int  # of its batches in that life: one that comes again is the same
+    acl_fingerprint: int  # the fingerprint of the users by which the sender has judged its clients
     may_grow: bool  # the data, by any of the writes
     has_scripts: bool = False  # which the leader has to run before it proposes them
     # The ticket and the requests, as the log has them: see `leto.server.log.entries`.
@@ -45,7 +54,7 @@ class ForwardedBatch:
     checksum: int | None = attrs.field(default=None, eq=False)
 
 
-class RefusalCode(IntEnum):
+class RejectionCode(IntEnum):
     """What the sender may do about it."""
 
     FINAL = 0  # tell its clients the reason
@@ -54,27 +63,27 @@ class RefusalCode(IntEnum):
 
 
 @attrs.frozen
-class BatchRefused:
+class BatchRejected:
     """A batch is not in the log, and never will be."""
 
-    number: int
-    code: RefusalCode
+    batch_id: int
+    code: RejectionCode
     reason: str  # the error that clients are told
 
 
 @attrs.frozen
-class ForwardedOrder:
+class ForwardedAdminCommand:
     """An operator's command that only the leader can carry out, in RESP."""
 
-    number: int
+    request_id: int
     request: bytes
 
 
 @attrs.frozen
-class OrderAnswered:
+class AdminCommandResponse:
     """The reply to an order, in RESP3."""
 
-    number: int
+    request_id: int
     reply: bytes
 
 
@@ -82,7 +91,9 @@ def put_batch(batch: ForwardedBatch) -> Parts:
     """The body of a ForwardedBatch."""
     flags = _MAY_GROW * batch.may_grow | _HAS_SCRIPTS * batch.has_scripts
     flags |= _IS_WITHDRAWN * batch.is_withdrawn
-    numbers = _BATCH.pack(batch.term, batch.life, batch.number, batch.users, flags)
+    numbers = _BATCH.pack(
+        batch.term, batch.incarnation, batch.batch_id, batch.acl_fingerprint, flags
+    )
     return [numbers, *blob_parts(batch.data, batch.checksum), U64.pack(batch.until_ms)]
 
 
@@ -90,10 +101,10 @@ def read_batch(reader: Reader) -> ForwardedBatch:
     """Undoes `put_batch`."""
     term, life, number, users, flags = reader.unpack(_BATCH)
     return ForwardedBatch(
-        term=bounded(term),
-        life=life,
-        number=number,
-        users=users,
+        term=validate_counter(term),
+        incarnation=life,
+        batch_id=number,
+        acl_fingerprint=users,
         may_grow=bool(flags & _MAY_GROW),
         has_scripts=bool(flags & _HAS_SCRIPTS),
         is_withdrawn=bool(flags & _IS_WITHDRAWN),
@@ -102,36 +113,36 @@ def read_batch(reader: Reader) -> ForwardedBatch:
     )
 
 
-def put_refused(refused: BatchRefused) -> Parts:
+def put_batch_rejected(refused: BatchRejected) -> Parts:
     """The body of a BatchRefused."""
-    return [_REFUSED.pack(refused.number, refused.code), *text_parts(refused.reason)]
+    return [_REJECTED.pack(refused.batch_id, refused.code), *text_parts(refused.reason)]
 
 
-def read_refused(reader: Reader) -> BatchRefused:
-    """Undoes `put_refused`; a code that this version does not know is final."""
-    number, code = reader.unpack(_REFUSED)
-    known = RefusalCode(code) if code in _CODES else RefusalCode.FINAL
-    return BatchRefused(number, known, reader.text())
+def read_batch_rejected(reader: Reader) -> BatchRejected:
+    """Undoes `put_batch_rejected`; a code that this version does not know is final."""
+    number, code = reader.unpack(_REJECTED)
+    known = RejectionCode(code) if code in _CODES else RejectionCode.FINAL
+    return BatchRejected(number, known, reader.text())
 
 
-def put_order(order: ForwardedOrder) -> Parts:
+def put_admin_command(order: ForwardedAdminCommand) -> Parts:
     """The body of a ForwardedOrder."""
-    return [U64.pack(order.number), *blob_parts(order.request)]
+    return [U64.pack(order.request_id), *blob_parts(order.request)]
 
 
-def read_order(reader: Reader) -> ForwardedOrder:
-    """Undoes `put_order`."""
-    return ForwardedOrder(reader.number(U64), read_blob(reader))
+def read_admin_command(reader: Reader) -> ForwardedAdminCommand:
+    """Undoes `put_admin_command`."""
+    return ForwardedAdminCommand(reader.number(U64), read_blob(reader))
 
 
-def put_answer(answer: OrderAnswered) -> Parts:
+def put_admin_response(answer: AdminCommandResponse) -> Parts:
     """The body of an OrderAnswered."""
-    return [U64.pack(answer.number), *blob_parts(answer.reply)]
+    return [U64.pack(answer.request_id), *blob_parts(answer.reply)]
 
 
-def read_answer(reader: Reader) -> OrderAnswered:
-    """Undoes `put_answer`."""
-    return OrderAnswered(reader.number(U64), read_blob(reader))
+def read_admin_response(reader: Reader) -> AdminCommandResponse:
+    """Undoes `put_admin_response`."""
+    return AdminCommandResponse(reader.number(U64), read_blob(reader))
 
 
-_CODES: Final = frozenset(int(code) for code in RefusalCode)
+_CODES: Final = frozenset(int(code) for code in RejectionCode)

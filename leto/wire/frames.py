@@ -19,18 +19,20 @@ from zlib import crc32
 
 import attrs
 
-from leto.checksums import Part, Summed, join, strings, sum_up
-from leto.ropes import LONG_BYTES, Body, Growing, Rope
+from leto.checksums import Checksummed, Part, crc32_of_parts, join_parts, raw_parts
+from leto.ropes import LONG_BYTES, Body, FixedSizeBuffer, Rope
 
 FRAME_BYTES_MAX: Final = 64 << 20
 """The largest body that is accepted. Larger ones are refused at the header."""
 
-FRAME_MARK: Final = b"LR"  # how everything begins that one node says to another
-_MAGIC: Final = int.from_bytes(FRAME_MARK)
-_COVERED: Final = Struct(">HHI")  # magic, type, length of the body: the checksum covers these too
+FRAME_MAGIC: Final = b"LR"  # how everything begins that one node says to another
+_MAGIC: Final = int.from_bytes(FRAME_MAGIC)
+_CHECKSUMMED_HEADER: Final = Struct(
+    ">HHI"
+)  # magic, type, length of the body: the checksum covers these too
 _HEADER: Final = Struct(">HHII")  # and the checksum
 _NO_TYPES: Final[Mapping[int, int]] = {}
-_COVERED_BYTES: Final = _COVERED.size
+_CHECKSUMMED_HEADER_BYTES: Final = _CHECKSUMMED_HEADER.size
 _HEADER_BYTES: Final = _HEADER.size
 
 
@@ -43,18 +45,18 @@ class Frame:
 
     type: int
     body: bytes
-    long: Summed | None = None
+    long: Checksummed | None = None
     long_at: int = 0
 
 
 def encode_frame(frame_type: int, parts: list[Part]) -> Body:
     """The bytes of a frame whose body is the parts, joined; in parts if it is long."""
     size_bytes = sum(map(len, parts))
-    covered = crc32(_COVERED.pack(_MAGIC, frame_type, size_bytes))
+    covered = crc32(_CHECKSUMMED_HEADER.pack(_MAGIC, frame_type, size_bytes))
     if size_bytes > LONG_BYTES:
-        header = _HEADER.pack(_MAGIC, frame_type, size_bytes, sum_up(parts, covered))
-        return Rope([header, *strings(parts)])
-    body = join(parts)
+        header = _HEADER.pack(_MAGIC, frame_type, size_bytes, crc32_of_parts(parts, covered))
+        return Rope([header, *raw_parts(parts)])
+    body = join_parts(parts)
     return _HEADER.pack(_MAGIC, frame_type, size_bytes, crc32(body, covered)) + body
 
 
@@ -67,7 +69,7 @@ class _LongFrame:
 
     type: int
     _head: bytes
-    _long: Growing
+    _long: FixedSizeBuffer
     _tail_bytes: int
     _checksum: int
     _wanted_checksum: int
@@ -75,21 +77,21 @@ class _LongFrame:
     _long_checksum: int = 0  # of the part that has come
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether all of it has come."""
         return not self._long.missing_bytes and len(self._tail) == self._tail_bytes
 
     @property
     def frame(self) -> Frame | None:
         """What has come; None if it was damaged on its way."""
-        long = Summed(self._long.whole(), self._long_checksum)
-        if sum_up((self._head, long, self._tail), self._checksum) != self._wanted_checksum:
+        long = Checksummed(self._long.getvalue(), self._long_checksum)
+        if crc32_of_parts((self._head, long, self._tail), self._checksum) != self._wanted_checksum:
             return None
         return Frame(self.type, self._head + self._tail, long, len(self._head))
 
-    def take_from(self, data: bytes) -> bytes:
+    def consume(self, data: bytes) -> bytes:
         """Consume the bytes that belong to this frame; return the bytes that follow the frame."""
-        rest = self._long.take_from(data)
+        rest = self._long.consume(data)
         piece = data[: len(data) - len(rest)] if rest else data
         self._long_checksum = crc32(piece, self._long_checksum)
         missing_bytes = self._tail_bytes - len(self._tail)
@@ -109,8 +111,8 @@ class FrameReader:
     __slots__ = (
         "_body_bytes_max",
         "_buffer",
-        "_coming",
         "_long_at",
+        "_long_frame",
         "_wanted_bytes",
         "error",
     )
@@ -122,7 +124,7 @@ class FrameReader:
     ) -> None:
         self._body_bytes_max = body_bytes_max
         self._long_at = long_at
-        self._coming: _LongFrame | None = None
+        self._long_frame: _LongFrame | None = None
         self._buffer = bytearray()
         self._wanted_bytes = _HEADER_BYTES  # with fewer there is nothing to look at
         self.error: str | None = None  # written here only, once
@@ -132,29 +134,29 @@ class FrameReader:
         frames: list[Frame] = []
         if self.error is not None:
             return frames
-        if self._coming is not None:
-            data = self._coming.take_from(data)
-            if not self._coming.is_whole:
+        if self._long_frame is not None:
+            data = self._long_frame.consume(data)
+            if not self._long_frame.is_complete:
                 return frames
-            frame = self._coming.frame
+            frame = self._long_frame.frame
             if frame is None:
-                self.error = _checksum_error(self._coming.type)
+                self.error = _checksum_error(self._long_frame.type)
                 return frames
-            self._coming = None
+            self._long_frame = None
             frames.append(frame)
         if not self._buffer:  # frames that come whole are not copied before they are cut out
-            consumed = self._cut(data, frames)
+            consumed = self._extract_frames(data, frames)
             if consumed < len(data):
                 self._buffer += data[consumed:]
             return frames
         self._buffer += data
         if len(self._buffer) >= self._wanted_bytes:
             with memoryview(self._buffer) as view:
-                consumed = self._cut(view, frames)
+                consumed = self._extract_frames(view, frames)
             del self._buffer[:consumed]
         return frames
 
-    def _cut(self, data: bytes | memoryview, frames: list[Frame]) -> int:
+    def _extract_frames(self, data: bytes | memoryview, frames: list[Frame]) -> int:
         offset = 0
         size = len(data)
         while size - offset >= _HEADER_BYTES:
@@ -166,11 +168,11 @@ class FrameReader:
             end = start + body_bytes
             if end > size:
                 self._wanted_bytes = end - offset
-                if body_bytes > LONG_BYTES and self._begin_long(data, offset, body_bytes):
+                if body_bytes > LONG_BYTES and self._start_long_frame(data, offset, body_bytes):
                     return size
                 return offset
             body = bytes(data[start:end])
-            if crc32(body, crc32(data[offset : offset + _COVERED_BYTES])) != checksum:
+            if crc32(body, crc32(data[offset : offset + _CHECKSUMMED_HEADER_BYTES])) != checksum:
                 self.error = _checksum_error(frame_type)
                 return offset
             frames.append(Frame(frame_type, body))
@@ -178,7 +180,7 @@ class FrameReader:
         self._wanted_bytes = _HEADER_BYTES
         return offset
 
-    def _begin_long(self, data: bytes | memoryview, offset: int, body_bytes: int) -> bool:
+    def _start_long_frame(self, data: bytes | memoryview, offset: int, body_bytes: int) -> bool:
         """Take in what has come of a frame with a long string, if it is one."""
         _, frame_type, _, checksum = _HEADER.unpack_from(data, offset)
         start = offset + _HEADER_BYTES
@@ -191,15 +193,15 @@ class FrameReader:
         tail_bytes = body_bytes - head_bytes - long_bytes
         if long_bytes <= LONG_BYTES or tail_bytes < 0:
             return False
-        self._coming = _LongFrame(
+        self._long_frame = _LongFrame(
             type=frame_type,
             head=head,
-            long=Growing(long_bytes),
+            long=FixedSizeBuffer(long_bytes),
             tail_bytes=tail_bytes,
-            checksum=crc32(data[offset : offset + _COVERED_BYTES]),
+            checksum=crc32(data[offset : offset + _CHECKSUMMED_HEADER_BYTES]),
             wanted_checksum=checksum,
         )
-        self._coming.take_from(bytes(data[start + head_bytes :]))
+        self._long_frame.consume(bytes(data[start + head_bytes :]))
         self._wanted_bytes = _HEADER_BYTES  # of the next frame
         return True
 

@@ -27,9 +27,9 @@ from leto.wire.values import (
     Parts,
     Reader,
     blob_parts,
-    bounded,
     read_blob,
     text_parts,
+    validate_counter,
 )
 
 WIRE_MAJOR: Final = 1
@@ -97,7 +97,7 @@ class Goodbye:
     text: str
 
 
-def judge_hello(
+def check_hello(
     ours: Hello,
     theirs: Hello,
     *,
@@ -116,13 +116,13 @@ def judge_hello(
         we_dialled: Whether we asked for the link. A node of no cluster yet is welcome
             only then: it cannot introduce itself.
     """
-    objection = _objection_to_node(ours, theirs, expected_node) or _objection_to_cluster(
+    rejection = _check_node(ours, theirs, expected_node) or _check_cluster(
         theirs, expected_cluster, we_dialled=we_dialled
     )
-    return None if objection is None else f"{ours} refuses {theirs}: {objection}"
+    return None if rejection is None else f"{ours} refuses {theirs}: {rejection}"
 
 
-def _objection_to_node(ours: Hello, theirs: Hello, expected_node: NodeId | None) -> str | None:
+def _check_node(ours: Hello, theirs: Hello, expected_node: NodeId | None) -> str | None:
     if theirs.major != ours.major:
         return (
             f"it speaks version {theirs.major}.{theirs.minor} of the wire, "
@@ -135,7 +135,7 @@ def _objection_to_node(ours: Hello, theirs: Hello, expected_node: NodeId | None)
     return None
 
 
-def _objection_to_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: bool) -> str | None:
+def _check_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: bool) -> str | None:
     if expected == NO_CLUSTER:
         return "we belong to no cluster yet"
     if theirs.cluster_id == NO_CLUSTER:
@@ -174,18 +174,18 @@ def read_hello(reader: Reader) -> Hello:
         node_id=NodeId(reader.number(U64)),
         incarnation=reader.number(U32),
         blank=reader.number(U16) != 0,
-        name=_short_text(reader),
-        peer_address=_short_text(reader),
-        client_address=_short_text(reader),
+        name=_read_short_text(reader),
+        peer_address=_read_short_text(reader),
+        client_address=_read_short_text(reader),
         command_level=reader.number(U16) if reader.remaining else 1,
         sought=NodeId(reader.number(U64)) if reader.remaining else NO_NODE,
         nonce=read_blob(reader) if reader.remaining else b"",
-        announced=_short_text(reader) if reader.remaining else "",
+        announced=_read_short_text(reader) if reader.remaining else "",
         program_version=reader.number(U32) if reader.remaining else 0,
     )
 
 
-def _short_text(reader: Reader) -> str:
+def _read_short_text(reader: Reader) -> str:
     """A text that may be repeated in what is said, logged and replicated."""
     text = reader.text()
     size_bytes = len(text.encode())
@@ -204,7 +204,7 @@ def read_ping(reader: Reader) -> Ping:
     unix_ms = reader.number(U64) if reader.remaining else 0
     if not reader.remaining:
         return Ping(unix_ms)
-    term, stamp_us = bounded(reader.number(U64)), bounded(reader.number(U64))
+    term, stamp_us = validate_counter(reader.number(U64)), validate_counter(reader.number(U64))
     return Ping(unix_ms, term, stamp_us, reader.flag())
 
 
@@ -221,3 +221,7 @@ def read_goodbye(reader: Reader) -> Goodbye:
 
 
 _GOODBYE_CODES: Final = frozenset(int(code) for code in GoodbyeCode)
+
+
+# Names from earlier releases.
+judge_hello = check_hello

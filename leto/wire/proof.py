@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from leto.checksums import join
+from leto.checksums import join_parts
 from leto.wire.values import Parts, Reader, blob_parts, read_blob
 
 NONCE_BYTES: Final = 16
@@ -27,10 +27,10 @@ class Proof:
     proof: bytes
 
 
-def prove(secret: str, speaker: bytes, *said: bytes) -> bytes:
+def compute_proof(secret: str, speaker: bytes, *said: bytes) -> bytes:
     """The proof of one side."""
     parts = [part for blob in (speaker, *said) for part in blob_parts(blob)]
-    return digest(sha256(secret.encode()).digest(), join(parts), "sha256")
+    return digest(sha256(secret.encode()).digest(), join_parts(parts), "sha256")
 
 
 def put_proof(proof: Proof) -> Parts:

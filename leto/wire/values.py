@@ -21,7 +21,7 @@ from struct import Struct
 from struct import error as struct_error
 from typing import Final, NewType, TypeAlias
 
-from leto.checksums import Part, Summed, join
+from leto.checksums import Checksummed, Part, join_parts
 from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.raft.entries import Command, Entry, HardState, Noop, Payload, SnapshotMark
 from leto.raft.types import EntryId, NodeId
@@ -43,13 +43,13 @@ U32: Final = Struct(">I")
 U64: Final = Struct(">Q")
 _ENTRY_ID: Final = Struct(">QQ")  # term, index
 _ENTRY: Final = Struct(">QQBI")  # term, index, kind of payload, its size
-FIRST_PAYLOAD_AT: Final = U32.size + _ENTRY.size
+FIRST_PAYLOAD_OFFSET: Final = U32.size + _ENTRY.size
 """Where it begins in the bytes of entries, right behind its length."""
 
 _HARD_STATE: Final = Struct(">QBQ")  # term, flags, the vote
 _HAS_VOTED: Final = 1
 _WAS_ADMITTED: Final = 2
-_MARK: Final = Struct(">QQQQQI")  # last included, before log, size, checksum
+_SNAPSHOT_MARK: Final = Struct(">QQQQQI")  # last included, before log, size, checksum
 _CONFIGURATION_HEAD: Final = Struct(">IB")  # lease, whether it was forced
 _MEMBER: Final = Struct(">QBI")  # node id, role, priority
 
@@ -57,7 +57,7 @@ _NOOP: Final = 0
 _COMMAND: Final = 1
 _CONFIGURATION: Final = 2
 
-_ROLES: Final = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING, MemberRole.DIVIDING)
+_ROLES: Final = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING, MemberRole.SPLITTING)
 _ROLE_NUMBERS: Final = {role: number for number, role in enumerate(_ROLES)}
 
 
@@ -74,7 +74,7 @@ class Reader:
 
     __slots__ = ("_data", "_long", "_long_at", "_offset")
 
-    def __init__(self, data: bytes, long: Summed | None = None, long_at: int = 0) -> None:
+    def __init__(self, data: bytes, long: Checksummed | None = None, long_at: int = 0) -> None:
         self._data = data
         self._long = long
         self._long_at = long_at
@@ -101,13 +101,13 @@ class Reader:
 
     def counter(self) -> int:
         """A term or an index."""
-        return bounded(self.number(U64))
+        return validate_counter(self.number(U64))
 
     def flag(self) -> bool:
         """A truth value."""
         return self.number(U8) != 0
 
-    def last_flag(self) -> bool:
+    def optional_flag(self) -> bool:
         """The truth value that comes last; False if it is missing, as in words of older nodes."""
         return self._offset < len(self._data) and self._data[self._offset] != 0
 
@@ -115,7 +115,7 @@ class Reader:
         """Read `size_bytes` bytes."""
         if self._long is not None:
             part = self.part(size_bytes)
-            return part.data if isinstance(part, Summed) else part
+            return part.data if isinstance(part, Checksummed) else part
         if size_bytes > self.remaining:
             raise MalformedError(f"{size_bytes} bytes wanted, {self.remaining} left")
         start = self._offset
@@ -146,7 +146,7 @@ class Reader:
         return count
 
 
-def bounded(counter: int) -> int:
+def validate_counter(counter: int) -> int:
     """The counter itself, if one more than it can still be encoded (invariant 3)."""
     if counter >= COUNTER_LIMIT:
         raise MalformedError(f"no term or index is as large as {counter}")
@@ -161,7 +161,7 @@ def text_parts(text: str) -> Parts:
 
 def blob_parts(data: bytes, checksum: int | None = None) -> Parts:
     """Bytes with their length in front."""
-    return [U32.pack(len(data)), data if checksum is None else Summed(data, checksum)]
+    return [U32.pack(len(data)), data if checksum is None else Checksummed(data, checksum)]
 
 
 def read_blob(reader: Reader) -> bytes:
@@ -177,7 +177,7 @@ def entry_id_bytes(entry_id: EntryId) -> bytes:
 def read_entry_id(reader: Reader) -> EntryId:
     """Undoes `entry_id_bytes`."""
     term, index = reader.unpack(_ENTRY_ID)
-    bounded(term | index)  # too large if one of them is
+    validate_counter(term | index)  # too large if one of them is
     return EntryId(term, index)
 
 
@@ -194,14 +194,14 @@ def read_hard_state(reader: Reader) -> HardState:
     if flags & ~(_HAS_VOTED | _WAS_ADMITTED):
         raise MalformedError(f"a hard state has the flags {flags:#x}")
     voted_for = NodeId(vote) if flags & _HAS_VOTED else None
-    return HardState(bounded(term), voted_for, was_admitted=bool(flags & _WAS_ADMITTED))
+    return HardState(validate_counter(term), voted_for, was_admitted=bool(flags & _WAS_ADMITTED))
 
 
 def put_entries(parts: Parts, entries: tuple[Entry, ...]) -> None:
     """Entries with their count in front."""
     parts.append(U32.pack(len(entries)))
     for entry in entries:
-        kind, payload = _payload_part(entry.payload)
+        kind, payload = _encode_payload(entry.payload)
         parts += (_ENTRY.pack(entry.id.term, entry.id.index, kind, len(payload)), payload)
 
 
@@ -213,26 +213,26 @@ def read_entries(reader: Reader) -> tuple[Entry, ...]:
     return tuple([_read_entry(reader) for _ in range(count)])
 
 
-def _payload_part(payload: Payload) -> tuple[int, Part]:
+def _encode_payload(payload: Payload) -> tuple[int, Part]:
     if type(payload) is Command:
         data, checksum = payload.data, payload.checksum
-        return _COMMAND, data if checksum is None else Summed(data, checksum)
+        return _COMMAND, data if checksum is None else Checksummed(data, checksum)
     if isinstance(payload, Configuration):
         parts: Parts = []
         put_configuration(parts, payload)
-        return _CONFIGURATION, join(parts)
+        return _CONFIGURATION, join_parts(parts)
     return _NOOP, b""
 
 
 def _read_entry(reader: Reader) -> Entry:
     term, index, kind, size_bytes = reader.unpack(_ENTRY)
     data = reader.part(size_bytes)
-    bounded(term | index)  # too large if one of them is
-    return Entry(EntryId(term, index), _payload_of(kind, data))
+    validate_counter(term | index)  # too large if one of them is
+    return Entry(EntryId(term, index), _decode_payload(kind, data))
 
 
-def _payload_of(kind: int, data: Part) -> Payload:
-    if isinstance(data, Summed):
+def _decode_payload(kind: int, data: Part) -> Payload:
+    if isinstance(data, Checksummed):
         if kind == _COMMAND:
             return Command(data.data, data.checksum)
         data = data.data
@@ -289,16 +289,16 @@ def _read_member(reader: Reader) -> Member:
     )
 
 
-def put_mark(parts: Parts, mark: SnapshotMark) -> None:
+def put_snapshot_mark(parts: Parts, mark: SnapshotMark) -> None:
     """All that names a snapshot (§5.1)."""
     last, before = mark.last_included, mark.before_log
     numbers = (last.term, last.index, before.term, before.index, mark.size_bytes, mark.checksum)
-    parts.append(_MARK.pack(*numbers))
+    parts.append(_SNAPSHOT_MARK.pack(*numbers))
     put_configuration(parts, mark.configuration)
 
 
-def read_mark(reader: Reader) -> SnapshotMark:
-    """Undoes `put_mark`."""
+def read_snapshot_mark(reader: Reader) -> SnapshotMark:
+    """Undoes `put_snapshot_mark`."""
     last, before = read_entry_id(reader), read_entry_id(reader)
     size_bytes, checksum = reader.counter(), reader.number(U32)
     return SnapshotMark(

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from leto_sim.cluster_view import ClusterView, NodeDown, NodeView
-    from leto_sim.habits import Habits
-    from leto_sim.invariants import CustomFault, Invariant, Strike
+    from leto_sim.habits import ClientProfile, Habits
+    from leto_sim.invariants import CustomFault, Invariant, ScheduledFault, Strike
     from leto_sim.machine_check.check import MachineBroken, MachineReport, check_machine
     from leto_sim.machine_check.trial import Finding
     from leto_sim.node_level.scenario import Scenario, draw_scenario
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     )
     from leto_sim.simulation import SimulatedResult, simulate
     from leto_sim.stateful import ClusterStateMachine
-    from leto_sim.workloads import CommandWorkload, Propose, Query, Seen, Workload
+    from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, Query, Seen, Workload
 
 _MODULES = {
     "cluster_view": "ClusterView NodeDown NodeView",
-    "habits": "Habits",
-    "invariants": "CustomFault Invariant Strike",
+    "habits": "ClientProfile Habits",
+    "invariants": "CustomFault Invariant ScheduledFault Strike",
     "machine_check.check": "MachineBroken MachineReport check_machine",
     "machine_check.trial": "Finding",
     "node_level.scenario": "Scenario draw_scenario",
@@ -40,11 +40,12 @@ _MODULES = {
     "simulated_cluster": "DidNotHappen MaybeApplied NotApplied Pending SimulatedCluster",
     "simulation": "SimulatedResult simulate",
     "stateful": "ClusterStateMachine",
-    "workloads": "CommandWorkload Propose Query Seen Workload",
+    "workloads": "CommandWorkload HistoryEntry Propose Query Seen Workload",
 }
-_HOMES = {name: module for module, names in _MODULES.items() for name in names.split()}
+_MODULE_BY_NAME = {name: module for module, names in _MODULES.items() for name in names.split()}
 
 __all__ = [
+    "ClientProfile",
     "ClusterStateMachine",
     "ClusterView",
     "CommandWorkload",
@@ -52,6 +53,7 @@ __all__ = [
     "DidNotHappen",
     "Finding",
     "Habits",
+    "HistoryEntry",
     "Invariant",
     "MachineBroken",
     "MachineReport",
@@ -64,6 +66,7 @@ __all__ = [
     "Query",
     "RunResult",
     "Scenario",
+    "ScheduledFault",
     "Seen",
     "SimulatedCluster",
     "SimulatedResult",
@@ -79,15 +82,15 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     try:
-        return getattr(import_module(f"leto_sim.{_HOMES[name]}"), name)
+        return getattr(import_module(f"leto_sim.{_MODULE_BY_NAME[name]}"), name)
     except ModuleNotFoundError as error:
-        raise missing_extra(error) from error
+        raise missing_dependency_error(error) from error
 
 
-def missing_extra(error: ModuleNotFoundError) -> ModuleNotFoundError:
+def missing_dependency_error(error: ModuleNotFoundError) -> ModuleNotFoundError:
     """Return an error that says how to install the missing package; `error` if Leto itself is missing."""
     package = str(error.name).partition(".")[0]
     if package in {"leto", "leto_sim"}:

@@ -17,18 +17,18 @@ import attrs
 from cattrs.errors import BaseValidationError
 from cattrs.preconf.json import make_converter
 
-from leto_sim.checkers.situations import situations_of
+from leto_sim.checkers.situations import coverage_points_of
 from leto_sim.levels import level_named, run_seed
 from leto_sim.result import RunResult
 from leto_sim.world.randomness import stream
 
 STATE_FORMAT: Final = 1
-FAILED: Final = "the simulator failed"
+SIMULATOR_FAILED: Final = "the simulator failed"
 CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 4, 5, 5, 7)
-_SIZES_BEFORE_A_DIVISION: Final = (1, 2, 3, 3)  # further nodes join
+_SIZES_BEFORE_SPLIT: Final = (1, 2, 3, 3)  # further nodes join
 _SUBMITTED_PER_JOB: Final = 3  # so that no process waits for the next seed
-_LOOK_EVERY_SECONDS: Final = 0.2  # whether it is over
-_LOSSES_MAX: Final = 3  # of a seed: then it is what ends its workers
+_POLL_INTERVAL_SECONDS: Final = 0.2  # whether it is over
+_WORKER_LOSSES_MAX: Final = 3  # of a seed: then it is what ends its workers
 
 
 @attrs.frozen(kw_only=True)
@@ -44,7 +44,7 @@ class Campaign:
 
 
 @attrs.frozen(kw_only=True)
-class Found:
+class SeedFailure:
     """A violation, or a failure of the simulator, and all that is needed to see it again."""
 
     property_name: str
@@ -56,7 +56,7 @@ class Found:
     divides: bool = False
     traceback: str = ""  # of an exception, by which the run has ended
 
-    def command(self, name: str) -> str:
+    def command_line(self, name: str) -> str:
         """The command that does that with the run, such as `replay`."""
         size = f"--level {self.level} --nodes {self.nodes} --events {self.events_max}"
         return f"leto-sim {name} {self.seed} {size}{' --divide' if self.divides else ''}"
@@ -66,18 +66,18 @@ class Found:
 class SeedOutcome:
     seed: int
     result: RunResult | None = None  # None: with an exception
-    found: Found | None = None
+    failure: SeedFailure | None = None
 
 
 @attrs.define(kw_only=True)
-class Tally:
+class CampaignTotals:
     done: set[int] = attrs.field(factory=set[int])
     events: int = 0
     virtual_time_us: int = 0
     elections: int = 0
     commits: int = 0
     seconds: float = 0.0  # of real time; written by whatever runs the campaign
-    violations: list[Found] = attrs.field(factory=list[Found])
+    violations: list[SeedFailure] = attrs.field(factory=list[SeedFailure])
     sometimes: Counter[str] = attrs.field(factory=Counter[str])
     commands: Counter[str] = attrs.field(factory=Counter[str])  # which, how and where
 
@@ -90,54 +90,54 @@ class Tally:
             self.commits += result.commits
             self.sometimes.update(result.sometimes)
             self.commands.update(result.commands)
-        if outcome.found is not None:
-            self.violations.append(outcome.found)
+        if outcome.failure is not None:
+            self.violations.append(outcome.failure)
             self.violations.sort(key=lambda found: found.seed)
 
-    def never(self, level: str) -> list[str]:
-        titles = (situation.title for situation in situations_of(level))
+    def missed_coverage(self, level: str) -> list[str]:
+        titles = (situation.title for situation in coverage_points_of(level))
         return [title for title in titles if title not in self.sometimes]
 
-    def never_done(self, level: str) -> list[str]:
+    def missed_commands(self, level: str) -> list[str]:
         """Commands that no client had done in one of the ways in which they can come."""
-        return [way for way in level_named(level).ways() if way not in self.commands]
+        return [way for way in level_named(level).command_variants() if way not in self.commands]
 
 
-def run_one(campaign: Campaign, seed: int) -> SeedOutcome:
+def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
     """Runs a seed of the campaign, usually in another process. An exception is an outcome, too."""
     result, told = None, ""
     try:
         result = run_seed(
             level_named(campaign.level),
             seed,
-            nodes=_nodes_of(campaign, seed),
+            nodes=_node_count_for(campaign, seed),
             events_max=campaign.events_max,
-            divides=campaign.divides,
+            splits=campaign.divides,
         )
         if result.violation is None:
             return SeedOutcome(seed=seed, result=result)
         what = result.violation.property_name, result.violation.explanation
     except Exception as error:  # noqa: BLE001 - the seeds after this one are to be run, too
-        what = FAILED, traceback.format_exception_only(error)[-1].strip()
+        what = SIMULATOR_FAILED, traceback.format_exception_only(error)[-1].strip()
         told = "".join(traceback.format_exception(error))
-    found = _found(campaign, seed, *what, traceback=told)
-    return SeedOutcome(seed=seed, result=result, found=found)
+    found = _make_failure(campaign, seed, *what, traceback=told)
+    return SeedOutcome(seed=seed, result=result, failure=found)
 
 
-def _nodes_of(campaign: Campaign, seed: int) -> int:
-    sizes = _SIZES_BEFORE_A_DIVISION if campaign.divides else CLUSTER_SIZES
+def _node_count_for(campaign: Campaign, seed: int) -> int:
+    sizes = _SIZES_BEFORE_SPLIT if campaign.divides else CLUSTER_SIZES
     return campaign.nodes or stream(seed, "cluster size").choice(sizes)
 
 
-def _found(
+def _make_failure(
     campaign: Campaign, seed: int, property_name: str, explanation: str, *, traceback: str
-) -> Found:
-    return Found(
+) -> SeedFailure:
+    return SeedFailure(
         property_name=property_name,
         explanation=explanation,
         level=campaign.level,
         seed=seed,
-        nodes=_nodes_of(campaign, seed),
+        nodes=_node_count_for(campaign, seed),
         events_max=campaign.events_max,
         divides=campaign.divides,
         traceback=traceback,
@@ -151,7 +151,7 @@ class ExecutorFailed(Exception):
 def run_campaign(
     campaign: Campaign,
     executor: futures.Executor,
-    tally: Tally,
+    tally: CampaignTotals,
     *,
     jobs: int,
     is_over: Callable[[], bool] = lambda: False,
@@ -173,11 +173,11 @@ def run_campaign(
         while not is_over():
             wanted = jobs * _SUBMITTED_PER_JOB - len(running)
             for seed in islice(seeds, max(0, wanted)):
-                running[executor.submit(run_one, campaign, seed)] = seed
+                running[executor.submit(run_campaign_seed, campaign, seed)] = seed
             if not running:
                 return
             done, _ = futures.wait(
-                running, timeout=_LOOK_EVERY_SECONDS, return_when=futures.FIRST_COMPLETED
+                running, timeout=_POLL_INTERVAL_SECONDS, return_when=futures.FIRST_COMPLETED
             )
             for future in done:
                 seed = running.pop(future)
@@ -185,12 +185,12 @@ def run_campaign(
                     outcome = future.result()
                 except futures.BrokenExecutor:
                     raise
-                except (Exception, futures.CancelledError) as error:  # noqa: BLE001 - not of `run_one`
+                except (Exception, futures.CancelledError) as error:  # noqa: BLE001 - not of `run_campaign_seed`
                     losses[seed] += 1
-                    if losses[seed] < _LOSSES_MAX:
-                        running[executor.submit(run_one, campaign, seed)] = seed
+                    if losses[seed] < _WORKER_LOSSES_MAX:
+                        running[executor.submit(run_campaign_seed, campaign, seed)] = seed
                         continue
-                    outcome = _lost(campaign, seed, error, tally)
+                    outcome = _lost_worker_outcome(campaign, seed, error, tally)
                 tally.add(outcome)
                 on_outcome(outcome)
     finally:
@@ -198,15 +198,19 @@ def run_campaign(
             future.cancel()
 
 
-def _lost(campaign: Campaign, seed: int, error: BaseException, tally: Tally) -> SeedOutcome:
+def _lost_worker_outcome(
+    campaign: Campaign, seed: int, error: BaseException, tally: CampaignTotals
+) -> SeedOutcome:
     told = f"{type(error).__name__}: {error}"
     if not tally.done:
         raise ExecutorFailed(told) from error
-    what = f"its worker was lost {_LOSSES_MAX} times"
-    return SeedOutcome(seed=seed, found=_found(campaign, seed, FAILED, what, traceback=told))
+    what = f"its worker was lost {_WORKER_LOSSES_MAX} times"
+    return SeedOutcome(
+        seed=seed, failure=_make_failure(campaign, seed, SIMULATOR_FAILED, what, traceback=told)
+    )
 
 
-class WrongStateFile(ValueError):
+class InvalidStateFile(ValueError):
     """The file is not a campaign's state, or another campaign's."""
 
 
@@ -215,26 +219,26 @@ class _State:
     format: int
     campaign: Campaign
     done: list[tuple[int, int]]  # ranges of seeds, both ends included
-    tally: Tally
+    tally: CampaignTotals
 
 
-def load_state(path: Path, campaign: Campaign) -> Tally:
+def load_state(path: Path, campaign: Campaign) -> CampaignTotals:
     """What an earlier part of this campaign has found; an empty tally if there is no file."""
     if not path.exists():
-        return Tally()
+        return CampaignTotals()
     converter = make_converter(forbid_extra_keys=True)
     try:
         state = converter.structure(json.loads(path.read_text(encoding="utf-8")), _State)
     except (ValueError, AttributeError, BaseValidationError) as error:
-        raise WrongStateFile(f"{path} is not the state of a campaign") from error
+        raise InvalidStateFile(f"{path} is not the state of a campaign") from error
     if (state.format, state.campaign) != (STATE_FORMAT, campaign):
-        raise WrongStateFile(f"{path} is the state of another campaign: {state.campaign}")
+        raise InvalidStateFile(f"{path} is the state of another campaign: {state.campaign}")
     for first, last in state.done:
         state.tally.done.update(range(first, last + 1))
     return state.tally
 
 
-def save_state(path: Path, campaign: Campaign, tally: Tally) -> None:
+def save_state(path: Path, campaign: Campaign, tally: CampaignTotals) -> None:
     seeds = sorted(tally.done)
     gaps = [(one, other) for one, other in pairwise(seeds) if other != one + 1]
     firsts = [*seeds[:1], *(other for _, other in gaps)]
@@ -250,7 +254,7 @@ def save_state(path: Path, campaign: Campaign, tally: Tally) -> None:
     aside.replace(path)
 
 
-def report(campaign: Campaign, tally: Tally, *, jobs: int) -> dict[str, object]:
+def build_report(campaign: Campaign, tally: CampaignTotals, *, jobs: int) -> dict[str, object]:
     seeds = len(tally.done)
     return {
         "level": campaign.level,
@@ -275,14 +279,14 @@ def report(campaign: Campaign, tally: Tally, *, jobs: int) -> dict[str, object]:
                 "level": found.level,
                 "seed": found.seed,
                 "nodes": found.nodes,
-                "replay": found.command("replay"),
-                "shrink": None if found.traceback else found.command("shrink"),
+                "replay": found.command_line("replay"),
+                "shrink": None if found.traceback else found.command_line("shrink"),
                 **({"traceback": found.traceback} if found.traceback else {}),
             }
             for found in tally.violations
         ],
         "sometimes": tally.sometimes,
-        "never": tally.never(campaign.level),
+        "never": tally.missed_coverage(campaign.level),
         "commands": tally.commands,
-        "never_done": tally.never_done(campaign.level),
+        "never_done": tally.missed_commands(campaign.level),
     }

@@ -16,7 +16,7 @@ from leto.raft.types import Index, Micros, Term
 
 if TYPE_CHECKING:
     from leto_sim.nemesis.nemesis import Nemesis
-    from leto_sim.nemesis.operator import MachineNow
+    from leto_sim.nemesis.operator import MachineState
 
 MachineT = TypeVar("MachineT", bound=StateMachine)
 Link: TypeAlias = tuple[str, str]  # from one node to another, by their names
@@ -29,9 +29,9 @@ class NodeDown(Exception):
 class NodeView:
     """One node. What it says of itself can be asked only while it runs."""
 
-    def __init__(self, name: str, now: "Callable[[], MachineNow]") -> None:
+    def __init__(self, name: str, now: "Callable[[], MachineState]") -> None:
         self._name = name
-        self._now = now
+        self._get_state = now
 
     def __repr__(self) -> str:
         return f"<{self.name}: {self.role.value if self.is_running else 'down'}>"
@@ -44,17 +44,17 @@ class NodeView:
     @property
     def is_running(self) -> bool:
         """Whether its process lives, paused or not, and has begun to take part."""
-        return self._now().node is not None
+        return self._get_state().node is not None
 
     @property
     def is_paused(self) -> bool:
         """Whether it lives and gets no processor."""
-        return self._now().is_paused
+        return self._get_state().is_paused
 
     @property
     def lives(self) -> int:
         """How often it was started."""
-        return self._now().lives
+        return self._get_state().incarnation_count
 
     @property
     def role(self) -> RoleName:
@@ -96,7 +96,7 @@ class NodeView:
     def machine(self) -> StateMachine:
         """Its state machine. Look at it, do not change it."""
         _ = self._status  # or raises `NodeDown`
-        machine = self._now().machine
+        machine = self._get_state().machine
         assert machine is not None, "without a machine of yours there are only keys and values"
         return machine
 
@@ -108,7 +108,7 @@ class NodeView:
 
     @property
     def _status(self) -> Status:
-        status = self._now().status
+        status = self._get_state().status
         if status is None:
             raise NodeDown(f"{self.name} does not run")
         return status
@@ -118,22 +118,22 @@ class ClusterView:
     """All nodes, the links between them, and what may be done to both."""
 
     def __init__(self, level: "Nemesis[Any]") -> None:
-        self._level = level
+        self._nemesis = level
 
     @property
     def now_us(self) -> Micros:
         """Virtual time since the beginning."""
-        return self._level.cluster.scheduler.now
+        return self._nemesis.cluster.scheduler.now
 
     @property
     def events(self) -> int:
         """How many events have happened."""
-        return self._level.cluster.journal.events
+        return self._nemesis.cluster.journal.events
 
     @property
     def nodes(self) -> Sequence[NodeView]:
         """Every node that is not gone for good, running or not."""
-        return [self.node(machine.name) for machine in self._level.machines]
+        return [self.node(machine.name) for machine in self._nemesis.machines]
 
     @property
     def running(self) -> Sequence[NodeView]:
@@ -143,68 +143,68 @@ class ClusterView:
     @property
     def leader(self) -> NodeView | None:
         """The leader of the latest term that has one."""
-        leader = self._level.cluster.leader
+        leader = self._nemesis.cluster.leader
         return None if leader is None else self.node(leader.name)
 
     @property
     def commits(self) -> int:
         """How many entries are committed."""
-        return self._level.cluster.panel.commits
+        return self._nemesis.cluster.checker_set.commits
 
     def node(self, name: str) -> NodeView:
         """The node of that name; a `KeyError` if there is none, or it is gone for good."""
-        return self._level.node(name)
+        return self._nemesis.node(name)
 
     # --- processes ----------------------------------------------------------------------
 
     def crash(self, name: str, *, with_power: bool = True) -> None:
         """Cuts its power: what its disk has not synced may be lost. Or ends its process alone."""
-        self._level.crash(name, with_power=with_power)
+        self._nemesis.crash(name, with_power=with_power)
 
     def start(self, name: str) -> None:
         """Starts it from its disk, unless it runs."""
-        self._level.cluster.start(self._level.machine(name))
+        self._nemesis.cluster.start(self._nemesis.machine(name))
 
     def pause(self, name: str) -> None:
         """The node gets no processor; its events wait until it is resumed."""
-        if process := self._level.process(name):
+        if process := self._nemesis.process(name):
             process.pause()
 
     def resume(self, name: str) -> None:
         """A paused node continues, and handles its events late."""
-        if process := self._level.process(name):
+        if process := self._nemesis.process(name):
             process.resume()
 
     def slow_down(self, name: str, event_us: Micros) -> None:
         """To handle one event takes it so long from now on; 0 is as before."""
-        if process := self._level.process(name):
+        if process := self._nemesis.process(name):
             process.slow_down(event_us)
 
     def run_clock(self, name: str, rate: int) -> None:
         """Its monotonic clock runs at so many millionths of true time from now on."""
-        self._level.run_clock(name, rate)
+        self._nemesis.run_clock(name, rate)
 
     def take_snapshot(self, name: str) -> None:
         """Asks it for a snapshot."""
-        self._level.take_snapshot(name)
+        self._nemesis.take_snapshot(name)
 
     # --- disks --------------------------------------------------------------------------
 
     def fail_disk(self, name: str) -> None:
         """Its next sync fails, and silences it: `start` it again."""
-        self._level.fail_disk(name)
+        self._nemesis.fail_disk(name)
 
     def fail_reads(self, name: str, starts: int) -> None:
         """Its disk cannot be read, for so many more starts."""
-        self._level.fail_reads(name, starts)
+        self._nemesis.fail_reads(name, starts)
 
     def stall_disk(self, name: str, for_us: Micros) -> None:
         """Its disk syncs nothing for a while."""
-        self._level.stall_disk(name, for_us)
+        self._nemesis.stall_disk(name, for_us)
 
     def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
         """Its disk is full, but for a reserve unless `to_the_brim`; or it has room again."""
-        self._level.fill_disk(name, is_full=is_full, to_the_brim=to_the_brim)
+        self._nemesis.fill_disk(name, is_full=is_full, to_the_brim=to_the_brim)
 
     # --- links --------------------------------------------------------------------------
 
@@ -222,30 +222,30 @@ class ClusterView:
         apart = [(side, other) for side in sides for other in sides if side is not other]
         self._cut([(one, another) for side, other in apart for one in side for another in other])
 
-    def mend_links(self) -> None:
+    def heal_links(self) -> None:
         """Undoes every `cut`, `isolate` and `partition`."""
-        while self._level.menders:
-            self._level.menders.pop()()
+        while self._nemesis.link_healers:
+            self._nemesis.link_healers.pop()()
 
     def _cut(self, links: Sequence[Link]) -> None:
-        self._level.menders.append(self.sever(links))
+        self._nemesis.link_healers.append(self.sever(links))
         shown = ", ".join(f"{source}>{target}" for source, target in links)
-        self._level.cluster.remark(f"cut: {shown}")
+        self._nemesis.cluster.log_event(f"cut: {shown}")
 
     def sever(self, links: Iterable[Link]) -> Callable[[], None]:
         """Lets nothing pass on these links, until what it returns is called."""
-        network, ends = self._level.cluster.network, self._level.ends_of(links)
+        network, ends = self._nemesis.cluster.network, self._nemesis.endpoints_of(links)
         network.cut(ends)
-        return partial(network.mend, ends)
+        return partial(network.restore, ends)
 
     def clog(self, source: str, target: str, for_us: Micros) -> None:
         """What the one sends to the other arrives after that time, all at once."""
-        (link,) = self._level.ends_of([(source, target)])
-        self._level.cluster.network.clog(link, self.now_us + for_us)
+        (link,) = self._nemesis.endpoints_of([(source, target)])
+        self._nemesis.cluster.network.clog(link, self.now_us + for_us)
 
     def slow_links(self, links: Iterable[Link], factor: int) -> Callable[[], None]:
         """Everything takes so many times longer on these links, until what it returns is called."""
-        network, ends = self._level.cluster.network, self._level.ends_of(links)
+        network, ends = self._nemesis.cluster.network, self._nemesis.endpoints_of(links)
         network.slow_down(ends, factor)
         return partial(network.slow_down, ends, 1)
 
@@ -259,43 +259,47 @@ class ClusterView:
 
     def clear_links(self) -> None:
         """No link is cut, clogged or slow any more, whatever it was that did it."""
-        self._level.cluster.network.heal()
+        self._nemesis.cluster.network.heal()
 
     def heal_node(self, name: str) -> None:
         """Start or resume the node, and repair its processor, clock and disk."""
-        self._level.heal_node(name)
+        self._nemesis.heal_node(name)
 
     # --- members ------------------------------------------------------------------------
 
     @property
     def is_changing(self) -> bool:
         """Whether a membership change is under way."""
-        return not self._level.operator.is_idle
+        return not self._nemesis.operator.is_idle
 
     def add_node(self) -> None:
         """Has a blank node join, unless there is no leader or another change is under way."""
-        self._level.operator.add_node()
+        self._nemesis.operator.add_node()
 
     def remove_node(self, name: str) -> None:
         """Removes it, unless too few voters would be left, or another change is under way."""
-        self._level.operator.remove_node(self._level.machine(name))
+        self._nemesis.operator.remove_node(self._nemesis.machine(name))
 
     def lose_disk(self, name: str, *, at_once: bool = False) -> None:
         """Destroys its data if nothing acknowledged can be lost; a blank node takes its name."""
-        self._level.operator.lose_disk(self._level.machine(name), at_once=at_once)
+        self._nemesis.operator.lose_disk(self._nemesis.machine(name), at_once=at_once)
 
     def transfer_leadership(self, to: str | None = None) -> None:
         """Asks the leader, if there is one, to hand over: to a name, or to whom it chooses."""
-        self._level.transfer_leadership(to)
+        self._nemesis.transfer_leadership(to)
 
     def lose_quorum(self, names: Sequence[str], *, best_first: bool = False) -> None:
         """Destroys voters for good until no quorum is left; an operator forces the others on.
 
         In this order, or those with the longest logs first; as soon as no change is under way.
         """
-        machines = [self._level.machine(name) for name in names]
-        self._level.operator.lose_quorum(machines, best_first=best_first)
+        machines = [self._nemesis.machine(name) for name in names]
+        self._nemesis.operator.lose_quorum(machines, best_first=best_first)
 
-    def force_in_vain(self, name: str) -> None:
+    def attempt_needless_recovery(self, name: str) -> None:
         """Tells it to go on without the others while a quorum is alive: it must refuse."""
-        self._level.operator.force_in_vain(self._level.machine(name))
+        self._nemesis.operator.attempt_needless_recovery(self._nemesis.machine(name))
+
+    # Names from earlier releases.
+    force_in_vain = attempt_needless_recovery
+    mend_links = heal_links

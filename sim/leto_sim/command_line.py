@@ -12,12 +12,12 @@ from importlib import import_module
 from io import TextIOWrapper
 from typing import Final, NoReturn, Protocol, cast
 
-from leto_sim import missing_extra
+from leto_sim import missing_dependency_error
 from leto_sim.commands import CommandLineError
 
-WRONG_COMMAND_LINE = 2
-INTERRUPTED = 128 + 2  # as a shell says of SIGINT
-NOBODY_READS = 128 + 13  # as a shell says of SIGPIPE
+EXIT_USAGE = 2
+EXIT_INTERRUPTED = 128 + 2  # as a shell says of SIGINT
+EXIT_BROKEN_PIPE = 128 + 13  # as a shell says of SIGPIPE
 
 
 class SimulatorCommand(Protocol):
@@ -43,7 +43,7 @@ COMMANDS: Final[Mapping[str, str]] = {
 class _Parser(ArgumentParser):
     def error(self, message: str) -> NoReturn:
         print(f"{self.prog}: {message} (see {self.prog} --help)", file=sys.stderr)
-        sys.exit(WRONG_COMMAND_LINE)
+        sys.exit(EXIT_USAGE)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -56,28 +56,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.flush()
     except CommandLineError as error:
         print(f"leto-sim {name}: {error}", file=sys.stderr)
-        return WRONG_COMMAND_LINE
+        return EXIT_USAGE
     except KeyboardInterrupt:
-        return INTERRUPTED
+        return EXIT_INTERRUPTED
     except BrokenPipeError:
         # Else the interpreter complains while it flushes for the last time.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return NOBODY_READS
+        return EXIT_BROKEN_PIPE
     return exit_code
 
 
-def command_named(name: str) -> SimulatorCommand:
+def load_command(name: str) -> SimulatorCommand:
     try:
         return cast("SimulatorCommand", import_module(f"leto_sim.commands.{name}"))
     except ModuleNotFoundError as error:
-        told = missing_extra(error)
+        told = missing_dependency_error(error)
         if told is error:
             raise
         raise CommandLineError(str(told)) from error
 
 
 def _run(name: str, words: Sequence[str]) -> int:
-    command = command_named(name) if name in COMMANDS else None
+    command = load_command(name) if name in COMMANDS else None
     parser = _Parser(
         prog="leto-sim",
         description="Simulate clusters of Leto with faults. Each run can be repeated exactly.",

@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.raft.types import Micros
-from leto_sim.world.time import duration
+from leto_sim.world.time import format_duration
 
 Victim: TypeAlias = int
 """A number that picks one of the nodes: the n-th, counted round. Or one of these:"""
@@ -420,14 +420,16 @@ NodeFault: TypeAlias = ProcessFault | DiskFault | MemberFault | Isolate
 LinkFault: TypeAlias = CutLinks | CutRing | FlapLinks | Swizzle | ClogLinks | SlowLinks
 CommonFault: TypeAlias = NodeFault | LinkFault | Freeze | Revolt | AddNode | Secede | LoseQuorum
 
-Trigger: TypeAlias = (
+TriggeredFault: TypeAlias = (
     CrashWhileWriting | CrashWhenSending | CutOffWhenSending | TakeSnapshotWhileBusy
 )
-CoreFault: TypeAlias = Trigger | AdvanceClock | StopClock | StallMachine | SpoilChunks
+CoreFault: TypeAlias = TriggeredFault | AdvanceClock | StopClock | StallMachine | SpoilChunks
 """What befalls one running core."""
-Story: TypeAlias = Oust | AskInVain | Ambush | AskLeaders | BareQuorum | Strand
-Change: TypeAlias = Reshape | Blunder | SetLease
-Fault: TypeAlias = CommonFault | CoreFault | Story | Change | Storm | CorruptDisk
+CompoundFault: TypeAlias = Oust | AskInVain | Ambush | AskLeaders | BareQuorum | Strand
+ConfigurationFault: TypeAlias = Reshape | Blunder | SetLease
+Fault: TypeAlias = (
+    CommonFault | CoreFault | CompoundFault | ConfigurationFault | Storm | CorruptDisk
+)
 """All that strikes cores."""
 
 MachineFault: TypeAlias = (
@@ -463,18 +465,19 @@ class PlannedServerFault:
 def describe_fault(fault: attrs.AttrsInstance) -> str:
     """The fault as in a scenario file, with units: such as `Crash(victim=leader, down=20 ms)`."""
     fields = (
-        _describe(field.name, getattr(fault, field.name)) for field in attrs.fields(type(fault))
+        _describe_field(field.name, getattr(fault, field.name))
+        for field in attrs.fields(type(fault))
     )
     return f"{type(fault).__name__}({', '.join(filter(None, fields))})"
 
 
-def _describe(name: str, value: object) -> str:
+def _describe_field(name: str, value: object) -> str:
     """A field; nothing if it says no."""
     match value:
         case bool():
             return name.replace("_", " ") if value else ""
         case int() if name.endswith(("_us", "_ms")):
-            return f"{name[:-3]}={duration(value * (1 if name.endswith('_us') else 1_000))}"
+            return f"{name[:-3]}={format_duration(value * (1 if name.endswith('_us') else 1_000))}"
         case int() if name == "victim" and value < 0:
             return f"{name}={('sender', 'receiver', 'leader')[value]}"
         case int() if name in {"left", "right"}:

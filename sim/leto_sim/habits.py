@@ -7,7 +7,7 @@ from leto_sim.world.time import MS
 
 
 @attrs.frozen(kw_only=True)
-class Habits:
+class ClientProfile:
     """What the clients do."""
 
     clients: int = 3
@@ -20,3 +20,7 @@ class Habits:
     repeats: bool = False  # has no effect: stored scenarios name it
     stale_reads: float = 0.0  # the share of reads that take whatever a node has applied
     loyalty: float = 0.5  # how often a reader asks the node that it takes for the leader
+
+
+# Names from earlier releases.
+Habits = ClientProfile

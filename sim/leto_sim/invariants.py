@@ -35,17 +35,19 @@ class InvariantChecker:
 
     def __init__(self, invariants: Sequence[Invariant], cluster: "ClusterView") -> None:
         self._cluster = cluster
-        self._due = dict.fromkeys(invariants, 0)  # the event from which on to look again
+        self._next_check_event = dict.fromkeys(
+            invariants, 0
+        )  # the event from which on to look again
 
-    def look(self) -> None:
+    def check_due(self) -> None:
         events = self._cluster.events
-        for invariant, due in self._due.items():
+        for invariant, due in self._next_check_event.items():
             if events >= due:
-                self._due[invariant] = events + invariant.every
+                self._next_check_event[invariant] = events + invariant.every
                 check_invariant(invariant, self._cluster)
 
-    def look_at_last(self) -> None:
-        for invariant in self._due:
+    def check_all(self) -> None:
+        for invariant in self._next_check_event:
             check_invariant(invariant, self._cluster)
 
 
@@ -69,7 +71,7 @@ class CustomFault(Protocol):
 
 
 @attrs.frozen(kw_only=True)
-class Strike:
+class ScheduledFault:
     """A fault of a user's, and when it strikes."""
 
     fault: CustomFault
@@ -81,32 +83,38 @@ class Strike:
 class CustomFaultRunner:
     """Starts each of the user's faults at its time, and mends the fault afterwards."""
 
-    def __init__(self, strikes: Sequence[Strike], cluster: "World", view: "ClusterView") -> None:
+    def __init__(
+        self, strikes: Sequence[ScheduledFault], cluster: "World", view: "ClusterView"
+    ) -> None:
         self._cluster = cluster
         self._view = view
-        self._standing: list[CustomFault] = []
+        self._active_faults: list[CustomFault] = []
         self._is_over = False
         for number, strike in enumerate(strikes):
             rng = stream(cluster.scenario.seed, "custom fault", number)
             drawn = [rng.randrange(cluster.scenario.duration_us) for _ in range(strike.times)]
             for at_us in drawn if strike.at_us is None else [strike.at_us]:
-                cluster.scheduler.at(at_us, self._strike, strike)
+                cluster.scheduler.at(at_us, self._inject, strike)
 
     def heal(self) -> None:
         """Mend the faults that are active, and start no more faults."""
         self._is_over = True
-        while self._standing:
-            self._standing.pop().mend(self._view)
+        while self._active_faults:
+            self._active_faults.pop().mend(self._view)
 
-    def _strike(self, strike: Strike) -> None:
+    def _inject(self, strike: ScheduledFault) -> None:
         if not self._is_over:
-            self._cluster.remark(str(strike.fault))
-            self._standing.append(strike.fault)
+            self._cluster.log_event(str(strike.fault))
+            self._active_faults.append(strike.fault)
             strike.fault.strike(self._view)
-            self._cluster.scheduler.after(strike.for_us, self._mend, strike.fault)
+            self._cluster.scheduler.after(strike.for_us, self._heal_fault, strike.fault)
 
-    def _mend(self, fault: CustomFault) -> None:
+    def _heal_fault(self, fault: CustomFault) -> None:
         if not self._is_over:
-            self._standing.remove(fault)
-            self._cluster.remark(f"mended: {fault}")
+            self._active_faults.remove(fault)
+            self._cluster.log_event(f"mended: {fault}")
             fault.mend(self._view)
+
+
+# Names from earlier releases.
+Strike = ScheduledFault

@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 import attrs
 
-from leto_sim.parts import Parts
+from leto_sim.parts import SystemUnderTest
 from leto_sim.result import RunResult
 from leto_sim.run import Run
 from leto_sim.scenario import AnyScenario
@@ -21,7 +21,7 @@ LEVELS: Final[Mapping[str, str]] = {
 }
 """Each level's name, and the module whose `LEVEL` it is."""
 
-_DIVIDING_SEEDS: Final = range(1_009, 1 << 64, 10)  # tests and planted bugs rely on lower seeds
+_SPLITTING_SEEDS: Final = range(1_009, 1 << 64, 10)  # tests and planted bugs rely on lower seeds
 
 ScenarioT = TypeVar("ScenarioT", bound=AnyScenario)
 
@@ -40,25 +40,27 @@ class Level(Generic[ScenarioT]):
     scenario_type: type[ScenarioT]
     draw: Callable[..., ScenarioT]  # (seed, *, nodes: int | None, events_max: int)
     without_clients: Callable[[ScenarioT], ScenarioT]  # for a run that is driven by hand
-    usual_parts: Callable[[ScenarioT], Parts]  # that run in such a scenario
+    default_system: Callable[[ScenarioT], SystemUnderTest]  # that run in such a scenario
     new_run: Callable[..., Run]  # (scenario, parts, *, traced: bool)
-    ways: Callable[[], Sequence[str]] = tuple  # in which commands can come, if there are any
-    parts: Parts | None = None  # a user's, in place of the usual ones
-    draw_divided: Callable[..., ScenarioT] | None = None  # as `draw`, if clusters can divide
+    command_variants: Callable[[], Sequence[str]] = (
+        tuple  # in which commands can come, if there are any
+    )
+    system: SystemUnderTest | None = None  # a user's, in place of the usual ones
+    draw_with_splits: Callable[..., ScenarioT] | None = None  # as `draw`, if clusters can divide
 
-    def scenario_of(
-        self, seed: int, *, nodes: int | None, events_max: int, divides: bool = False
+    def scenario_for_seed(
+        self, seed: int, *, nodes: int | None, events_max: int, splits: bool = False
     ) -> ScenarioT:
         """The scenario in which a seed tests Leto itself. Some seeds divide without being asked."""
-        divides |= seed in _DIVIDING_SEEDS
-        draw = self.draw_divided if divides and self.draw_divided else self.draw
+        splits |= seed in _SPLITTING_SEEDS
+        draw = self.draw_with_splits if splits and self.draw_with_splits else self.draw
         return draw(seed, nodes=nodes, events_max=events_max)
 
-    def begin(self, scenario: ScenarioT, *, traced: bool = False) -> Run:
-        return self.new_run(scenario, self.parts or self.usual_parts(scenario), traced=traced)
+    def create_run(self, scenario: ScenarioT, *, traced: bool = False) -> Run:
+        return self.new_run(scenario, self.system or self.default_system(scenario), traced=traced)
 
-    def with_parts(self, parts: Parts) -> "Level[ScenarioT]":
-        return attrs.evolve(self, parts=parts)
+    def with_system(self, parts: SystemUnderTest) -> "Level[ScenarioT]":
+        return attrs.evolve(self, system=parts)
 
 
 def level_named(name: str) -> Level[Any]:
@@ -76,12 +78,12 @@ def level_of(scenario: AnyScenario) -> Level[Any]:
 
 def run_scenario(level: Level[Any], scenario: AnyScenario) -> RunResult:
     """Runs a scenario; if a property is violated, once more to see the last events."""
-    result = level.begin(scenario).run()
-    return result if result.violation is None else level.begin(scenario, traced=True).run()
+    result = level.create_run(scenario).run()
+    return result if result.violation is None else level.create_run(scenario, traced=True).run()
 
 
 def run_seed(
-    level: Level[Any], seed: int, *, nodes: int | None, events_max: int, divides: bool = False
+    level: Level[Any], seed: int, *, nodes: int | None, events_max: int, splits: bool = False
 ) -> RunResult:
-    scenario = level.scenario_of(seed, nodes=nodes, events_max=events_max, divides=divides)
+    scenario = level.scenario_for_seed(seed, nodes=nodes, events_max=events_max, splits=splits)
     return run_scenario(level, scenario)

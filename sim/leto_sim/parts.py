@@ -5,24 +5,24 @@ from collections.abc import Callable
 import attrs
 
 from leto.machine import StateMachine
-from leto_sim.invariants import Invariant, Strike
+from leto_sim.invariants import Invariant, ScheduledFault
 from leto_sim.workloads import Registers, RegisterWorkload, Workload
 
 
 @attrs.frozen(kw_only=True)
-class Parts:
+class SystemUnderTest:
     """A machine for each life of each node, its clients, and whatever else a user brings."""
 
     machine: Callable[[], StateMachine] = Registers
     workload: Workload = attrs.field(factory=RegisterWorkload)
     invariants: tuple[Invariant, ...] = ()
-    faults: tuple[Strike, ...] = ()  # besides those of the scenario's plan
+    faults: tuple[ScheduledFault, ...] = ()  # besides those of the scenario's plan
     compares_every_content: bool = False  # after each command, not only in snapshots
 
     @property
-    def has_own_machine(self) -> bool:
+    def has_user_machine(self) -> bool:
         """Whether the machine is a user's."""
-        return self.machine not in (Registers, keys_and_values, called_object)
+        return self.machine not in (Registers, keys_and_values, replicated_object)
 
 
 def keys_and_values() -> StateMachine:
@@ -30,12 +30,12 @@ def keys_and_values() -> StateMachine:
     raise NotImplementedError("only whole servers have keys and values")
 
 
-def called_object() -> StateMachine:
+def replicated_object() -> StateMachine:
     """Stands for a replicated object whose commands programs call."""
     raise NotImplementedError("only whole servers replicate objects")
 
 
-REGISTERS = Parts()
-CALLED_OBJECT = Parts(machine=called_object)
-KEYS_AND_VALUES = Parts(machine=keys_and_values)
+REGISTERS = SystemUnderTest()
+REPLICATED_OBJECT = SystemUnderTest(machine=replicated_object)
+KEYS_AND_VALUES = SystemUnderTest(machine=keys_and_values)
 """Leto as it is: the clients speak the Redis protocol, and the workload is the scenario's."""

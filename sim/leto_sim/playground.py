@@ -28,14 +28,14 @@ from leto.resp import (
     encode_request,
 )
 from leto_sim.lincheck.history import Json
-from leto_sim.server_level.redis_client import LOST, Manners, Question
+from leto_sim.server_level.redis_client import CONNECTION_LOST, ClientBehaviour, ClientRequest
 from leto_sim.server_level.requests import Workload
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.simulated_cluster import SimulatedCluster
 from leto_sim.world.time import MS, SECOND
 
 if TYPE_CHECKING:
-    from leto_sim.view.recording import Passage
+    from leto_sim.view.recording import MessageFlight
 
 _CONFIG: Final = Config(  # a visitor can follow an election, and a snapshot is soon needed
     heartbeat_interval_us=250 * MS,
@@ -43,7 +43,7 @@ _CONFIG: Final = Config(  # a visitor can follow an election, and a snapshot is 
     election_timeout_max_us=3_000 * MS,
     trailing_entries=5,
 )
-_TYPIST: Final = Manners(
+_TERMINAL_BEHAVIOUR: Final = ClientBehaviour(
     think_us=1 * MS,
     idle_us=50 * MS,
     patience_us=86_400 * SECOND,
@@ -51,9 +51,9 @@ _TYPIST: Final = Manners(
     leave_chance=0.0,
     follows=False,
 )
-_WORTH_SEEING_US: Final = 50 * MS  # so long a command is watched in slow motion
+_SLOW_MOTION_US: Final = 50 * MS  # so long a command is watched in slow motion
 _SLOW_DISK_US: Final = 5 * SECOND
-_BYTES_SHOWN: Final = 256  # of the end of a file
+_FILE_TAIL_BYTES: Final = 256  # of the end of a file
 _LOST_AFTER_EVENTS: Final = 40  # a message that has not arrived by then
 
 Action: TypeAlias = Sequence[str]
@@ -66,57 +66,59 @@ class Terminal:
     def __init__(self, node: str, now_us: Callable[[], int], tell: Callable[[Json], None]) -> None:
         self._node = node
         self._now_us = now_us
-        self._tell = tell
-        self._typed: deque[Request] = deque()
+        self._emit = tell
+        self._queued: deque[Request] = deque()
         self._sent_us = 0
-        self.waits = 0  # commands without a reply
+        self.pending_count = 0  # commands without a reply
 
-    def __call__(self) -> Sequence[Question]:
+    def __call__(self) -> Sequence[ClientRequest]:
         """The next commands, for the simulated client."""
-        questions = [Question(request, self._listener(request)) for request in self._typed]
+        questions = [
+            ClientRequest(request, self._reply_handler(request)) for request in self._queued
+        ]
         if questions:
             self._sent_us = self._now_us()
-            self._typed.clear()
+            self._queued.clear()
         return questions
 
     @property
     def is_busy(self) -> bool:
         """Whether a command has just left; some wait for hours, such as BLPOP."""
-        is_new = self._now_us() < self._sent_us + _WORTH_SEEING_US
-        return is_new and self.waits > len(self._typed)
+        is_new = self._now_us() < self._sent_us + _SLOW_MOTION_US
+        return is_new and self.pending_count > len(self._queued)
 
     def type(self, line: str) -> None:
         """Take a line as redis-cli does."""
         try:
             words = shlex.split(line)
         except ValueError:
-            self.show("Invalid argument(s)")
+            self.write("Invalid argument(s)")
             return
         if words:
-            self.waits += 1
-            self._typed.append(tuple([word.encode() for word in words]))
+            self.pending_count += 1
+            self._queued.append(tuple([word.encode() for word in words]))
 
-    def told(self, news: Reply) -> None:
+    def on_push(self, news: Reply) -> None:
         """Show a message of a channel."""
-        self.show(as_redis_cli(news))
+        self.write(format_like_redis_cli(news))
 
-    def _listener(self, request: Request) -> Callable[[Reply], None]:
+    def _reply_handler(self, request: Request) -> Callable[[Reply], None]:
         def heard(reply: Reply) -> None:
-            self.waits -= 1
-            if reply is LOST:
-                self.show("Error: Server closed the connection")
+            self.pending_count -= 1
+            if reply is CONNECTION_LOST:
+                self.write("Error: Server closed the connection")
             else:
-                self.show(as_redis_cli(reply), request, encode_reply(reply, RESP2))
+                self.write(format_like_redis_cli(reply), request, encode_reply(reply, RESP2))
 
         return heard
 
-    def show(self, text: str, request: Request = (), received: bytes = b"") -> None:
+    def write(self, text: str, request: Request = (), received: bytes = b"") -> None:
         """Write lines into the terminal, with the bytes that were on the wire."""
         asked = b" ".join(request).decode("utf-8", "replace")
         wire = [
             repr(data)[2:-1] for data in (encode_request(request) if request else b"", received)
         ]
-        self._tell({"node": self._node, "text": text, "asked": asked, "wire": wire})
+        self._emit({"node": self._node, "text": text, "asked": asked, "wire": wire})
 
 
 class Playground(SimulatedCluster):
@@ -129,10 +131,10 @@ class Playground(SimulatedCluster):
         self.steps = 0
         self.actions: list[tuple[int, Action]] = []
         self._terminals: dict[str, Terminal] = {}
-        self._shown: list[Json] = []  # in terminals, since the page has last asked
-        self._numbers = count()
-        self._passages: dict[int, Passage] = {}  # messages that are on their way, by number
-        self._passages_seen = 0
+        self._terminal_output: list[Json] = []  # in terminals, since the page has last asked
+        self._message_ids = count()
+        self._flights: dict[int, MessageFlight] = {}  # messages that are on their way, by number
+        self._flights_reported = 0
         self._open_terminals()
 
     # --- time -----------------------------------------------------------------------------
@@ -149,8 +151,8 @@ class Playground(SimulatedCluster):
         events, names = self.events, {node.name for node in self.nodes}
         while (
             self.events == events
-            or self.latest.partition(" ")[0] not in names
-            or self.latest.endswith(" timer")
+            or self.latest_event_text.partition(" ")[0] not in names
+            or self.latest_event_text.endswith(" timer")
         ):
             self._step()
 
@@ -168,7 +170,7 @@ class Playground(SimulatedCluster):
         return json.dumps(self.actions, separators=(",", ":"))
 
     def _step(self) -> None:
-        self._checked(self._run.scheduler.step)
+        self._call_checked(self._run.scheduler.step)
         self.steps += 1
 
     # --- what visitors do -------------------------------------------------------------------
@@ -177,17 +179,17 @@ class Playground(SimulatedCluster):
         """Do something now, and keep it for a replay."""
         self.actions.append((self.steps, tuple(action)))
         what, *arguments = action
-        self._deeds[what](*arguments)
+        self._action_handlers[what](*arguments)
         self._open_terminals()
 
     @property
-    def _deeds(self) -> Mapping[str, Callable[..., None]]:
+    def _action_handlers(self) -> Mapping[str, Callable[..., None]]:
         return {
             "type": self._type,
             "kill": lambda name: self.crash(name, with_power=False),
             "start": self.start,
             "cut off": self.isolate,
-            "mend": self.mend_links,
+            "mend": self.heal_links,
             "slow disk": lambda name: self.stall_disk(name, _SLOW_DISK_US),
             "snapshot": self.take_snapshot,
             "add": self.add_node,
@@ -195,9 +197,9 @@ class Playground(SimulatedCluster):
         }
 
     def _type(self, name: str, line: str) -> None:
-        terminal, machine = self._terminals[name], self._level.machine(name)
+        terminal, machine = self._terminals[name], self._nemesis.machine(name)
         if machine.process is None:
-            terminal.show(
+            terminal.write(
                 f"Could not connect to Redis at {machine.client_address}: Connection refused"
             )
         else:
@@ -207,26 +209,26 @@ class Playground(SimulatedCluster):
         cluster = self._run.cluster  # type: ignore[attr-defined]  # a run of whole servers has one
         for machine in cluster.machines:
             if machine.name not in self._terminals:
-                terminal = Terminal(machine.name, lambda: self.now_us, self._shown.append)
+                terminal = Terminal(machine.name, lambda: self.now_us, self._terminal_output.append)
                 name = f"terminal of {machine.name}"
-                cluster.run_client(name, [machine.client_address], terminal, _TYPIST)
+                cluster.run_client(name, [machine.client_address], terminal, _TERMINAL_BEHAVIOUR)
                 self._terminals[machine.name] = terminal
 
     # --- what the page draws ------------------------------------------------------------------
 
     @property
-    def latest(self) -> str:
+    def latest_event_text(self) -> str:
         """The last event, in words."""
         assert self._recording is not None, "it was asked for"
         return self._recording.moments[-1].text
 
     def state(self) -> str:
         """Everything that the page draws, as JSON."""
-        shown, self._shown[:] = [*self._shown], []
+        shown, self._terminal_output[:] = [*self._terminal_output], []
         state = {
-            "latest": self.latest,
-            "nodes": [self._node(standing) for standing in self._run.standings()],
-            "messages": list(self._messages()),
+            "latest": self.latest_event_text,
+            "nodes": [self._node_as_json(standing) for standing in self._run.node_summaries()],
+            "messages": list(self._message_updates()),
             "shown": shown,
         }
         return json.dumps(state)
@@ -234,40 +236,40 @@ class Playground(SimulatedCluster):
     @property
     def is_busy(self) -> bool:
         """Whether something happens that is worth watching in slow motion."""
-        votes = ["vote" in passage.text.lower() for passage in self._passages.values()]
+        votes = ["vote" in passage.text.lower() for passage in self._flights.values()]
         return any(votes) or any(one.is_busy for one in self._terminals.values())
 
-    def _node(self, standing: Sequence[Json]) -> Mapping[str, Json]:
+    def _node_as_json(self, standing: Sequence[Json]) -> Mapping[str, Json]:
         keys = ("name", "up", "paused", "role", "term", "vote", "commit", "applied", "log", "disk")
         return dict(zip(keys, standing, strict=True))
 
-    def _messages(self) -> Iterator[Json]:
+    def _message_updates(self) -> Iterator[Json]:
         """Messages that were sent or have arrived since the page has last asked."""
         assert self._recording is not None, "it was asked for"
         recording = self._recording
-        for passage in recording.passages[self._passages_seen :]:
-            number = next(self._numbers)
-            self._passages[number] = passage
+        for passage in recording.flights[self._flights_reported :]:
+            number = next(self._message_ids)
+            self._flights[number] = passage
             yield [number, passage.source, passage.target, passage.text]
-        self._passages_seen = len(recording.passages)
-        for number, passage in list(self._passages.items()):
+        self._flights_reported = len(recording.flights)
+        for number, passage in list(self._flights.items()):
             is_lost = self.events - passage.sent_event > _LOST_AFTER_EVENTS
             if passage.arrivals or is_lost:
-                del self._passages[number]
+                del self._flights[number]
                 yield [number, bool(passage.arrivals)]
 
     def files(self, name: str) -> str:
         """The files of a node, each with its last bytes, as JSON."""
-        directory = self._level.machine(name).directory
+        directory = self._nemesis.machine(name).directory
         return json.dumps(
             [
-                [file.name, file.size_bytes, directory.read(file.name)[-_BYTES_SHOWN:].hex(" ")]
+                [file.name, file.size_bytes, directory.read(file.name)[-_FILE_TAIL_BYTES:].hex(" ")]
                 for file in directory.listing()
             ]
         )
 
 
-def as_redis_cli(reply: Reply, indent: str = "") -> str:
+def format_like_redis_cli(reply: Reply, indent: str = "") -> str:
     """A reply as redis-cli shows it."""
     match reply:
         case Simple(text=text):
@@ -295,7 +297,7 @@ def as_redis_cli(reply: Reply, indent: str = "") -> str:
         return "(empty array)"
     width = len(str(len(elements)))
     lines = [
-        f"{number:>{width}}) {as_redis_cli(element, indent + ' ' * (width + 2))}"
+        f"{number:>{width}}) {format_like_redis_cli(element, indent + ' ' * (width + 2))}"
         for number, element in enumerate(elements, 1)
     ]
     return f"\n{indent}".join(lines)

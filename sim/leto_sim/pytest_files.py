@@ -17,7 +17,7 @@ def test_{name}() -> None:
 '''
 
 
-def pytest_file(saved: SavedScenario) -> str:
+def render_pytest_file(saved: SavedScenario) -> str:
     words = (saved.violates or "every property holds").lower()
     name = "".join(letter if letter.isalnum() else "_" for letter in words)
     # What TOML escapes with a backslash must reach TOML with it.

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import pytest
 
-from leto_sim import missing_extra
+from leto_sim import missing_dependency_error
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 MARK = "leto"
 SECTION = "leto"
 FOLDER: Final = "leto-runs"
-_LIBRARY: Final = ("leto", "leto_sim")
-_EXPERIENCE: Final = "leto_experience"
+_LETO_PACKAGES: Final = ("leto", "leto_sim")
+_STATS_PROPERTY: Final = "leto_experience"
 _TESTS_NAMED_MAX = 10
 _NAME_MAX = 120
 _OPTIONS: Final[dict[str, Any]] = {
@@ -50,7 +50,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("leto", "simulated clusters")
     group.addoption(
         "--leto-seeds",
-        type=_seeds,
+        type=_parse_seeds,
         metavar="N|A..B",
         help="run each test that takes leto_seed for N seeds, or for those from A up to B",
     )
@@ -94,7 +94,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 def pytest_collection_finish() -> None:
     if memory := sys.modules.get("leto_sim.programs.memory"):
-        memory.remember_imported()
+        memory.record_original_variables()
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def leto_scenario(request: pytest.FixtureRequest, leto_seed: int) -> AnyScenario
     """What is strange about a run, drawn from `leto_seed`."""
     from leto_sim.levels import level_named  # noqa: PLC0415 - see the docstring
 
-    options = _options(request.node)
+    options = _marker_options(request.node)
     level = level_named(options["level"])
     scenario = level.draw(leto_seed, nodes=options["nodes"], events_max=options["events"])
     return cast("AnyScenario", scenario)
@@ -113,7 +113,7 @@ def leto_cluster(request: pytest.FixtureRequest, leto_seed: int) -> SimulatedClu
     """A cluster in a calm world, in virtual time; the test drives it."""
     from leto_sim.simulated_cluster import SimulatedCluster  # noqa: PLC0415 - see the docstring
 
-    options = _options(request.node)
+    options = _marker_options(request.node)
     cluster = SimulatedCluster(
         options["machine"],
         level=options["level"],
@@ -129,16 +129,16 @@ def leto_cluster(request: pytest.FixtureRequest, leto_seed: int) -> SimulatedClu
 @pytest.fixture
 def leto_world(request: pytest.FixtureRequest, leto_seed: int) -> World:
     """Servers for programs of yours, in virtual time: `leto_world.run(test)`."""
-    from leto_sim.programs.report import explain  # noqa: PLC0415 - see the docstring
+    from leto_sim.programs.report import add_failure_note  # noqa: PLC0415 - see the docstring
     from leto_sim.programs.world import World  # noqa: PLC0415 - see the docstring
 
-    options = _options(request.node)
+    options = _marker_options(request.node)
     is_recorded = request.config.getoption("--leto-view")
     world = World(
         nodes=options["nodes"], seed=leto_seed, keeps=options["keeps"], recorded=is_recorded
     )
     headline = f"seed {leto_seed}"
-    world.on_failure = lambda error: explain(error, world, headline, request, leto_seed)
+    world.on_failure = lambda error: add_failure_note(error, world, headline, request, leto_seed)
     return world
 
 
@@ -151,7 +151,7 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, Result[pytest.TestReport], None]:
     """A test that failed shows the run, as small as it can be made, and how to see it again."""
-    with _library_hidden(call.excinfo):
+    with _hide_library_frames(call.excinfo):
         outcome = yield
     report = outcome.get_result()
     if call.when != "call":
@@ -162,12 +162,12 @@ def pytest_runtest_makereport(
     if report.passed and counts:  # under the test with `-rP`; and for the summary
         told = (f"{name.replace('_', ' '):<20}{count:>10,}" for name, count in counts.items())
         report.sections.append((SECTION, "\n".join(told)))
-        report.user_properties.append((_EXPERIENCE, counts))
+        report.user_properties.append((_STATS_PROPERTY, counts))
     elif report.failed and call.excinfo is not None:
         message = str(call.excinfo.value)
         _describe_failure(item, report, call.excinfo.value)
         if str(call.excinfo.value) != message:  # it tells of the smaller run now
-            with _library_hidden(call.excinfo):
+            with _hide_library_frames(call.excinfo):
                 report.longrepr = item.repr_failure(call.excinfo)
 
 
@@ -175,9 +175,9 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
     if "leto_sim.result" not in sys.modules:
         return  # nothing was simulated
     try:
-        from leto_sim.pytest_report import Report  # noqa: PLC0415 - see the docstring
+        from leto_sim.pytest_report import FailureReport  # noqa: PLC0415 - see the docstring
     except ModuleNotFoundError as missing:
-        report.sections.append((SECTION, str(missing_extra(missing))))
+        report.sections.append((SECTION, str(missing_dependency_error(missing))))
         return
     terminal = item.config.pluginmanager.get_plugin("terminalreporter")
 
@@ -186,11 +186,11 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
             terminal.write_line(f"\n{item.nodeid}\n{text}")
 
     cluster = item.stash.get(_CLUSTER, None)
-    again = _again(item, cluster)
-    description = Report(
+    again = _rerun_command(item, cluster)
+    description = FailureReport(
         path=item.config.rootpath / FOLDER / file_name(item.nodeid),
-        again=again,
-        tell=tell,
+        rerun_command=again,
+        print_now=tell,
         attempts_max=cast("int", item.config.getoption("--leto-attempts")),
         shrink_s=cast("float", item.config.getoption("--leto-shrink")),
     )
@@ -207,10 +207,10 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
 
 
 @contextmanager
-def _library_hidden(excinfo: pytest.ExceptionInfo[BaseException] | None) -> Generator[None]:
+def _hide_library_frames(excinfo: pytest.ExceptionInfo[BaseException] | None) -> Generator[None]:
     """Leaves the library's frames out of a failure, unless it is the library that failed."""
-    names = [name for name in sys.modules if name.partition(".")[0] in _LIBRARY]
-    if excinfo is None or not _is_for_users(excinfo):
+    names = [name for name in sys.modules if name.partition(".")[0] in _LETO_PACKAGES]
+    if excinfo is None or not _is_user_error(excinfo):
         names = []
     for name in names:
         vars(sys.modules[name])["__tracebackhide__"] = True  # pytest asks the frame's globals
@@ -221,10 +221,10 @@ def _library_hidden(excinfo: pytest.ExceptionInfo[BaseException] | None) -> Gene
             del vars(sys.modules[name])["__tracebackhide__"]
 
 
-def _is_for_users(excinfo: pytest.ExceptionInfo[BaseException]) -> bool:
+def _is_user_error(excinfo: pytest.ExceptionInfo[BaseException]) -> bool:
     """An assertion or a missing key within the library is a bug of its own."""
     raised_in = str(excinfo.traceback[-1].frame.f_globals.get("__name__"))
-    is_users = raised_in.partition(".")[0] not in _LIBRARY
+    is_users = raised_in.partition(".")[0] not in _LETO_PACKAGES
     is_told = excinfo.type.__module__ != "builtins" or excinfo.type in {TypeError, ValueError}
     return is_users or is_told
 
@@ -239,7 +239,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     restored: dict[str, int] = {}
     for report in terminalreporter.getreports("passed"):
         for name, counts in report.user_properties:
-            if name == _EXPERIENCE:
+            if name == _STATS_PROPERTY:
                 test = report.nodeid.partition("[")[0]
                 restored[test] = restored.get(test, 0) + counts["snapshots_restored"]
     tests = [test for test, count in restored.items() if not count]
@@ -261,7 +261,7 @@ def file_name(test: str) -> str:
     return f"{name[:_NAME_MAX]}-{zlib.crc32(name.encode()):08x}"
 
 
-def written(file: Path, text: str) -> str:
+def write_artifact(file: Path, text: str) -> str:
     """Write a file of a failed test; return where it is, as seen from here, or why it is not."""
     try:
         if not file.parent.is_dir():
@@ -273,7 +273,7 @@ def written(file: Path, text: str) -> str:
     return str(file.relative_to(Path.cwd()) if file.is_relative_to(Path.cwd()) else file)
 
 
-def _again(item: pytest.Item, cluster: SimulatedCluster | None) -> str:
+def _rerun_command(item: pytest.Item, cluster: SimulatedCluster | None) -> str:
     params = getattr(getattr(item, "callspec", None), "params", {})
     seed = params.get("leto_seed")
     seeds = "" if seed is None else f" --leto-seeds {seed}..{seed}"
@@ -281,7 +281,7 @@ def _again(item: pytest.Item, cluster: SimulatedCluster | None) -> str:
     return f"pytest {shlex.quote(item.nodeid)}{seeds}{page}"
 
 
-def _options(item: pytest.Item) -> Mapping[str, Any]:
+def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
     marker = item.get_closest_marker(MARK)
     options: Mapping[str, Any] = {} if marker is None else marker.kwargs
     if unknown := sorted(set(options) - set(_OPTIONS)):
@@ -292,6 +292,6 @@ def _options(item: pytest.Item) -> Mapping[str, Any]:
     return {**_OPTIONS, **options}
 
 
-def _seeds(text: str) -> range:
+def _parse_seeds(text: str) -> range:
     first, dots, last = text.partition("..")
     return range(int(first), int(last) + 1) if dots else range(int(first))

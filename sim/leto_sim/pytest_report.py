@@ -14,21 +14,23 @@ from pathlib import Path
 import attrs
 
 from leto_sim.levels import level_of
-from leto_sim.pytest_plugin import written
+from leto_sim.pytest_plugin import write_artifact
 from leto_sim.result import SimulationFailed
-from leto_sim.scenario_files import PartsMissing, saved_scenario, write_scenario
+from leto_sim.scenario_files import SystemNotFound, make_saved_scenario, write_scenario
 from leto_sim.screen import render
 from leto_sim.shrinking import shrink
 from leto_sim.simulated_cluster import SimulatedCluster
 from leto_sim.simulation import SimulatedResult
-from leto_sim.view.document import document, render_page
+from leto_sim.view.document import build_document, render_page
 
 
 @attrs.define(kw_only=True)
-class Report:
+class FailureReport:
     path: Path  # of the files, without their suffixes
-    again: str = ""  # the command that repeats the test
-    tell: Callable[[str], object] = lambda _: None  # prints at once, before the run is made small
+    rerun_command: str = ""  # the command that repeats the test
+    print_now: Callable[[str], object] = lambda _: (
+        None
+    )  # prints at once, before the run is made small
     attempts_max: int = 100  # to make the run smaller
     shrink_s: float = inf
     ended_by: BaseException | None = None  # what ended the search for a smaller run, if anything
@@ -44,20 +46,20 @@ class Report:
         # Only the test can do again what it has done by its own calls.
         result = result or cluster.result
         page = cluster.page(result)
-        view = "" if page is None else f"\n{_line('view', self._write(page, '.html'))}"
+        view = "" if page is None else f"\n{_format_line('view', self._write(page, '.html'))}"
         return render(result) + view
 
     def _describe_scenario(self, error: SimulationFailed, result: SimulatedResult) -> str:
-        keep = partial(saved_scenario, again=self.again)
+        keep = partial(make_saved_scenario, rerun_command=self.rerun_command)
         violates = error.violation.property_name
         saved = keep(result.scenario, result.parts, violates=violates)
         file = self._write(write_scenario(saved), ".toml")
-        self.notice = f"VIOLATED: {saved.violates}\n{_line('scenario', file)}"
+        self.notice = f"VIOLATED: {saved.violates}\n{_format_line('scenario', file)}"
         limit = f"in {self.attempts_max} attempts at most; Ctrl-C ends that"
-        self.tell(f"{self.notice}\nIt is made small now, {limit}.")
-        result = _from_the_beginning(result)
+        self.print_now(f"{self.notice}\nIt is made small now, {limit}.")
+        result = _find_earliest_violation(result)
         assert result.violation is not None, "there is something to keep"
-        level = level_of(result.scenario).with_parts(result.parts)
+        level = level_of(result.scenario).with_system(result.parts)
         end = time.monotonic() + self.shrink_s
         shrunk = shrink(
             level,
@@ -75,32 +77,30 @@ class Report:
         smaller = "" if shrunk.is_done else f"leto-sim shrink {file} --output {file}"
         try:
             saved.find_level()
-        except PartsMissing:
+        except SystemNotFound:
             replay = smaller = ""
-        run = level.begin(shrunk.scenario, traced=True)
+        run = level.create_run(shrunk.scenario, traced=True)
         recording, smallest = run.record(), run.run()
         assert smallest.violation is not None, "the same scenario leads to the same"
-        error.tell(smallest.violation, f"event {smallest.violation.event} of the run below")
-        page = self._write(render_page(document(recording, smallest, run, replay)), ".html")
-        files = f"{_line('view', page)}\n{_line('scenario', file)}"
-        told = (
-            f"{render(smallest, replay, shrink=smaller)}\n{files}\n{_line('shrunk', shrunk.effort)}"
-        )
+        error.set_message(smallest.violation, f"event {smallest.violation.event} of the run below")
+        page = self._write(render_page(build_document(recording, smallest, run, replay)), ".html")
+        files = f"{_format_line('view', page)}\n{_format_line('scenario', file)}"
+        told = f"{render(smallest, replay, shrink=smaller)}\n{files}\n{_format_line('shrunk', shrunk.summary)}"
         # One screen is enough if the file with the whole text is kept; in CI it is not.
         is_kept = Path(file).is_file() and "CI" not in os.environ
         return told if is_kept else f"{told}\n\n{text}"
 
     def _write(self, text: str, suffix: str) -> str:
-        return written(self.path.with_name(self.path.name + suffix), text)
+        return write_artifact(self.path.with_name(self.path.name + suffix), text)
 
 
-def _line(title: str, text: str) -> str:
+def _format_line(title: str, text: str) -> str:
     return f"{title:<12}{text}"
 
 
-def _from_the_beginning(result: SimulatedResult) -> SimulatedResult:
+def _find_earliest_violation(result: SimulatedResult) -> SimulatedResult:
     """Repeat the run, and compare contents after each command: they may have differed earlier."""
     parts = attrs.evolve(result.parts, compares_every_content=True)
-    found = level_of(result.scenario).with_parts(parts).begin(result.scenario).run()
+    found = level_of(result.scenario).with_system(parts).create_run(result.scenario).run()
     is_found = found.violation is not None
     return SimulatedResult.of(found, result.scenario, parts) if is_found else result

@@ -37,7 +37,7 @@ class PropertyViolated(Exception):
         self.evidence = evidence
 
 
-def described(mistake: Exception) -> str:
+def describe_exception(mistake: Exception) -> str:
     """What was raised, where, and with which tuples, such as requests."""
     where = extract_tb(mistake.__traceback__)[-1]
     place = f"{where.name}, line {where.lineno} of {where.filename.rpartition('/')[2]}"
@@ -84,7 +84,7 @@ class TraceLine:
 
     event: int
     time_us: Micros
-    lanes: tuple[tuple[str, str], ...]  # each node's name and state, such as ("id1", "L3")
+    state_labels: tuple[tuple[str, str], ...]  # each node's name and state, such as ("id1", "L3")
     text: str
     steps: tuple[str, ...] = ()  # of the protocol, done at this event, and why
 
@@ -139,11 +139,14 @@ class SimulationFailed(AssertionError):
         super().__init__()
         self.result = result
         self.violation = violation
-        self.tell(violation, f"seed {result.seed}, event {violation.event}")
+        self.set_message(violation, f"seed {result.seed}, event {violation.event}")
 
-    def tell(self, violation: Violation, where: str) -> None:
+    def set_message(self, violation: Violation, where: str) -> None:
         """Says that in its message; `violation` may be that of a smaller run."""
         self.args = (f"{violation.property_name}: {violation.explanation} ({where})",)
+
+    # Names from earlier releases.
+    tell = set_message
 
 
 JsonObject: TypeAlias = dict[str, "str | int | float | JsonObject | None"]

@@ -37,10 +37,10 @@ def draw_fields(rng: Random, kind: Callable[..., ValueT], choices: Choices) -> V
     return kind(**{name: rng.choice(values) for name, values in choices.items()})
 
 
-def changed(value: AttrsT, changes: Mapping[str, object]) -> AttrsT:
+def evolve_nested(value: AttrsT, changes: Mapping[str, object]) -> AttrsT:
     """Copy a value with these fields changed; a mapping changes the fields of a field."""
     fields: dict[str, object] = {
-        name: changed(cast("attrs.AttrsInstance", getattr(value, name)), change)
+        name: evolve_nested(cast("attrs.AttrsInstance", getattr(value, name)), change)
         if isinstance(change, dict)
         else change
         for name, change in changes.items()

@@ -18,21 +18,21 @@ from leto.raft.status import FollowerStatus, Status
 from leto.raft.traces import NameOf
 from leto.raft.types import Index, Micros, NodeId, Term
 from leto_sim.result import Evidence, RunResult, TraceLine, Violation
-from leto_sim.workloads import Seen, Workload
+from leto_sim.workloads import HistoryEntry, Workload
 
 if TYPE_CHECKING:
-    from leto_sim.nemesis.operator import MachineNow
+    from leto_sim.nemesis.operator import MachineState
     from leto_sim.world.log_on_disk import LogImage
 
 COLUMNS = 80
-ENTRIES_SHOWN = 20
-_ROWS_SHOWN = 15  # with the rest, one screen
-_ROWS_SHOWN_LEAST = 4
+LISTED_ENTRIES_MAX = 20
+_ROWS_MAX = 15  # with the rest, one screen
+_ROWS_MIN = 4
 _EXPLANATION_LINES_MAX = 5
-_LANES_MAX = 7
-_BYTES_SHOWN = 32
+_NODE_COLUMNS_MAX = 7
+_PAYLOAD_BYTES_MAX = 32
 
-Runs: TypeAlias = tuple[tuple[Term, int], ...]  # terms of successive entries, how many of each
+TermRuns: TypeAlias = tuple[tuple[Term, int], ...]  # terms of successive entries, how many of each
 
 
 def render(
@@ -45,29 +45,29 @@ def render(
 ) -> str:
     """The whole outcome, with the commands that replay the run, show it on a page, and shrink it."""
     if result.violation is None:
-        return "\n".join(_summary(result))
+        return "\n".join(_format_summary(result))
     # What clients saw, and where it began, matter more than the last events.
     evidence = result.violation.evidence
-    rows = max(_ROWS_SHOWN_LEAST, _ROWS_SHOWN - len(evidence.lines) - len(evidence.events))
+    rows = max(_ROWS_MIN, _ROWS_MAX - len(evidence.lines) - len(evidence.events))
     commands = {"replay": command, "view": view, "shrink": shrink}
     return "\n".join(
         [
-            *_violation(result.violation, columns),
+            *_format_violation(result.violation, columns),
             "",
-            *_trace(result, rows, columns),
+            *_format_trace(result, rows, columns),
             "",
-            *_summary(result),
+            *_format_summary(result),
             *(f"{name:<12}{text}" for name, text in commands.items() if text),
         ]
     )
 
 
 def render_replay(result: RunResult, *, lines: int, columns: int = COLUMNS) -> str:
-    found = () if result.violation is None else ("", *_violation(result.violation, columns))
-    return "\n".join([*_trace(result, lines, columns), *found])
+    found = () if result.violation is None else ("", *_format_violation(result.violation, columns))
+    return "\n".join([*_format_trace(result, lines, columns), *found])
 
 
-def _summary(result: RunResult) -> Iterable[str]:
+def _format_summary(result: RunResult) -> Iterable[str]:
     outcome = "VIOLATED" if result.violation is not None else "every property holds"
     return (
         f"seed {result.seed}, {result.level} level: {outcome}",
@@ -78,25 +78,27 @@ def _summary(result: RunResult) -> Iterable[str]:
     )
 
 
-def _violation(violation: Violation, columns: int) -> Iterable[str]:
+def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
     where = f", on {violation.node}" if violation.node is not None else ""
     title = f"VIOLATED: {violation.property_name} (event {violation.event}{where})"
     explanation = wrap(
         violation.explanation, columns - 2, max_lines=_EXPLANATION_LINES_MAX, placeholder=" …"
     )
     lines = (*explanation, *violation.evidence.lines)
-    return (title, *(_cut(f"  {line}", columns) for line in lines))
+    return (title, *(_truncate(f"  {line}", columns) for line in lines))
 
 
-def _trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
+def _format_trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
     """The last events, in so many rows; above them those that the violation is about."""
     last = result.last_events[-count:]
     about = () if result.violation is None else result.violation.evidence.events
-    names = [name for name, _ in last[-1].lanes][:_LANES_MAX] if last else []
-    width = max([4, *(len(state) for line in (*about, *last) for _, state in line.lanes)]) + 1
+    names = [name for name, _ in last[-1].state_labels][:_NODE_COLUMNS_MAX] if last else []
+    width = (
+        max([4, *(len(state) for line in (*about, *last) for _, state in line.state_labels)]) + 1
+    )
 
     def row(line: TraceLine) -> str:
-        states = dict(line.lanes)
+        states = dict(line.state_labels)
         cells = "".join(f"{states.get(name, ''):<{width}}" for name in names)
         return f"{line.event:>6} {line.time_us / 1e3:>9.3f}  {cells}{line.text}"
 
@@ -106,84 +108,91 @@ def _trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
         rows += [f"{'':18}{'':{width * len(names)}}. {step}" for step in line.steps]
     rows = rows[-count:]
     yield f"{'event':>6}{'ms':>10}  " + "".join(f"{name:<{width}}" for name in names) + "what"
-    yield from (_cut(one, columns) for one in [*map(row, about), *rows])
+    yield from (_truncate(one, columns) for one in [*map(row, about), *rows])
 
 
-def _cut(row: str, columns: int) -> str:
+def _truncate(row: str, columns: int) -> str:
     return row if len(row) <= columns else row[: columns - 1] + "…"
 
 
-def describe_node(machine: "MachineNow", name_of: NameOf) -> Sequence[str]:
+def describe_node(machine: "MachineState", name_of: NameOf) -> Sequence[str]:
     """What the node of a machine believes if it runs, and what a power cut would leave."""
-    hard_state, log = machine.platter.hard_state, machine.platter.log
+    hard_state, log = machine.durable_state.hard_state, machine.durable_state.log
     held = f"{log.entries[0].id} to {log.last}" if log.entries else f"nothing after {log.last}"
     on_disk = [
-        f"on its disk    term {hard_state.current_term}, voted for {_name(hard_state.voted_for, name_of)}",
+        f"on its disk    term {hard_state.current_term}, voted for {_format_node_name(hard_state.voted_for, name_of)}",
         f"               log {held}",
-        f"               snapshot {_snapshot(machine.platter.snapshot)}",
+        f"               snapshot {_format_snapshot(machine.durable_state.snapshot)}",
     ]
     if machine.node is None:
         return ["starting" if machine.is_up else "down", *on_disk]
-    status, memory = machine.node.status, machine.node.memory
-    voted_for, leader = _name(status.voted_for, name_of), _name(status.leader, name_of)
+    status, memory = machine.node.status, machine.node.memory_log
+    voted_for, leader = (
+        _format_node_name(status.voted_for, name_of),
+        _format_node_name(status.leader, name_of),
+    )
     return [
         f"role           {status.role.value}",
         f"term           {status.current_term}, voted for {voted_for}, leader {leader}",
         f"commit index   {status.commit_index}",
         f"last applied   {status.last_applied}",
         f"durable index  {status.durable_index}, {status.writes_outstanding} writes outstanding",
-        f"snapshot       {_snapshot(status.snapshot)}",
-        f"configuration  from {status.configuration_index}: {_configuration(status.configuration)}",
-        *(f"  {_follower(follower, name_of)}" for follower in status.followers),
+        f"snapshot       {_format_snapshot(status.snapshot)}",
+        f"configuration  from {status.configuration_index}: {_format_configuration(status.configuration)}",
+        *(f"  {_format_follower(follower, name_of)}" for follower in status.followers),
         f"log            after {memory.before_log}, {len(memory.entries)} entries",
         *(
-            f"  {entry.id!s:<12} {_fate(entry, status):<11} {_payload(entry.payload)}"
-            for entry in memory.entries[-ENTRIES_SHOWN:]
+            f"  {entry.id!s:<12} {_entry_status(entry, status):<11} {_format_payload(entry.payload)}"
+            for entry in memory.entries[-LISTED_ENTRIES_MAX:]
         ),
         *on_disk,
     ]
 
 
-def describe_standstill(machines: Iterable["MachineNow"], name_of: NameOf) -> str:
+def describe_stall(machines: Iterable["MachineState"], name_of: NameOf) -> str:
     """What each leader waits for, or how the nodes stand if none leads."""
     nodes = [(machine.name, machine.status) for machine in machines]
     leaders = [(name, one) for name, one in nodes if one and one.role is RoleName.LEADER]
     if not leaders:
         stand = [f"{name} is {'down' if one is None else one.role.value}" for name, one in nodes]
         return f"no node leads: {', '.join(stand)}"
-    return "; ".join(f"{name} {_waits_for(status, name_of)}" for name, status in leaders)
+    return "; ".join(
+        f"{name} {_describe_leader_progress(status, name_of)}" for name, status in leaders
+    )
 
 
-def _waits_for(status: Status, name_of: NameOf) -> str:
+def _describe_leader_progress(status: Status, name_of: NameOf) -> str:
     last = status.last_log.index
     done = f"stored {status.durable_index}, committed {status.commit_index}"
     told = [
         f"leads term {status.current_term}, and has {done} and applied {status.last_applied} of {last}",
-        f"members: {_configuration(status.configuration)}",
+        f"members: {_format_configuration(status.configuration)}",
     ]
-    if behind := [_follower(one, name_of) for one in status.followers if one.match_index < last]:
-        told += (*behind, f"the leader's snapshot: {_snapshot(status.snapshot)}")
+    if behind := [
+        _format_follower(one, name_of) for one in status.followers if one.match_index < last
+    ]:
+        told += (*behind, f"the leader's snapshot: {_format_snapshot(status.snapshot)}")
     return "; ".join(told)
 
 
-def _follower(one: FollowerStatus, name_of: NameOf) -> str:
+def _format_follower(one: FollowerStatus, name_of: NameOf) -> str:
     place = (
         f"{name_of(one.node_id)} {one.mode.value}, match {one.match_index}, next {one.next_index}"
     )
     return f"{place}, {one.appends_in_flight} messages and {one.bytes_in_flight} bytes in flight"
 
 
-def _name(node_id: NodeId | None, name_of: NameOf) -> str:
+def _format_node_name(node_id: NodeId | None, name_of: NameOf) -> str:
     return "nobody" if node_id is None else name_of(node_id)
 
 
-def _snapshot(mark: SnapshotMark | None) -> str:
+def _format_snapshot(mark: SnapshotMark | None) -> str:
     if mark is None:
         return "none"
     return f"{mark.last_included}, {mark.size_bytes} bytes, log kept after {mark.before_log}"
 
 
-def _configuration(configuration: Configuration) -> str:
+def _format_configuration(configuration: Configuration) -> str:
     members, outgoing = (
         ", ".join(f"{member.name} {member.role.value}" for member in half)
         for half in (configuration.members, configuration.outgoing)
@@ -191,7 +200,7 @@ def _configuration(configuration: Configuration) -> str:
     return f"{members or 'none'}{'; joint with ' if outgoing else ''}{outgoing}"
 
 
-def _fate(entry: Entry, status: Status) -> str:
+def _entry_status(entry: Entry, status: Status) -> str:
     index = entry.id.index
     if index <= status.last_applied:
         return "applied"
@@ -200,15 +209,15 @@ def _fate(entry: Entry, status: Status) -> str:
     return "durable" if index <= status.durable_index else "in memory"
 
 
-def _payload(payload: Payload) -> str:
+def _format_payload(payload: Payload) -> str:
     if isinstance(payload, Command):
-        return f"{len(payload.data)} bytes: {payload.data[:_BYTES_SHOWN]!r}"
+        return f"{len(payload.data)} bytes: {payload.data[:_PAYLOAD_BYTES_MAX]!r}"
     if isinstance(payload, Configuration):
-        return f"configuration: {_configuration(payload)}"
+        return f"configuration: {_format_configuration(payload)}"
     return "no-op"
 
 
-class Standing(NamedTuple):
+class NodeSummary(NamedTuple):
     """A machine and its node. What is not known of a node that is down is 0 or empty."""
 
     name: str
@@ -219,13 +228,16 @@ class Standing(NamedTuple):
     voted_for: str = ""
     commit_index: Index = 0
     last_applied: Index = 0
-    log: tuple[Index, Runs] = (0, ())  # it begins behind this index
-    on_disk: tuple[Index, Runs] = (0, ())  # the log that a power cut would leave
+    log: tuple[Index, TermRuns] = (0, ())  # it begins behind this index
+    on_disk: tuple[Index, TermRuns] = (0, ())  # the log that a power cut would leave
 
 
-def standing_of(machine: "MachineNow", name_of: NameOf) -> Standing:
-    now = Standing(
-        machine.name, machine.is_up, machine.is_paused, on_disk=_runs(machine.platter.log)
+def summarize_node(machine: "MachineState", name_of: NameOf) -> NodeSummary:
+    now = NodeSummary(
+        machine.name,
+        machine.is_up,
+        machine.is_paused,
+        on_disk=_term_runs(machine.durable_state.log),
     )
     if machine.node is None:
         return now
@@ -236,41 +248,41 @@ def standing_of(machine: "MachineNow", name_of: NameOf) -> Standing:
         voted_for="" if status.voted_for is None else name_of(status.voted_for),
         commit_index=status.commit_index,
         last_applied=status.last_applied,
-        log=_runs(machine.node.memory),
+        log=_term_runs(machine.node.memory_log),
     )
 
 
-def _runs(log: "LogImage") -> tuple[Index, Runs]:
+def _term_runs(log: "LogImage") -> tuple[Index, TermRuns]:
     terms = groupby(entry.id.term for entry in log.entries)
     return log.before_log.index, tuple((term, sum(1 for _ in group)) for term, group in terms)
 
 
-def counted(count: int, thing: str) -> str:
+def pluralize(count: int, thing: str) -> str:
     return f"{count} {thing}" if count == 1 else f"{count} {thing}s"
 
 
 @attrs.frozen(kw_only=True)
-class Asked:
+class ClientOperation:
     client: str
     text: str
-    place: int  # when it was invoked, as the history counts
+    position: int  # when it was invoked, as the history counts
     invoked_us: Micros
-    number: int | None = None  # of the request, as a core is told it
+    request_id: int | None = None  # of the request, as a core is told it
     returned_us: Micros | None = None  # answered then
     given_up_us: Micros | None = None  # the outcome is not known since then; else still open
     result: str | None = None  # what the client was told, if it was answered
 
-    def is_in(self, evidence: Evidence) -> bool:
-        return (self.client, self.place, self.text) in evidence.operations
+    def is_in_evidence(self, evidence: Evidence) -> bool:
+        return (self.client, self.position, self.text) in evidence.operations
 
 
-def as_asked(seen: Seen, workload: Workload) -> Asked:
+def to_client_operation(seen: HistoryEntry, workload: Workload) -> ClientOperation:
     text, result = workload.describe(seen)
-    return Asked(
+    return ClientOperation(
         client=seen.client,
         text=text,
-        place=seen.invoked,
-        number=seen.number,
+        position=seen.invoked,
+        request_id=seen.number,
         invoked_us=seen.invoked,
         returned_us=seen.returned,
         given_up_us=seen.given_up,

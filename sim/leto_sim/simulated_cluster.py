@@ -14,20 +14,20 @@ from leto.raft.types import Micros
 from leto.resp import Reply
 from leto_sim.cluster_view import ClusterView, NodeView
 from leto_sim.faults import Fault, ServerFault
-from leto_sim.invariants import Invariant, Strike
+from leto_sim.invariants import Invariant, ScheduledFault
 from leto_sim.levels import level_named, level_of
-from leto_sim.parts import Parts
+from leto_sim.parts import SystemUnderTest
 from leto_sim.result import PropertyViolated, RunResult, SimulationFailed
 from leto_sim.scenario import AnyScenario
-from leto_sim.view.document import document, render_page
+from leto_sim.view.document import build_document, render_page
 from leto_sim.workloads import CommandWorkload, Query
 from leto_sim.world.time import MS
 
-PATIENCE_US = 10_000 * MS
-_TO_FOUND_US = 60_000 * MS
+DEFAULT_TIMEOUT_US = 10_000 * MS
+_BOOTSTRAP_TIMEOUT_US = 60_000 * MS
 AnswerT = TypeVar("AnswerT")
 MachineT = TypeVar("MachineT", bound=StateMachine)
-HAND_WORKLOAD: Final = CommandWorkload(commands=())
+MANUAL_WORKLOAD: Final = CommandWorkload(commands=())
 """No client asks for anything by itself; commands are numbered all the same."""
 
 
@@ -97,25 +97,25 @@ class SimulatedCluster(ClusterView):
         seed: int = 0,
         scenario: AnyScenario | None = None,
         invariants: Sequence[Invariant] = (),
-        faults: Sequence[Strike] = (),
+        faults: Sequence[ScheduledFault] = (),
         compares_every_content: bool = True,
         recorded: bool = False,
     ) -> None:
         chosen = level_named(level) if scenario is None else level_of(scenario)
         calm = chosen.scenario_type(seed=seed, nodes=nodes)
-        parts = Parts(
-            machine=machine or chosen.usual_parts(calm).machine,
-            workload=HAND_WORKLOAD,
+        parts = SystemUnderTest(
+            machine=machine or chosen.default_system(calm).machine,
+            workload=MANUAL_WORKLOAD,
             invariants=tuple(invariants),
             faults=tuple(faults),
             compares_every_content=compares_every_content,
         )
         scenario = chosen.without_clients(scenario or calm)
-        self._run = chosen.with_parts(parts).begin(scenario, traced=True)
+        self._run = chosen.with_system(parts).create_run(scenario, traced=True)
         self._recording = self._run.record() if recorded else None
         super().__init__(self._run.view)
         founding = "the founding of a cluster"
-        self.run_until(lambda: not self.is_changing, within_us=_TO_FOUND_US, what=founding)
+        self.run_until(lambda: not self.is_changing, within_us=_BOOTSTRAP_TIMEOUT_US, what=founding)
 
     @property
     def scenario(self) -> AnyScenario:
@@ -131,7 +131,7 @@ class SimulatedCluster(ClusterView):
         """The recorded run as a page (HTML) to look at; None if it is not recorded."""
         if self._recording is None:
             return None
-        return render_page(document(self._recording, result or self.result, self._run))
+        return render_page(build_document(self._recording, result or self.result, self._run))
 
     # --- time ---------------------------------------------------------------------------
 
@@ -141,13 +141,13 @@ class SimulatedCluster(ClusterView):
         until = scheduler.now + for_us
         scheduler.at(until, lambda: None)
         while scheduler.now < until:
-            self._checked(scheduler.step)
+            self._call_checked(scheduler.step)
 
     def run_until(
         self,
         condition: Callable[[], object],
         *,
-        within_us: Micros = PATIENCE_US,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
         what: str = "what was waited for",
     ) -> None:
         """Lets time pass until the condition is true; `DidNotHappen` if it is not in time."""
@@ -156,20 +156,20 @@ class SimulatedCluster(ClusterView):
         while not condition():
             if self.now_us > give_up_at:
                 raise DidNotHappen(f"{what} has not happened within {within_us / 1e6:g} s")
-            self._checked(self._run.scheduler.step)
+            self._call_checked(self._run.scheduler.step)
 
-    def wait_for_leader(self, *, within_us: Micros = PATIENCE_US) -> NodeView:
+    def wait_for_leader(self, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> NodeView:
         """Lets time pass until there is a leader that has committed an entry of its term."""
-        self.run_until(lambda: self._run.is_led, within_us=within_us, what="an election")
+        self.run_until(lambda: self._run.has_ready_leader, within_us=within_us, what="an election")
         leader = self.leader
         assert leader is not None, "that was waited for"
         return leader
 
-    def settle(self, *, within_us: Micros = PATIENCE_US) -> None:
+    def settle(self, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> None:
         """Lets time pass until all running members have applied all there is, and compares them."""
         what = "agreement of all nodes"
-        self.run_until(lambda: self._run.is_quiet, within_us=within_us, what=what)
-        self._checked(self._run.compare_contents)
+        self.run_until(lambda: self._run.is_converged, within_us=within_us, what=what)
+        self._call_checked(self._run.compare_contents)
 
     # --- clients ------------------------------------------------------------------------
 
@@ -179,12 +179,12 @@ class SimulatedCluster(ClusterView):
         Raises:
             NotApplied: there is no leader, or the node is down.
         """
-        name, pending = self._asked(to), Pending(command)
-        self._checked(lambda: self._run.propose(name, command, pending.settle))
+        name, pending = self._resolve_target(to), Pending(command)
+        self._call_checked(lambda: self._run.propose(name, command, pending.settle))
         return pending
 
     def propose(
-        self, command: bytes, to: str | None = None, *, within_us: Micros = PATIENCE_US
+        self, command: bytes, to: str | None = None, *, within_us: Micros = DEFAULT_TIMEOUT_US
     ) -> bytes:
         """Has a command applied, and returns its result. Waits for a leader if `to` is None.
 
@@ -203,7 +203,7 @@ class SimulatedCluster(ClusterView):
 
     @overload
     def query(
-        self, kind: Query, *, at: str | None = None, within_us: Micros = PATIENCE_US
+        self, kind: Query, *, at: str | None = None, within_us: Micros = DEFAULT_TIMEOUT_US
     ) -> object: ...
 
     @overload
@@ -213,7 +213,7 @@ class SimulatedCluster(ClusterView):
         answer: Callable[[MachineT], AnswerT],
         at: str | None = None,
         *,
-        within_us: Micros = PATIENCE_US,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
     ) -> AnswerT: ...
 
     def query(
@@ -222,7 +222,7 @@ class SimulatedCluster(ClusterView):
         answer: Callable[[MachineT], AnswerT] | None = None,
         at: str | None = None,
         *,
-        within_us: Micros = PATIENCE_US,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
     ) -> object:
         """Asks a node's machine once it has all that was acknowledged anywhere (§6.4).
 
@@ -237,16 +237,19 @@ class SimulatedCluster(ClusterView):
             kind = Query.of(kind, answer)
         if at is None:
             self.wait_for_leader(within_us=within_us)
-        name = self._asked(at)
+        name = self._resolve_target(at)
         told: list[StateMachine | NotApplied] = []
-        self._checked(lambda: self._run.read(name, told.append))
+        self._call_checked(lambda: self._run.read(name, told.append))
         self._await_answer(lambda: told, within_us, NotApplied)
         if isinstance(told[0], NotApplied):
             raise told[0]
         return kind.answer(told[0])
 
     def command(
-        self, *words: str | bytes | int, to: str | None = None, within_us: Micros = PATIENCE_US
+        self,
+        *words: str | bytes | int,
+        to: str | None = None,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
     ) -> Reply:
         """Sends a command in the Redis protocol, and returns the reply; whole servers only.
 
@@ -257,23 +260,23 @@ class SimulatedCluster(ClusterView):
             NotApplied: that node does not run.
             MaybeApplied: there is no reply in time.
         """
-        name = None if to is None else self._asked(to)
+        name = None if to is None else self._resolve_target(to)
         replies: list[Reply] = []
         asked = tuple(word if isinstance(word, bytes) else str(word).encode() for word in words)
-        hang_up = self._run.command(asked, name, replies.append)
-        self._await_answer(lambda: replies, within_us, MaybeApplied, hang_up)
+        disconnect = self._run.command(asked, name, replies.append)
+        self._await_answer(lambda: replies, within_us, MaybeApplied, disconnect)
         return replies[0]
 
-    def strike(self, fault: object) -> None:
+    def inject(self, fault: object) -> None:
         """Lets one of Leto's own faults happen now; what it undoes later it undoes by itself."""
         level = self._run.level
         if not isinstance(fault, ServerFault if level == "server" else Fault):
             raise TypeError(f'not a fault of level="{level}": {fault!r}')
-        self._checked(lambda: self._run.nemesis.perform(fault))
+        self._call_checked(lambda: self._run.nemesis.inject(fault))
 
     # --- inside -------------------------------------------------------------------------
 
-    def _asked(self, name: str | None) -> str:
+    def _resolve_target(self, name: str | None) -> str:
         if name is None:
             if self.leader is None:
                 raise NotApplied("there is no leader")
@@ -295,8 +298,11 @@ class SimulatedCluster(ClusterView):
             give_up()
             raise failure(f"no answer within {within_us / 1e6:g} s") from silent
 
-    def _checked(self, perform: Callable[[], object]) -> None:
+    def _call_checked(self, perform: Callable[[], object]) -> None:
         try:
             perform()
         except PropertyViolated as fault:
             raise SimulationFailed(self._run.result(fault)) from fault
+
+    # Names from earlier releases.
+    strike = inject

@@ -7,10 +7,10 @@ from typing import Final
 import attrs
 
 from leto.machine import StateMachine
-from leto_sim.checkers.situations import Situation
-from leto_sim.invariants import Invariant, Strike
+from leto_sim.checkers.situations import CoveragePoint
+from leto_sim.invariants import Invariant, ScheduledFault
 from leto_sim.levels import level_named, level_of, run_scenario
-from leto_sim.parts import REGISTERS, Parts
+from leto_sim.parts import REGISTERS, SystemUnderTest
 from leto_sim.result import RunResult
 from leto_sim.scenario import AnyScenario
 from leto_sim.workloads import Workload
@@ -25,10 +25,12 @@ class SimulatedResult(RunResult):
     """How a run went, and what it takes to run it again."""
 
     scenario: AnyScenario = attrs.field(repr=False)
-    parts: Parts = attrs.field(eq=False, repr=False)
+    parts: SystemUnderTest = attrs.field(eq=False, repr=False)
 
     @classmethod
-    def of(cls, result: RunResult, scenario: AnyScenario, parts: Parts) -> "SimulatedResult":
+    def of(
+        cls, result: RunResult, scenario: AnyScenario, parts: SystemUnderTest
+    ) -> "SimulatedResult":
         """The result of that scenario and these parts."""
         fields = {field.name: getattr(result, field.name) for field in attrs.fields(RunResult)}
         return cls(**fields, scenario=scenario, parts=parts)
@@ -44,7 +46,7 @@ def simulate(
     events: int = EVENTS_MAX,
     workload: Workload | None = None,
     invariants: Sequence[Invariant] = (),
-    faults: Sequence[Strike] = (),
+    faults: Sequence[ScheduledFault] = (),
     compares_every_content: bool = False,
 ) -> SimulatedResult:
     """Runs one scenario, checks every property, and says how it went.
@@ -77,19 +79,19 @@ def simulate(
     brings_nothing = machine is None and workload is None
     if scenario is None:
         named, is_leto_alone = level_named(level), brings_nothing and not (invariants or faults)
-        draw = named.scenario_of if is_leto_alone else named.draw
+        draw = named.scenario_for_seed if is_leto_alone else named.draw
         scenario = draw(seed, nodes=nodes, events_max=events)
-    usual = level_of(scenario).usual_parts(scenario) if brings_nothing else REGISTERS
-    parts = Parts(
+    usual = level_of(scenario).default_system(scenario) if brings_nothing else REGISTERS
+    parts = SystemUnderTest(
         machine=machine or usual.machine,
         workload=workload or usual.workload,
         invariants=tuple(invariants),
         faults=tuple(faults),
         compares_every_content=compares_every_content,
     )
-    result = run_scenario(level_of(scenario).with_parts(parts), scenario)
+    result = run_scenario(level_of(scenario).with_system(parts), scenario)
     if machine is not None:
-        restored = (Situation.SNAPSHOT_INSTALLED, Situation.RESTARTED_FROM_SNAPSHOT)
+        restored = (CoveragePoint.SNAPSHOT_INSTALLED, CoveragePoint.RESTARTED_FROM_SNAPSHOT)
         simulated.update(
             runs=1,
             events=result.events,

@@ -6,14 +6,14 @@ An example: `docs/how-to/test-your-own-state-machine.md`.
 from contextlib import suppress
 from typing import ClassVar
 
-from leto_sim import missing_extra
+from leto_sim import missing_dependency_error
 
 try:
     from hypothesis import strategies as st
     from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
     from hypothesis.strategies import DataObject, SearchStrategy
 except ModuleNotFoundError as error:
-    raise missing_extra(error) from error
+    raise missing_dependency_error(error) from error
 
 from leto.machine import StateMachine
 from leto.raft.actions import RoleName
@@ -29,8 +29,8 @@ from leto_sim.workloads import Registers, encode_write
 from leto_sim.world.time import MS
 
 _LONGEST_MS = 1_000
-_PATIENCE_US = 60_000 * MS
-_UNANSWERED = (NotApplied, MaybeApplied, DidNotHappen, NodeDown)
+_SETTLE_TIMEOUT_US = 60_000 * MS
+_EXPECTED_ERRORS = (NotApplied, MaybeApplied, DidNotHappen, NodeDown)
 _nodes = st.integers(0, 6)
 
 
@@ -58,7 +58,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
     def propose(self, data: DataObject) -> None:
         """A client proposes a command to the leader, and waits."""
         command = data.draw(self.commands)
-        with suppress(*_UNANSWERED):
+        with suppress(*_EXPECTED_ERRORS):
             self.cluster.propose(command, within_us=_LONGEST_MS * MS)
             self.acknowledged.append(command)
 
@@ -66,13 +66,13 @@ class ClusterStateMachine(RuleBasedStateMachine):
     def submit(self, data: DataObject, node: int) -> None:
         """A client proposes a command to some node, and does not wait."""
         command = data.draw(self.commands)
-        with suppress(*_UNANSWERED):
+        with suppress(*_EXPECTED_ERRORS):
             self.pending.append(self.cluster.submit(command, to=self.name(node)))
 
     @rule(node=_nodes)
     def query(self, node: int) -> None:
         """A client asks some node, and waits."""
-        with suppress(*_UNANSWERED):
+        with suppress(*_EXPECTED_ERRORS):
             name = self.name(node)
             kind = type(self.cluster.node(name).machine)
             self.cluster.query(kind, kind.snapshot, at=name, within_us=_LONGEST_MS * MS)
@@ -123,7 +123,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         self.cluster.heal()
-        self.cluster.settle(within_us=_PATIENCE_US)
+        self.cluster.settle(within_us=_SETTLE_TIMEOUT_US)
 
     def name(self, node: int) -> str:
         nodes = self.cluster.nodes

@@ -11,22 +11,22 @@ from typing import Final, get_args, get_origin, get_type_hints
 
 import attrs
 
-from leto_sim import missing_extra
+from leto_sim import missing_dependency_error
 
 try:
     from hypothesis import strategies as st
     from hypothesis.strategies import SearchStrategy
 except ModuleNotFoundError as error:
-    raise missing_extra(error) from error
+    raise missing_dependency_error(error) from error
 
 from leto.raft import Config
 from leto.raft.config import MIB
 from leto.raft.messages import Message
 from leto.raft.types import Micros
 from leto_sim.faults import LEADER, Fault, PlannedFault
-from leto_sim.habits import Habits
+from leto_sim.habits import ClientProfile
 from leto_sim.node_level.disk import DiskSpeed
-from leto_sim.node_level.network import Weather
+from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.world.time import MS
 
@@ -39,7 +39,7 @@ FAULT_KINDS: Final[Sequence[type]] = get_args(Fault)
 
 
 def faults(kinds: Sequence[type] = FAULT_KINDS) -> SearchStrategy[Fault]:
-    return st.one_of([_values_of(kind) for kind in kinds])
+    return st.one_of([_fault_strategy(kind) for kind in kinds])
 
 
 def plans(
@@ -48,7 +48,7 @@ def plans(
     duration_us: Micros = DURATION_US,
     faults_max: int = FAULTS_MAX,
 ) -> SearchStrategy[tuple[PlannedFault, ...]]:
-    planned = st.builds(PlannedFault, _times(duration_us), faults(kinds))
+    planned = st.builds(PlannedFault, _time_strategy(duration_us), faults(kinds))
     return st.lists(planned, max_size=faults_max).map(tuple)
 
 
@@ -83,21 +83,21 @@ def scenarios(
         events_max=st.just(events_max),
         duration_us=st.just(duration_us),
         config=configs(),
-        weather=st.builds(Weather, loss=st.sampled_from((0.0, 0.1))),
+        weather=st.builds(NetworkConditions, loss=st.sampled_from((0.0, 0.1))),
         disk=st.builds(DiskSpeed, sync_tail_us=st.sampled_from((700, 20 * MS))),
         clock_drift=st.sampled_from((0.0, 0.8)),
         breaks_clock_bound=st.just(value=True),  # whatever the plan does to clocks and leases
         tells_deaths=st.booleans(),
-        habits=st.builds(Habits, keys=st.sampled_from((1, 20)), burst_max=st.integers(1, 4)),
+        habits=st.builds(ClientProfile, keys=st.sampled_from((1, 20)), burst_max=st.integers(1, 4)),
         plan=plans(kinds=kinds, duration_us=duration_us, faults_max=faults_max),
     )
 
 
-def _times(longest_us: Micros) -> SearchStrategy[Micros]:
+def _time_strategy(longest_us: Micros) -> SearchStrategy[Micros]:
     return st.integers(0, longest_us // MS).map(lambda milliseconds: milliseconds * MS)
 
 
-_BY_NAME: Final[Mapping[str, SearchStrategy[object]]] = {
+_STRATEGY_BY_FIELD: Final[Mapping[str, SearchStrategy[object]]] = {
     "message": st.sampled_from([message.__name__ for message in get_args(Message)]),
     "victim": st.integers(LEADER, _NODES - 1),
     "left": st.integers(0, (1 << _NODES) - 1),
@@ -106,17 +106,17 @@ _BY_NAME: Final[Mapping[str, SearchStrategy[object]]] = {
 }
 
 
-def _values_of(kind: type) -> SearchStrategy[Fault]:
+def _fault_strategy(kind: type) -> SearchStrategy[Fault]:
     types = get_type_hints(kind)
     fields = [field.name for field in attrs.fields(kind)]
-    return st.builds(kind, **{name: _values_for(name, types[name]) for name in fields})
+    return st.builds(kind, **{name: _field_strategy(name, types[name]) for name in fields})
 
 
-def _values_for(name: str, of_type: object) -> SearchStrategy[object]:
-    if name in _BY_NAME:
-        return _BY_NAME[name]
+def _field_strategy(name: str, of_type: object) -> SearchStrategy[object]:
+    if name in _STRATEGY_BY_FIELD:
+        return _STRATEGY_BY_FIELD[name]
     if name.endswith("_us"):
-        return _times(LONGEST_US)
+        return _time_strategy(LONGEST_US)
     if of_type is bool:
         return st.booleans()
     if of_type is float:
@@ -128,6 +128,6 @@ def _values_for(name: str, of_type: object) -> SearchStrategy[object]:
     if get_origin(of_type) is tuple:
         of_item, *more = get_args(of_type)
         if more == [...]:
-            return st.lists(_values_for(name, of_item), max_size=_NODES).map(tuple)
-        return st.tuples(*(_values_for(name, one) for one in (of_item, *more)))
+            return st.lists(_field_strategy(name, of_item), max_size=_NODES).map(tuple)
+        return st.tuples(*(_field_strategy(name, one) for one in (of_item, *more)))
     raise NotImplementedError(f"no strategy for {name}: {of_type}")

@@ -14,16 +14,16 @@ from multiprocessing.connection import wait
 from threading import Event, Thread, current_thread, main_thread
 from typing import Final, TypeVar
 
-ORPHANED: Final = 128 + 1  # as a shell says of SIGHUP
-_TELLING_SECONDS: Final = 10
+EXIT_ORPHANED: Final = 128 + 1  # as a shell says of SIGHUP
+_SHUTDOWN_WAIT_SECONDS: Final = 10
 ResultT = TypeVar("ResultT")
 
 
-class Workers(ProcessPoolExecutor):
+class WorkerPool(ProcessPoolExecutor):
     def __init__(self, jobs: int) -> None:
         # Spawned ones share nothing with this one, not even the hash seed.
-        super().__init__(jobs, mp_context=get_context("spawn"), initializer=_begin)
-        self._others = set(active_children())
+        super().__init__(jobs, mp_context=get_context("spawn"), initializer=_init_worker)
+        self._unrelated_children = set(active_children())
 
     def submit(
         self, fn: Callable[..., ResultT], /, *args: object, **kwargs: object
@@ -31,12 +31,12 @@ class Workers(ProcessPoolExecutor):
         # A process that begins now inherits what this thread blocks.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
-            with _interrupted_later():
+            with _defer_interrupts():
                 return super().submit(fn, *args, **kwargs)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
-    def end(self) -> None:
+    def terminate(self) -> None:
         """Ends every process, whatever it is doing, and waits until nothing is left of the pool."""
         is_told = Event()
         try:
@@ -47,14 +47,14 @@ class Workers(ProcessPoolExecutor):
         closing.start()
         # The pool's own thread must have forgotten what was cancelled before it sees its
         # processes die: it would take the one for the other, and fail with a traceback.
-        is_told.wait(_TELLING_SECONDS)
-        for process in set(active_children()) - self._others:
+        is_told.wait(_SHUTDOWN_WAIT_SECONDS)
+        for process in set(active_children()) - self._unrelated_children:
             process.terminate()
         closing.join()  # else Python might end just then, and talk to a thread that is gone
 
 
 @contextmanager
-def ended_as_interrupted() -> Generator[None]:
+def sigterm_as_interrupt() -> Generator[None]:
     """SIGTERM interrupts the program, as Ctrl-C does."""
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -64,7 +64,7 @@ def ended_as_interrupted() -> Generator[None]:
 
 
 @contextmanager
-def _interrupted_later() -> Generator[None]:
+def _defer_interrupts() -> Generator[None]:
     """Else a process that has just begun might never be told what to do, and fail with a traceback.
 
     To block the signal is not enough: another thread may take it, and Python interrupts this one.
@@ -86,14 +86,14 @@ def _interrupted_later() -> Generator[None]:
             signal.raise_signal(came[0])
 
 
-def _begin() -> None:
+def _init_worker() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    Thread(target=_end_with_parent, name="watches the parent", daemon=True).start()
+    Thread(target=_exit_with_parent, name="watches the parent", daemon=True).start()
 
 
-def _end_with_parent() -> None:
+def _exit_with_parent() -> None:
     """Without its parent this process would run on for ever, for nothing."""
     parent = parent_process()
     assert parent is not None, "a worker has a parent"
     wait([parent.sentinel])
-    os._exit(ORPHANED)
+    os._exit(EXIT_ORPHANED)

@@ -13,9 +13,9 @@ import attrs
 
 from leto.machine import StateMachine
 from leto.raft.types import Index
-from leto_sim.habits import Habits
+from leto_sim.habits import ClientProfile
 from leto_sim.lincheck import RegisterDialect
-from leto_sim.lincheck.history import Json, Wording, write_history
+from leto_sim.lincheck.history import Json, OperationEncoder, write_history
 from leto_sim.lincheck.known_order import InKnownOrder
 from leto_sim.lincheck.model import CommandT, Model, Operation, ResultT, Verdict
 from leto_sim.lincheck.register import Read, Register, RegisterOperation, WriteValue
@@ -27,11 +27,11 @@ LINEARIZABILITY: Final = "linearizability"
 VERDICT: Final = "the linearizability search reaches a verdict"
 EXACTLY_ONCE: Final = "a command of a session is performed exactly once"  # each level looks itself
 NUMBER_BYTES = 8
-_SHOWN_MAX = 48
+_DISPLAY_CHARS_MAX = 48
 _ROWS_MAX: Final = 9  # of what shows a violation: with the rest, one screen
 _OTHER_ORDER_STEPS: Final = 100_000  # for a history that the log's order does not explain
 _WRITE_BYTES = 8
-_VALUES = 1 << 48  # of a register
+_VALUE_RANGE = 1 << 48  # of a register
 _FINGERPRINT_BYTES = 4
 
 MachineT = TypeVar("MachineT", bound=StateMachine)
@@ -84,7 +84,7 @@ Request: TypeAlias = Propose | Query
 
 
 @attrs.frozen(kw_only=True)
-class Seen:
+class HistoryEntry:
     """What a client asked for, and what came of it."""
 
     request: Request
@@ -104,26 +104,26 @@ class Workload(Protocol):
     def header_bytes(self) -> int:
         """So much of an entry's data stands before the machine's command."""
 
-    def draw(self, rng: Random, habits: Habits) -> Sequence[Request]:
+    def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
         """What one client asks for next, all at once."""
 
-    def last_look(self, habits: Habits) -> Sequence[Request]:
+    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
         """What is asked when all is over: a run's last requests."""
 
     def encode(self, request: Propose, number: int) -> bytes:
         """An entry's data. No two numbers give equal ones: a refused one must never be seen."""
 
-    def judge(self, history: Sequence[Seen]) -> None:
+    def judge(self, history: Sequence[HistoryEntry]) -> None:
         """Raises `PropertyViolated` if clients cannot have seen that."""
 
-    def write(self, history: Sequence[Seen]) -> Iterator[str]:
+    def write(self, history: Sequence[HistoryEntry]) -> Iterator[str]:
         """The history as `leto-sim lincheck` reads it; nothing, if it has no model for that."""
         del history
         return iter(())
 
-    def describe(self, seen: Seen) -> tuple[str, str]:
+    def describe(self, seen: HistoryEntry) -> tuple[str, str]:
         """What was asked for and what the client was told, for the eyes."""
-        return describe_operation(_as_operation(seen), RequestWording())
+        return describe_operation(_as_operation(seen), RequestEncoder())
 
 
 class Registers(StateMachine):
@@ -155,11 +155,11 @@ class Registers(StateMachine):
 
 
 def encode_write(key: int, value: int) -> bytes:
-    return (key * _VALUES + value).to_bytes(_WRITE_BYTES, "big")
+    return (key * _VALUE_RANGE + value).to_bytes(_WRITE_BYTES, "big")
 
 
 def decode_write(command: bytes) -> tuple[int, int]:
-    return divmod(int.from_bytes(command, "big"), _VALUES)
+    return divmod(int.from_bytes(command, "big"), _VALUE_RANGE)
 
 
 @attrs.frozen
@@ -168,43 +168,43 @@ class RegisterWorkload(Workload):
 
     header_bytes = 0
 
-    def draw(self, rng: Random, habits: Habits) -> Sequence[Request]:
+    def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
         if rng.random() < habits.reads:
-            return (_read(rng.randrange(habits.keys)),)
+            return (_read_query(rng.randrange(habits.keys)),)
         burst = rng.randint(1, habits.burst_max)
         return tuple(Propose(b"", rng.randrange(habits.keys)) for _ in range(burst))
 
-    def last_look(self, habits: Habits) -> Sequence[Request]:
-        return tuple(_read(key) for key in range(habits.keys))
+    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
+        return tuple(_read_query(key) for key in range(habits.keys))
 
     def encode(self, request: Propose, number: int) -> bytes:
         assert isinstance(request.key, int), request
         return encode_write(request.key, number)
 
-    def judge(self, history: Sequence[Seen]) -> None:
-        check_order(_as_operations(history), Register(), RegisterDialect())
+    def judge(self, history: Sequence[HistoryEntry]) -> None:
+        check_linearizable(_as_operations(history), Register(), RegisterDialect())
 
-    def write(self, history: Sequence[Seen]) -> Iterator[str]:
+    def write(self, history: Sequence[HistoryEntry]) -> Iterator[str]:
         return write_history(_as_operations(history), RegisterDialect())
 
-    def describe(self, seen: Seen) -> tuple[str, str]:
+    def describe(self, seen: HistoryEntry) -> tuple[str, str]:
         if isinstance(seen.request, Propose):
             return f"write {seen.request.key} {seen.number}", "ok"
         return f"read {seen.request.key}", "nil" if seen.result is None else str(seen.result)
 
 
-def _read(key: int) -> Query:
+def _read_query(key: int) -> Query:
     return Query.of(Registers, lambda registers: registers.read(key), key=key)
 
 
-def _as_operations(history: Sequence[Seen]) -> Sequence[RegisterOperation]:
+def _as_operations(history: Sequence[HistoryEntry]) -> Sequence[RegisterOperation]:
     return [
         attrs.evolve(
             cast("RegisterOperation", _as_operation(seen)),
             command=Read() if isinstance(seen.request, Query) else WriteValue(seen.number),
             result=seen.result if isinstance(seen.result, int) else None,
         )
-        for seen in asked(history)
+        for seen in sent_requests(history)
     ]
 
 
@@ -229,29 +229,31 @@ class CommandWorkload(Workload):
         if not callable(self.commands):
             check_commands(self.commands)
 
-    def draw(self, rng: Random, habits: Habits) -> Sequence[Request]:
+    def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
         if self.query is not None and rng.random() < habits.reads:
             return (self.query(rng),)
         burst = rng.randint(1, habits.burst_max)
-        return tuple(Propose(self._command(rng)) for _ in range(burst))
+        return tuple(Propose(self._draw_command(rng)) for _ in range(burst))
 
-    def last_look(self, habits: Habits) -> Sequence[Request]:
+    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
         del habits
         return ()
 
     def encode(self, request: Propose, number: int) -> bytes:
         return number.to_bytes(NUMBER_BYTES, "big") + request.command
 
-    def judge(self, history: Sequence[Seen]) -> None:
+    def judge(self, history: Sequence[HistoryEntry]) -> None:
         if self.model is None:
             return
-        by_key: dict[Hashable, list[Seen]] = {}
-        for seen in asked(history):
+        by_key: dict[Hashable, list[HistoryEntry]] = {}
+        for seen in sent_requests(history):
             by_key.setdefault(seen.request.key, []).append(seen)
         for part in by_key.values():
             _check_commands_and_queries(part, self.model)
 
-    def with_positions(self, history: Sequence[Seen], log: Iterable[bytes]) -> Sequence[Seen]:
+    def with_positions(
+        self, history: Sequence[HistoryEntry], log: Iterable[bytes]
+    ) -> Sequence[HistoryEntry]:
         """Return the history with each command's position in `log`, the committed commands."""
         positions: dict[bytes, int] = {}
         for position, data in enumerate(log):
@@ -263,7 +265,7 @@ class CommandWorkload(Workload):
             for seen in history
         ]
 
-    def _command(self, rng: Random) -> bytes:
+    def _draw_command(self, rng: Random) -> bytes:
         return self.commands(rng) if callable(self.commands) else rng.choice(self.commands)
 
 
@@ -273,7 +275,7 @@ def check_commands(commands: Iterable[object]) -> None:
             raise TypeError(f"a command is bytes, such as b'buy', and not {command!r}")
 
 
-def _as_operation(seen: Seen) -> Operation[Request, object]:
+def _as_operation(seen: HistoryEntry) -> Operation[Request, object]:
     return Operation(
         key=seen.request.key,
         command=seen.request,
@@ -284,17 +286,19 @@ def _as_operation(seen: Seen) -> Operation[Request, object]:
     )
 
 
-def asked(history: Sequence[Seen]) -> Sequence[Seen]:
+def sent_requests(history: Sequence[HistoryEntry]) -> Sequence[HistoryEntry]:
     """The history without the requests that reached no node: they cannot have had an effect."""
     return [seen for seen in history if seen.number is not None]
 
 
-def _check_commands_and_queries(history: Sequence[Seen], model: Model[Request, object]) -> None:
+def _check_commands_and_queries(
+    history: Sequence[HistoryEntry], model: Model[Request, object]
+) -> None:
     """Judge the history of one key: by the order of the log first, which takes linear time."""
     operations = [_as_operation(seen) for seen in history]
     answered = [seen for seen in history if seen.returned is not None]
     if any(isinstance(seen.request, Propose) and seen.position is None for seen in answered):
-        check_order(operations, model, RequestWording())  # the log is not known
+        check_linearizable(operations, model, RequestEncoder())  # the log is not known
         return
     positions = [(seen.position, n) for n, seen in enumerate(history) if seen.position is not None]
     commands = [operations[number] for _, number in sorted(positions)]
@@ -305,7 +309,7 @@ def _check_commands_and_queries(history: Sequence[Seen], model: Model[Request, o
         verdict = next(search.turns)
     if verdict is Verdict.LINEARIZABLE:
         return
-    if _finds_order(operations, model, RequestWording(), _OTHER_ORDER_STEPS):
+    if _finds_order(operations, model, RequestEncoder(), _OTHER_ORDER_STEPS):
         return
     what = (
         f"the {len(operations)} operations on key {operations[0].key!r} contradict the model in"
@@ -334,13 +338,13 @@ def _where_order_ends(
     shown = (*explained, *next_command, *next_read)
     witness = Witness(shown, explained, len(search.operations) - len(shown))
     title = "the last operations that the order of the log explains, and what comes next:"
-    return _as_evidence(title, witness, RequestWording())
+    return _as_evidence(title, witness, RequestEncoder())
 
 
-def check_order(
+def check_linearizable(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
-    wording: Wording[CommandT, ResultT],
+    wording: OperationEncoder[CommandT, ResultT],
 ) -> None:
     """Raise `PropertyViolated` unless an order is found that explains what clients saw."""
     if not _finds_order(operations, model, wording, DEFAULT_STEP_BUDGET):
@@ -354,7 +358,7 @@ def check_order(
 def _finds_order(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
-    wording: Wording[CommandT, ResultT],
+    wording: OperationEncoder[CommandT, ResultT],
     step_budget: int,
 ) -> bool:
     """Return whether an order is found within the budget; raise if there is certainly none."""
@@ -374,7 +378,7 @@ def _finds_order(
 
 
 def _as_evidence(
-    title: str, witness: Witness[CommandT, ResultT], wording: Wording[CommandT, ResultT]
+    title: str, witness: Witness[CommandT, ResultT], wording: OperationEncoder[CommandT, ResultT]
 ) -> Evidence:
     return Evidence(
         lines=(title, *timeline(witness, wording, rows_max=_ROWS_MAX)),
@@ -385,21 +389,25 @@ def _as_evidence(
     )
 
 
-class RequestWording:
+class RequestEncoder:
     """Requests to a machine of which nothing is known, and what it returned."""
 
     def encode(self, command: Request) -> tuple[str, Sequence[Json]]:
         if isinstance(command, Propose):
-            return _shown(command.command), ()
-        return "query" if command.question is None else _shown(command.question), ()
+            return _format_value(command.command), ()
+        return "query" if command.question is None else _format_value(command.question), ()
 
     def encode_result(self, result: object) -> Json:
-        return _shown(result)
+        return _format_value(result)
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, bytes):
         text = value.decode("ascii", "replace")
         value = text if text.isprintable() and text.isascii() else value.hex(" ")
     text = "nil" if value is None else str(value)
-    return text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…"
+    return text if len(text) <= _DISPLAY_CHARS_MAX else text[: _DISPLAY_CHARS_MAX - 1] + "…"
+
+
+# Names from earlier releases.
+Seen = HistoryEntry

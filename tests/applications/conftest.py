@@ -21,7 +21,7 @@ class Cluster:
     @property
     def leader(self):
         """The node that leads."""
-        assert wait_until(lambda: any(node.is_leading() for node in self.nodes), within_s=30)
+        assert wait_until(lambda: any(node.is_leading() for node in self.nodes), timeout_s=30)
         return next(node for node in self.nodes if node.is_leading())
 
     @contextmanager

@@ -2,9 +2,11 @@
 
 import pytest
 
-from benchmarks.ledger import Fate, Found, Ledger, merged, value_of, violations
+from benchmarks.ledger import Found, Ledger, RequestOutcome, merged, value_of, violations
 
-LEDGER = Ledger({"a": Fate.ACKNOWLEDGED, "r": Fate.REFUSED, "u": Fate.UNKNOWN})
+LEDGER = Ledger(
+    {"a": RequestOutcome.ACKNOWLEDGED, "r": RequestOutcome.REFUSED, "u": RequestOutcome.UNKNOWN}
+)
 
 
 def found(node, *names, keys=None):
@@ -48,6 +50,8 @@ def test_every_node_is_judged_not_only_the_first():
 
 
 def test_ledgers_of_several_writers_add_up():
-    together = merged([Ledger({"x": Fate.ACKNOWLEDGED}), Ledger({"y": Fate.ACKNOWLEDGED})])
+    together = merged(
+        [Ledger({"x": RequestOutcome.ACKNOWLEDGED}), Ledger({"y": RequestOutcome.ACKNOWLEDGED})]
+    )
 
-    assert 2 == together.count(Fate.ACKNOWLEDGED)
+    assert 2 == together.count(RequestOutcome.ACKNOWLEDGED)

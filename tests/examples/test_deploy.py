@@ -85,8 +85,8 @@ def test_a_node_serves_under_the_filter_of_the_unit(new_node, monkeypatch):
             [sys.executable, filtered, " ".join(calls), *command], stdout=log, stderr=log
         )
 
-    assert wait_until(node.is_ready, within_s=30), node.log.read_text()
-    assert 3 == node.ask("EVAL", "return #ARGV[1]", "0", "abc")
+    assert wait_until(node.is_ready, timeout_s=30), node.log.read_text()
+    assert 3 == node.execute("EVAL", "return #ARGV[1]", "0", "abc")
     assert 0 == node.stop()
 
 

@@ -6,7 +6,7 @@ from leto.raft.actions import Compact, ReadEntries, ReadSnapshotChunk, RestoreSn
 from leto.raft.entries import Command, Entry, HardState, SnapshotMark
 from leto.raft.events import EntriesRead, SnapshotChunkRead, SnapshotTaken, Written
 from leto.raft.types import EntryId
-from leto_adapters.driving.disk import Content, Disk, found
+from leto_adapters.driving.disk import Content, Disk, bootstrap
 
 ADDRESSES = {"a": "127.0.0.1:1", "b": "127.0.0.1:2"}
 ENTRY = Entry(EntryId(1, 1), Command(b"one"))
@@ -20,7 +20,7 @@ def told():
 
 @pytest.fixture
 def directory(tmp_path):
-    found(tmp_path, ADDRESSES)
+    bootstrap(tmp_path, ADDRESSES)
     return tmp_path / "a"
 
 

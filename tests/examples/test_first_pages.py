@@ -102,7 +102,7 @@ def terminals(tmp_path, installed):
 
 
 def comes(is_so):
-    return wait_until(is_so, within_s=60)
+    return wait_until(is_so, timeout_s=60)
 
 
 def role(terminals, port):

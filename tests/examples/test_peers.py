@@ -5,14 +5,14 @@ from leto.raft.events import MessageReceived
 from leto.raft.messages import TimeoutNow
 from leto.wire import ClusterId, Ping, encode
 from leto_adapters.driving import peers
-from leto_adapters.driving.disk import Disk, found
+from leto_adapters.driving.disk import Disk, bootstrap
 
 MESSAGE = TimeoutNow(term=3)
 
 
 @pytest.fixture
 def hellos(tmp_path):
-    found(tmp_path, {"a": "127.0.0.1:1", "b": "127.0.0.1:2"})
+    bootstrap(tmp_path, {"a": "127.0.0.1:1", "b": "127.0.0.1:2"})
     return peers.hello(Disk(tmp_path / "a")), peers.hello(Disk(tmp_path / "b"))
 
 

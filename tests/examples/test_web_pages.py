@@ -41,9 +41,9 @@ def start(folder):
         process.wait()
 
 
-def ask(port, path, method="GET", within_s=30):
+def ask(port, path, method="GET", timeout_s=30):
     """The answer, once the server listens."""
-    give_up_at = time.monotonic() + within_s
+    give_up_at = time.monotonic() + timeout_s
     while True:
         try:
             request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", method=method)

@@ -4,8 +4,8 @@ from zlib import crc32
 
 import pytest
 
-from leto.ropes import LONG_BYTES, Growing, Rope, join_short
-from leto.steps import finish
+from leto.ropes import LONG_BYTES, FixedSizeBuffer, Rope, join_short
+from leto.steps import run_steps
 
 LONG = bytes(range(250)) * 20_000  # 5 MB
 SHORT = b"short"
@@ -14,30 +14,30 @@ SHORT = b"short"
 @pytest.mark.parametrize("piece_bytes", [1, 3, 8, 100])
 def test_a_string_grows_out_of_pieces_of_any_length(piece_bytes):
     string = bytes(range(100))
-    growing = Growing(len(string))
+    growing = FixedSizeBuffer(len(string))
 
     for at in range(0, len(string), piece_bytes):
-        assert at == growing.held_bytes
-        assert b"" == growing.take_from(string[at : at + piece_bytes])
+        assert at == growing.received_bytes
+        assert b"" == growing.consume(string[at : at + piece_bytes])
 
-    assert b"behind" == growing.take_from(b"behind")
-    assert string == growing.whole()
+    assert b"behind" == growing.consume(b"behind")
+    assert string == growing.getvalue()
 
 
 def test_what_was_put_together_is_not_copied_again():
-    growing = Growing(len(LONG))
+    growing = FixedSizeBuffer(len(LONG))
     growing.add(LONG)
 
-    assert growing.whole() is growing.whole()
+    assert growing.getvalue() is growing.getvalue()
 
 
 def test_a_rope_is_joined_in_many_steps_to_the_same_string():
     rope = Rope([SHORT, LONG, SHORT])
 
-    steps = sum(1 for _ in rope.joined_in_steps())
+    steps = sum(1 for _ in rope.join_in_steps())
 
     assert steps >= len(LONG) // (1 << 20)
-    summed = finish(rope.joined_in_steps())
+    summed = run_steps(rope.join_in_steps())
     assert SHORT + LONG + SHORT == summed.data == rope.joined()
     assert crc32(summed.data) == summed.checksum
     assert len(rope) == len(rope.joined())

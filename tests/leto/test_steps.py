@@ -1,14 +1,22 @@
 """Work in steps ends as if it were done at once."""
 
-from leto.steps import ELEMENTS_AT_ONCE, EarlyResult, Long, finish, let_go, sort_in_steps, whole
+from leto.steps import (
+    ELEMENTS_AT_ONCE,
+    EarlyResult,
+    Incremental,
+    release,
+    run_steps,
+    run_to_end,
+    sort_in_steps,
+)
 
 
 def test_elements_come_into_their_order_and_equal_ones_keep_theirs():
     scores = [(number * 7919 % 50 / 10, number) for number in range(50 * ELEMENTS_AT_ONCE)]
     wholes = [float(int(score)) if number % 2 else int(score) for score, number in scores]
 
-    assert sorted(scores) == finish(sort_in_steps(scores))
-    assert [*map(repr, sorted(wholes))] == [*map(repr, finish(sort_in_steps(wholes)))]
+    assert sorted(scores) == run_steps(sort_in_steps(scores))
+    assert [*map(repr, sorted(wholes))] == [*map(repr, run_steps(sort_in_steps(wholes)))]
 
 
 def test_no_step_sorts_many_elements():
@@ -19,7 +27,7 @@ def test_no_step_sorts_many_elements():
 
 def test_what_is_listed_for_the_last_time_is_let_go_of():
     elements = [1, 2, 3]
-    listed = let_go(elements)
+    listed = release(elements)
 
     assert 1 == next(listed)
     assert 2 == len(elements)
@@ -36,4 +44,4 @@ def test_what_steps_call_may_end_them_with_a_result():
         look()
         yield
 
-    assert "found" == whole(Long(steps()))
+    assert "found" == run_to_end(Incremental(steps()))

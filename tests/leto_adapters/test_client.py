@@ -28,14 +28,14 @@ async def replace_leaders(nodes, times=2):
 
 
 def replace_leader(nodes):
-    assert wait_until(lambda: any(node.is_leading() for node in nodes), within_s=60)
+    assert wait_until(lambda: any(node.is_leading() for node in nodes), timeout_s=60)
     leader = next(node for node in nodes if node.is_leading())
     leader.kill()
     assert wait_until(
-        lambda: any(node.is_leading() for node in nodes if node is not leader), within_s=60
+        lambda: any(node.is_leading() for node in nodes if node is not leader), timeout_s=60
     )
     leader.start()
-    assert wait_until(leader.is_ready, within_s=60)
+    assert wait_until(leader.is_ready, timeout_s=60)
 
 
 async def test_nothing_is_lost_and_nothing_counts_twice_while_leaders_die(cluster_of_three):

@@ -12,9 +12,9 @@ from leto.raft.errors import ClockWentBack
 from leto.server import ReadMode, WriteMode
 from leto.server.world import Started, Stop, StopRequested
 from leto_adapters import command_line
-from leto_adapters.command_line import Stopper, main
+from leto_adapters.command_line import SignalHandler, main
 from leto_adapters.directory import DataDirectory
-from leto_adapters.option_values import bytes_in, settings_from
+from leto_adapters.option_values import parse_size, settings_from
 from leto_adapters.options import parse_flags, usage
 from leto_adapters.version import running_version
 
@@ -111,7 +111,7 @@ def test_limits_are_said_as_redis_says_them():
     ],
 )
 def test_sizes_are_spelled_as_in_redis_configuration(size, size_bytes):
-    assert size_bytes == bytes_in(size)
+    assert size_bytes == parse_size(size)
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ def test_used_directory_names_its_holder(tmp_path, free_ports, monkeypatch, caps
 # --- a node in this process, whose server is a stand-in ------------------------------------
 
 
-class StandIn:
+class Fake:
     """A server that does nothing but stop when asked, and send a signal when started."""
 
     deadline: int | None = None
@@ -248,7 +248,7 @@ def run_stand_in(tmp_path, free_ports, monkeypatch):
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_the_node(number, run_stand_in):
-    class Stopped(StandIn):
+    class Stopped(Fake):
         signal_at_start = number
 
     assert 0 == run_stand_in(Stopped)
@@ -257,11 +257,11 @@ def test_signal_stops_the_node(number, run_stand_in):
 def test_node_runs_on_asyncio_where_uvloop_is_not_installed(run_stand_in, monkeypatch):
     monkeypatch.setitem(sys.modules, "uvloop", None)
 
-    assert 0 == run_stand_in(StandIn)
+    assert 0 == run_stand_in(Fake)
 
 
 def test_banner_says_who_where_and_what_to_try(run_stand_in, tmp_path, free_ports, capsys):
-    run_stand_in(StandIn)
+    run_stand_in(Fake)
 
     client, peer = free_ports
     assert [
@@ -276,7 +276,7 @@ def test_banner_says_who_where_and_what_to_try(run_stand_in, tmp_path, free_port
 def test_a_misspelt_variable_is_named_without_its_value(run_stand_in, monkeypatch, capsys, flags):
     monkeypatch.setenv("LETO_REQUIRE_PASS", "sesame")
 
-    assert 0 == run_stand_in(StandIn, *flags)
+    assert 0 == run_stand_in(Fake, *flags)
 
     (line,) = capsys.readouterr().err.splitlines()
     assert "LETO_REQUIRE_PASS" in line
@@ -285,7 +285,7 @@ def test_a_misspelt_variable_is_named_without_its_value(run_stand_in, monkeypatc
 
 
 def test_with_json_every_line_is_some(run_stand_in, capsys):
-    class Broken(StandIn):
+    class Broken(Fake):
         def handle(self, fact, _now, _unix_ms):
             raise ClockWentBack("now went back")
 
@@ -299,7 +299,7 @@ def test_with_json_every_line_is_some(run_stand_in, capsys):
 
 
 def test_last_words_and_exit_code_are_the_servers(run_stand_in, capsys):
-    class Corrupt(StandIn):
+    class Corrupt(Fake):
         stop = Stop(4, "1.wal is corrupt at 4096")
 
     assert 4 == run_stand_in(Corrupt)
@@ -307,7 +307,7 @@ def test_last_words_and_exit_code_are_the_servers(run_stand_in, capsys):
 
 
 def test_bug_ends_the_process_with_its_traceback_and_one_line(run_stand_in, capsys):
-    class Broken(StandIn):
+    class Broken(Fake):
         def handle(self, fact, _now, _unix_ms):
             raise ClockWentBack("now went back")
 
@@ -328,7 +328,7 @@ def test_second_sigint_exits_at_once_and_second_sigterm_does_not(monkeypatch):
     exits = []
     monkeypatch.setattr(os, "_exit", exits.append)
     runtime = Waiting()
-    stopper = Stopper(runtime)
+    stopper = SignalHandler(runtime)
 
     for number in (signal.SIGTERM, signal.SIGTERM, signal.SIGINT):
         stopper.on_signal(number)

@@ -39,7 +39,7 @@ class RunningDemo:
         return self._screen.read_text()
 
     def shows(self, text):
-        return wait_until(lambda: text in self.screen, within_s=60)
+        return wait_until(lambda: text in self.screen, timeout_s=60)
 
     def end(self, number=signal.SIGINT):
         self.process.send_signal(number)
@@ -70,14 +70,14 @@ def test_nodes_serve_stop_and_find_their_data_again(start):
     assert demo.shows("The cluster is ready."), demo.screen
     assert all(f"redis-cli -p {node.port} " in demo.screen for node in demo.nodes)
     [leader] = [node for node in demo.nodes if node.is_leading()]
-    assert leader.ask("SET", "a", "b") == OK
+    assert leader.execute("SET", "a", "b") == OK
 
     assert 0 == demo.end()
 
     assert demo.screen.endswith("stopped; the data stays in demo-data\n")
     again = start(nodes=2)
     assert again.shows("The cluster is ready."), again.screen
-    assert [b"b"] * 2 == [node.ask("GET", "a") for node in again.nodes]
+    assert [b"b"] * 2 == [node.execute("GET", "a") for node in again.nodes]
     assert 0 == again.end(signal.SIGTERM)
 
 
@@ -92,7 +92,7 @@ def test_killed_leader_is_reported_with_the_line_that_starts_it_again(start):
     assert demo.shows(f"{killed[0]} has ended (exit code -9)")
     assert re.search(rf"/leto -id {killed[0]} -raftdir demo-data/{killed[0]} ", demo.screen)
     survivors = [node for node in demo.nodes if node.name != killed[0]]
-    assert wait_until(lambda: any(node.is_leading() for node in survivors), within_s=60)
+    assert wait_until(lambda: any(node.is_leading() for node in survivors), timeout_s=60)
     assert 0 == demo.end()
 
 
@@ -101,7 +101,7 @@ def test_a_used_port_is_replaced_and_the_data_is_found_there(start, ports):
     demo = start(nodes=2)
     assert demo.shows("The cluster is ready."), demo.screen
     [leader] = [node for node in demo.nodes if node.is_leading()]
-    assert OK == leader.ask("SET", "a", "b")
+    assert OK == leader.execute("SET", "a", "b")
     assert 0 == demo.end()
 
     with socket.create_server(("127.0.0.1", ports[1])):
@@ -110,7 +110,7 @@ def test_a_used_port_is_replaced_and_the_data_is_found_there(start, ports):
 
     [other] = re.findall(rf"port {ports[1]} is in use .*: using (\d+) instead", demo.screen)
     assert f"redis-cli -p {other} " in demo.screen
-    assert b"b" == demo.nodes[0].ask("GET", "a")
+    assert b"b" == demo.nodes[0].execute("GET", "a")
     assert 0 == demo.end()
 
 

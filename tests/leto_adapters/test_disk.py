@@ -8,9 +8,9 @@ from threading import Semaphore
 
 import pytest
 
-from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskRoomMeasured
+from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
-from leto_adapters.disk import MEASURE_BUSY_S, MEASURE_BYTES, Disk, Files, RoomGauge
+from leto_adapters.disk import MEASURE_BUSY_S, MEASURE_BYTES, Disk, Files, FreeSpaceMonitor
 
 
 @pytest.fixture
@@ -30,9 +30,9 @@ def outcomes(directory, *jobs):
     for number, steps in enumerate(jobs, start=1):
         disk.submit(DiskJob(number, tuple(steps)))
     disk.close()
-    told = list(iter(disk.take, None))
-    assert isinstance(told[0], DiskRoomMeasured)
-    return [answer for answer in told if not isinstance(answer, DiskRoomMeasured)]
+    told = list(iter(disk.pop_outcome, None))
+    assert isinstance(told[0], DiskSpaceMeasured)
+    return [answer for answer in told if not isinstance(answer, DiskSpaceMeasured)]
 
 
 def test_writes_land_at_their_offsets(tmp_path, directory):
@@ -210,10 +210,10 @@ def test_a_write_that_finds_no_room_waits_for_it(tmp_path, directory, monkeypatc
     disk.submit(DiskJob(2, (ReadAt("log", 0, 9),)))
     while small.tries < 3:
         time.sleep(0.01)
-    assert not any(isinstance(fact, DiskJobDone) for fact in iter(disk.take, None))
+    assert not any(isinstance(fact, DiskJobDone) for fact in iter(disk.pop_outcome, None))
     small.room = 100
     while DiskJobDone(2, (b"abcdef",)) not in told:
-        told += iter(disk.take, None)
+        told += iter(disk.pop_outcome, None)
     disk.close()
 
     assert DiskJobDone(1) in told
@@ -226,11 +226,11 @@ def test_while_there_is_no_room_that_is_what_is_told(directory, monkeypatch):
     while small.tries < 2:
         time.sleep(0.01)
 
-    told = list(iter(disk.take, None))
+    told = list(iter(disk.pop_outcome, None))
     disk.close()  # which ends the wait for room
 
-    assert DiskRoomMeasured(0) == told[-1]
-    assert not any(isinstance(fact, DiskJobDone) for fact in iter(disk.take, None))
+    assert DiskSpaceMeasured(0) == told[-1]
+    assert not any(isinstance(fact, DiskJobDone) for fact in iter(disk.pop_outcome, None))
 
 
 def test_owner_is_woken_once_for_what_it_has_not_taken(directory):
@@ -242,21 +242,21 @@ def test_owner_is_woken_once_for_what_it_has_not_taken(directory):
     disk.close()
 
     assert ["wake"] == wakes
-    assert isinstance(disk.take(), DiskRoomMeasured)
-    assert [DiskJobDone(1), DiskJobDone(2)] == list(iter(disk.take, None))
+    assert isinstance(disk.pop_outcome(), DiskSpaceMeasured)
+    assert [DiskJobDone(1), DiskJobDone(2)] == list(iter(disk.pop_outcome, None))
 
 
 def test_the_room_is_measured_again_after_some_time_and_after_some_bytes(directory, monkeypatch):
     seconds = [1_000.0]
     monkeypatch.setattr(time, "monotonic", lambda: seconds[0])
-    gauge = RoomGauge(directory)
-    assert gauge.reading(0) is not None
+    gauge = FreeSpaceMonitor(directory)
+    assert gauge.measure_if_due(0) is not None
 
-    assert gauge.reading(MEASURE_BYTES - 1) is None
+    assert gauge.measure_if_due(MEASURE_BYTES - 1) is None
     seconds[0] += MEASURE_BUSY_S
-    assert gauge.reading(MEASURE_BYTES - 1) is not None
-    assert gauge.reading(2 * MEASURE_BYTES - 2) is None
-    assert gauge.reading(2 * MEASURE_BYTES - 1) is not None
+    assert gauge.measure_if_due(MEASURE_BYTES - 1) is not None
+    assert gauge.measure_if_due(2 * MEASURE_BYTES - 2) is None
+    assert gauge.measure_if_due(2 * MEASURE_BYTES - 1) is not None
 
 
 def test_an_idle_disk_is_measured_too(directory, monkeypatch):
@@ -267,7 +267,7 @@ def test_an_idle_disk_is_measured_too(directory, monkeypatch):
 
     for _ in range(3):
         assert told.acquire(timeout=10)
-        assert isinstance(disk.take(), DiskRoomMeasured)
+        assert isinstance(disk.pop_outcome(), DiskSpaceMeasured)
     disk.close()
 
 
@@ -288,7 +288,7 @@ def test_too_many_open_files_are_no_failure_of_the_disk(directory, monkeypatch):
     told = []
     while DiskJobDone(1) not in told:
         assert woken.acquire(timeout=10)
-        told += iter(disk.take, None)
+        told += iter(disk.pop_outcome, None)
     disk.close()
 
     assert 3 == len(tried)

@@ -6,7 +6,7 @@ import weakref
 
 import pytest
 
-from leto_adapters.garbage import collected_between_turns
+from leto_adapters.garbage import collect_garbage_between_turns
 
 
 class Loop:
@@ -24,7 +24,7 @@ async def until(condition):
 
 
 async def test_garbage_that_is_old_is_freed():
-    with collected_between_turns(asyncio.get_running_loop()):
+    with collect_garbage_between_turns(asyncio.get_running_loop()):
         garbage = Loop()
         gc.collect(1)  # it survives, and is old from now on
         freed = weakref.ref(garbage)
@@ -34,7 +34,7 @@ async def test_garbage_that_is_old_is_freed():
 
 
 async def test_what_stays_is_not_looked_at_again():
-    with collected_between_turns(asyncio.get_running_loop()):
+    with collect_garbage_between_turns(asyncio.get_running_loop()):
         data = [[] for _ in range(1_000)]
 
         def how_many_are_in_sight():
@@ -51,7 +51,7 @@ async def test_python_never_looks_at_everything_amid_a_turn():
     def look(phase, info):
         looks.append(info["generation"])
 
-    with collected_between_turns(asyncio.get_running_loop()):
+    with collect_garbage_between_turns(asyncio.get_running_loop()):
         gc.callbacks.append(look)
         try:
             kept = [[[]] for _ in range(100_000)]
@@ -66,7 +66,7 @@ async def test_python_never_looks_at_everything_amid_a_turn():
 async def test_afterwards_python_looks_as_it_did_before():
     before = gc.get_threshold(), len(gc.callbacks)
 
-    with pytest.raises(RuntimeError), collected_between_turns(asyncio.get_running_loop()):
+    with pytest.raises(RuntimeError), collect_garbage_between_turns(asyncio.get_running_loop()):
         raise RuntimeError
 
     assert before == (gc.get_threshold(), len(gc.callbacks))

@@ -7,13 +7,13 @@ from queue import Queue
 
 import pytest
 
-from leto.server.world import Log, LogLevel
+from leto.server.world import LogLevel, LogLine
 from leto_adapters import logs
-from leto_adapters.logs import LOGGER, DroppingHandler, LogThread, in_words
+from leto_adapters.logs import LOGGER, DroppingHandler, LogThread, format_event
 
 
 def test_fields_follow_the_event_and_plain_words_stay_bare():
-    line = in_words("link up", (("peer", "id2"), ("address", "[::1]:15379"), ("term", 3)))
+    line = format_event("link up", (("peer", "id2"), ("address", "[::1]:15379"), ("term", 3)))
 
     assert "link up peer=id2 address=[::1]:15379 term=3" == line
 
@@ -23,13 +23,13 @@ def test_fields_follow_the_event_and_plain_words_stay_bare():
     [("", '""'), ("two words", '"two words"'), ('say "x"', '"say \\"x\\""'), ("a\nb", '"a\\nb"')],
 )
 def test_other_values_are_quoted_on_one_line(value, written):
-    assert f"refused reason={written}" == in_words("refused", (("reason", value),))
+    assert f"refused reason={written}" == format_event("refused", (("reason", value),))
 
 
 def test_line_has_time_level_event_and_fields(capsys):
     thread = LogThread()
 
-    logs.write(Log(LogLevel.WARNING, "slow sync", (("ms", 700),)))
+    logs.write(LogLine(LogLevel.WARNING, "slow sync", (("ms", 700),)))
 
     thread.close()
     line = capsys.readouterr().err
@@ -39,8 +39,8 @@ def test_line_has_time_level_event_and_fields(capsys):
 def test_a_program_reads_the_same_as_json(capsys):
     thread = LogThread("json", "warning")
 
-    logs.write(Log(LogLevel.INFO, "leading"))
-    logs.write(Log(LogLevel.WARNING, "slow sync", (("ms", 700), ("of", 'a "b"'))))
+    logs.write(LogLine(LogLevel.INFO, "leading"))
+    logs.write(LogLine(LogLevel.WARNING, "slow sync", (("ms", 700), ("of", 'a "b"'))))
 
     thread.close()
     said = json.loads(capsys.readouterr().err)
@@ -51,7 +51,7 @@ def test_a_program_reads_the_same_as_json(capsys):
 def test_debug_is_not_shown(capsys):
     thread = LogThread()
 
-    logs.write(Log(LogLevel.DEBUG, "heartbeat"))
+    logs.write(LogLine(LogLevel.DEBUG, "heartbeat"))
 
     thread.close()
     assert "" == capsys.readouterr().err

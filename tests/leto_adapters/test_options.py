@@ -87,7 +87,7 @@ def test_unknown_variables_get_a_hint_unless_kubernetes_sets_them():
 def test_shown_settings_are_a_file_that_means_the_same(saved):
     shown = read_options(["-id", 'a"b\\', "-reads", "lease"], {})
 
-    again = read_file(saved(shown.as_file().encode()))
+    again = read_file(saved(shown.format_as_toml().encode()))
 
     assert shown.values == {"config": ""} | again
 

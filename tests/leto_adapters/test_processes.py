@@ -28,8 +28,8 @@ def served(new_node):
 
 
 def test_founder_serves_alone_and_leads(served):
-    assert OK == served.ask("SET", "founder", "alone")
-    assert b"alone" == served.ask("GET", "founder")
+    assert OK == served.execute("SET", "founder", "alone")
+    assert b"alone" == served.execute("GET", "founder")
     assert served.is_leading()
 
 
@@ -38,11 +38,11 @@ def test_node_that_is_killed_again_and_again_keeps_what_it_acknowledged(node):
     for life in range(1, 4):
         start(node)
 
-        assert life == node.ask("INCR", "lives")
-        assert written == {key: node.ask("GET", key) for key in written}
+        assert life == node.execute("INCR", "lives")
+        assert written == {key: node.execute("GET", key) for key in written}
         for number in range(50):
             value = f"{number} in life {life}"
-            assert OK == node.ask("SET", f"key {number}", value)
+            assert OK == node.execute("SET", f"key {number}", value)
             written[f"key {number}"] = value.encode()
         node.kill()
 
@@ -51,14 +51,14 @@ def test_a_reload_of_the_unit_changes_nothing_where_there_is_nothing_to_read_aga
     served.signal(signal.SIGHUP)
 
     words = "settings stay as they are until a restart"
-    assert wait_until(lambda: words in served.log.read_text(), within_s=60)
+    assert wait_until(lambda: words in served.log.read_text(), timeout_s=60)
     assert served.is_ready()
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_it_with_exit_code_0(node, number):
     start(node)
-    node.ask("SET", "a", "b")
+    node.execute("SET", "a", "b")
 
     node.signal(number)
 
@@ -85,7 +85,7 @@ def test_second_process_on_the_same_directory_is_refused(served, new_node):
 def test_damaged_log_is_refused_with_its_place(node):
     start(node)
     for number in range(20):
-        node.ask("SET", f"key {number}", "value")
+        node.execute("SET", f"key {number}", "value")
     node.stop()
     [segment, *_] = sorted(Path(node.flags[3]).glob("*wal*"))
     data = bytearray(segment.read_bytes())
@@ -114,9 +114,9 @@ def test_joiner_says_that_it_tries_again_and_gets_in_once_its_target_runs(node, 
 
     joiner.start()
 
-    assert wait_until(lambda: joiner.log.read_text().count("Connection refused") > 1, within_s=60)
+    assert wait_until(lambda: joiner.log.read_text().count("Connection refused") > 1, timeout_s=60)
     start(node)
-    assert wait_until(joiner.is_ready, within_s=60), joiner.log.read_text()
+    assert wait_until(joiner.is_ready, timeout_s=60), joiner.log.read_text()
 
 
 def listen_and_hang_up(listener):
@@ -132,7 +132,7 @@ def test_connection_closed_in_place_of_an_answer_is_an_error(tmp_path):
         closer.start()
 
         with pytest.raises(ConnectionError, match="id1 closed the connection"):
-            node.ask("PING")
+            node.execute("PING")
 
         closer.join()
 

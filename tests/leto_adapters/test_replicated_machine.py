@@ -199,8 +199,8 @@ async def test_the_lock_of_a_node_that_is_gone_is_free_after_its_time(place):
         lost = a.lead("nightly", ttl_s=1)
         token = await lost.__aenter__()
         assert "n0" == a.leader("nightly")
-        lost._renewing.cancel()  # as if the process had been killed
-        lost._limit.reschedule(None)
+        lost._renewal_task.cancel()  # as if the process had been killed
+        lost._lease_timeout.reschedule(None)
 
         async with b.lead("nightly", ttl_s=1) as later:
             assert later > token
@@ -310,7 +310,7 @@ async def test_a_program_that_only_reads_hears_that_its_node_has_ended(alone):
         async with alone.open(0) as shop:
             waiting = asyncio.create_task(wait(shop))
             await asyncio.sleep(0)
-            shop.node._runtime._break(OSError("no such device"))
+            shop.node._runtime._fail(OSError("no such device"))
             await asyncio.sleep(60)  # as a web server does that has no requests
 
     with pytest.raises(NodeStopped, match="no such device"):

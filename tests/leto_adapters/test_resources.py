@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from leto_adapters.resources import limit_files, raise_file_limit
+from leto_adapters.resources import cgroup_limit_files, raise_file_limit
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ def test_the_limits_of_a_unit_and_of_what_is_around_it_are_found(line, file, tmp
     own = tmp_path / "cgroup"
     own.write_text(f"{line}\n")
 
-    assert tmp_path / file in [*limit_files(own, tmp_path)]
+    assert tmp_path / file in [*cgroup_limit_files(own, tmp_path)]
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ from leto.server.world import (
     DiskJob,
     DiskJobDone,
     DiskJobFailed,
-    DiskRoomMeasured,
+    DiskSpaceMeasured,
     InputEnded,
     KeepAlive,
     OutputBacklog,
@@ -46,7 +46,7 @@ from leto.server.world import (
 )
 from leto.wal import ReadAt, SyncFile, WriteAt
 from leto_adapters import clock, logs
-from leto_adapters.connection import LARGE_OUTPUT_BYTES, LARGE_PIECE_BYTES, Connection
+from leto_adapters.connection import LARGE_OUTPUT_BYTES, LARGE_READ_BYTES, Connection
 from leto_adapters.dialling import CannotConnect, connect
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import listen
@@ -73,7 +73,7 @@ class Script:
         self.measured = asyncio.Event()
 
     def handle(self, fact, now, unix_ms, /):
-        if isinstance(fact, DiskRoomMeasured):
+        if isinstance(fact, DiskSpaceMeasured):
             self.measured.set()  # told whenever it pleases: no script answers it
             return ()
         self.facts.append(fact)
@@ -569,7 +569,7 @@ async def test_who_sends_much_lets_others_have_their_turn(tmp_path):
     rounds, of_pieces = itertools.count(), []
 
     def answer(fact):
-        if isinstance(fact, BytesReceived) and len(fact.data) >= LARGE_PIECE_BYTES:
+        if isinstance(fact, BytesReceived) and len(fact.data) >= LARGE_READ_BYTES:
             of_pieces.append(this_round)
         return []
 

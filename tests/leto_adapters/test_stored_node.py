@@ -85,8 +85,8 @@ def test_what_clients_wrote_stays_text():
     wild = (b"SET", "Tür".encode(), b'\x1b[2J "\\\xff', b"x" * 201)
     entry = Entry(EntryId(3, 7), Command(HEADER.pack(1, 0) + encode_request(wild)))
 
-    (line,) = inspect.as_text(entry)
+    (line,) = inspect.format_entry(entry)
 
     escaped = r'"\x1b[2J \"\\\xff"'
     assert f"7 3 1970-01-01T00:00:00.000Z SET Tür {escaped} {'x' * 200}... (201 bytes)" == line
-    assert r"\xff" in json.dumps(inspect.as_json(entry))
+    assert r"\xff" in json.dumps(inspect.entry_to_json(entry))

@@ -19,9 +19,9 @@ from leto_adapters import command_line, logs
 from leto_adapters.certificates import Tls
 from leto_adapters.commands import certs, status
 from leto_adapters.dialling import CannotConnect, connect
-from leto_adapters.option_values import secrets_in
-from leto_adapters.renewal import Renewal
-from leto_adapters.tls import AcceptedStream, DialledStream, Handshakes
+from leto_adapters.option_values import read_cluster_secrets
+from leto_adapters.renewal import Reloader
+from leto_adapters.tls import AcceptedStream, DialledStream, HandshakeQueue
 from tests.support.certificates import certificates, files_in, flags_for
 
 __all__ = ["certificates"]
@@ -71,7 +71,7 @@ class End(asyncio.Protocol):
 @asynccontextmanager
 async def listening(port, tls):
     """The number of a port that speaks TLS, or does not."""
-    handshakes = Handshakes()
+    handshakes = HandshakeQueue()
 
     def accept():
         return End() if tls is None else AcceptedStream(End(), tls, port, handshakes)
@@ -118,7 +118,7 @@ async def test_a_node_that_needs_tls_talks_to_no_other(certificates):
     ],
 )
 async def test_only_nodes_come_in_where_nodes_talk(shown, reason, certificates, tmp_path, logged):
-    certs.make(tmp_path, [])
+    certs.create_certificates(tmp_path, [])
     context = ssl.create_default_context(cafile=certificates / "ca.crt")
     if shown != "nothing":
         files = files_in(certificates, "client") if shown == "client" else files_in(tmp_path)
@@ -178,11 +178,11 @@ class Wire(asyncio.Transport):
 @pytest.mark.parametrize("piece_bytes", [3, 1_000, 1_000_000])
 async def test_records_come_in_any_pieces(version, piece_bytes, certificates):
     tls = Tls(files_in(certificates))
-    tls.dialling.maximum_version = version
+    tls.dial_context.maximum_version = version
     end = End(MUCH[:20_000])
-    accepted = AcceptedStream(End(), tls, Port.PEER, Handshakes())
+    accepted = AcceptedStream(End(), tls, Port.PEER, HandshakeQueue())
 
-    Wire.between(accepted, DialledStream(end, tls.dialling), piece_bytes)
+    Wire.between(accepted, DialledStream(end, tls.dial_context), piece_bytes)
     await end.ended
 
     assert end.says.upper() == end.heard
@@ -197,11 +197,11 @@ class SmallRecords(ssl.SSLObject):
 
 async def test_a_client_that_takes_small_records_misses_nothing(certificates):
     tls = Tls(files_in(certificates))
-    tls.accepting(Port.CLIENT).sslobject_class = SmallRecords
+    tls.accept_context(Port.CLIENT).sslobject_class = SmallRecords
     end = End(MUCH[:10_000])
-    accepted = AcceptedStream(End(), tls, Port.CLIENT, Handshakes())
+    accepted = AcceptedStream(End(), tls, Port.CLIENT, HandshakeQueue())
 
-    Wire.between(accepted, DialledStream(end, tls.dialling), 1_000_000)
+    Wire.between(accepted, DialledStream(end, tls.dial_context), 1_000_000)
     await end.ended
 
     assert end.says.upper() == end.heard
@@ -210,8 +210,8 @@ async def test_a_client_that_takes_small_records_misses_nothing(certificates):
 async def test_plain_bytes_within_a_connection_end_it(certificates):
     tls = Tls(files_in(certificates))
     end = End()
-    accepted = AcceptedStream(end, tls, Port.CLIENT, Handshakes())
-    dialled = DialledStream(End(), tls.dialling)
+    accepted = AcceptedStream(end, tls, Port.CLIENT, HandshakeQueue())
+    dialled = DialledStream(End(), tls.dial_context)
     Wire.between(accepted, dialled, 1_000_000)
     await dialled.handshake()
     dialled.write(b"abc")
@@ -225,7 +225,7 @@ async def test_plain_bytes_within_a_connection_end_it(certificates):
 
 
 async def test_handshakes_leave_time_for_others():
-    handshakes = Handshakes()
+    handshakes = HandshakeQueue()
     done = []
     for number in range(3):
         handshakes.add(lambda number=number: done.append(number))
@@ -248,14 +248,17 @@ async def test_handshakes_leave_time_for_others():
         (lambda d: shutil.copy(d / "ca.key", d / "node.key"), "is not the key of -tls-cert"),
         (lambda d: shutil.copy(d / "ca.key", d / "ca.crt"), "ca.crt holds no certificate in PEM"),
         (lambda d: shutil.copy(d / "node.crt", d / "ca.crt"), "it must be signed by -tls-ca"),
-        (lambda d: certs.make(d, []), "node.crt: certificate has expired, so other nodes would"),
+        (
+            lambda d: certs.create_certificates(d, []),
+            "node.crt: certificate has expired, so other nodes would",
+        ),
     ],
 )
 def test_files_of_no_use_are_one_line_and_a_code_that_units_repeat(
     spoil, complaint, tmp_path, monkeypatch, capsys
 ):
-    certs.make(tmp_path, [])
-    monkeypatch.setattr(certs, "_LASTS", timedelta(minutes=-1))
+    certs.create_certificates(tmp_path, [])
+    monkeypatch.setattr(certs, "_CERTIFICATE_VALIDITY", timedelta(minutes=-1))
     spoil(tmp_path)
     monkeypatch.setattr(sys, "argv", ["leto", "-id", "x", *flags_for(tmp_path)])
 
@@ -266,16 +269,16 @@ def test_files_of_no_use_are_one_line_and_a_code_that_units_repeat(
 
 
 def test_new_certificates_are_found_by_themselves(tmp_path, monkeypatch, logged):
-    certs.make(tmp_path, [])
+    certs.create_certificates(tmp_path, [])
     told = []
-    renewal = Renewal(Tls(files_in(tmp_path)), lambda: (), told.append)
-    monkeypatch.setattr(certs, "_LASTS", timedelta(days=7, minutes=1))
+    renewal = Reloader(Tls(files_in(tmp_path)), lambda: (), told.append)
+    monkeypatch.setattr(certs, "_CERTIFICATE_VALIDITY", timedelta(days=7, minutes=1))
 
-    renewal.look()
-    certs.make(tmp_path, [])
-    renewal.look()
+    renewal.reload_if_changed()
+    certs.create_certificates(tmp_path, [])
+    renewal.reload_if_changed()
     (tmp_path / "node.key").write_text("")
-    renewal.look()
+    renewal.reload_if_changed()
 
     assert {"days_left": 7} == logged[0]
     assert "node.key holds no private key" in logged[1]["reason"]
@@ -287,19 +290,19 @@ def test_new_secrets_are_found_by_themselves_and_a_missing_file_changes_nothing(
     file = tmp_path / "secret"
     file.write_text("old\n")
     told = []
-    renewal = Renewal(None, lambda: secrets_in({"secret": f"file:{file}"}), told.append)
+    renewal = Reloader(None, lambda: read_cluster_secrets({"secret": f"file:{file}"}), told.append)
 
     file.write_text("new\nold\n")
-    renewal.look()
+    renewal.reload_if_changed()
     file.unlink()
-    renewal.look()
+    renewal.reload_if_changed()
 
     assert [("old",), ("new", "old")] == [read.secrets for read in told]
     assert ["count", "reason"] == [name for fields in logged for name in fields]
 
 
 def test_certificates_last_as_long_as_every_client_takes_them(tmp_path):
-    certs.make(tmp_path, [])
+    certs.create_certificates(tmp_path, [])
 
     made = x509.load_pem_x509_certificate((tmp_path / "node.crt").read_bytes())
 
@@ -319,8 +322,8 @@ def test_files_are_for_their_owner_and_another_ca_is_left_alone(tmp_path, capsys
 
 
 def test_an_expired_certificate_is_one_sentence_for_all_nodes(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(certs, "_LASTS", timedelta(minutes=-1))
-    certs.make(tmp_path, [])
+    monkeypatch.setattr(certs, "_CERTIFICATE_VALIDITY", timedelta(minutes=-1))
+    certs.create_certificates(tmp_path, [])
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "node.crt", tmp_path / "node.key")
 

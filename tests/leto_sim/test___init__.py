@@ -13,7 +13,7 @@ def test_a_public_name_is_found(name):
     public = getattr(leto_sim, name)
 
     assert name == getattr(public, "__name__", name)
-    assert sorted(leto_sim._HOMES) == leto_sim.__all__
+    assert sorted(leto_sim._MODULE_BY_NAME) == leto_sim.__all__
 
 
 def test_the_table_itself_loads_nothing_and_has_no_other_name():

@@ -13,24 +13,24 @@ import pytest
 
 from leto_sim.campaign import (
     Campaign,
+    CampaignTotals,
     ExecutorFailed,
+    InvalidStateFile,
     SeedOutcome,
-    Tally,
-    WrongStateFile,
     load_state,
     run_campaign,
-    run_one,
+    run_campaign_seed,
     save_state,
 )
 from leto_sim.levels import level_named, run_seed
-from leto_sim.workers import Workers, ended_as_interrupted
+from leto_sim.workers import WorkerPool, sigterm_as_interrupt
 
 SMALL = Campaign(level="node", first_seed=11, last_seed=16, nodes=2, events_max=200)
 LONG_SECONDS = 600
 
 
 def test_every_seed_that_is_not_done_yet_is_run_once_and_added():
-    tally, told = Tally(done={12, 14}, events=1_000), []
+    tally, told = CampaignTotals(done={12, 14}, events=1_000), []
 
     with ThreadPoolExecutor(2) as executor:
         run_campaign(
@@ -41,7 +41,7 @@ def test_every_seed_that_is_not_done_yet_is_run_once_and_added():
     assert [11, 13, 15, 16] == sorted(told)
     assert set(range(11, 17)) == tally.done
     assert 1_000 + sum(result.events for result in alone) == tally.events
-    assert "log truncated" in tally.never("node")
+    assert "log truncated" in tally.missed_coverage("node")
 
 
 class Unfinished(Executor):
@@ -53,7 +53,7 @@ class Unfinished(Executor):
     def submit(self, *arguments, **options):
         future = Future[SeedOutcome]()
         if not self.waiting:
-            future.set_result(run_one(SMALL, 11))
+            future.set_result(run_campaign_seed(SMALL, 11))
         self.waiting.append(future)
         return future
 
@@ -63,11 +63,11 @@ def interrupt(_):
 
 
 def test_a_campaign_that_ends_leaves_nothing_behind_that_would_still_begin():
-    over, interrupted, tally = Unfinished(), Unfinished(), Tally()
+    over, interrupted, tally = Unfinished(), Unfinished(), CampaignTotals()
 
     run_campaign(SMALL, over, tally, jobs=1, is_over=lambda: bool(tally.done))
     with pytest.raises(KeyboardInterrupt):
-        run_campaign(SMALL, interrupted, Tally(), jobs=1, on_outcome=interrupt)
+        run_campaign(SMALL, interrupted, CampaignTotals(), jobs=1, on_outcome=interrupt)
 
     assert {11} == tally.done
     for executor in (over, interrupted):
@@ -95,7 +95,7 @@ class Losing(ThreadPoolExecutor):
 
 
 def test_a_seed_whose_worker_dies_is_run_again_but_not_for_ever():
-    tally = Tally()
+    tally = CampaignTotals()
 
     with Losing({12: 2, 14: 99}) as executor:
         run_campaign(SMALL, executor, tally, jobs=1)
@@ -111,19 +111,19 @@ def test_an_executor_that_can_run_no_seed_ends_the_campaign():
         Losing(dict.fromkeys(range(11, 17), 99)) as executor,
         pytest.raises(ExecutorFailed, match="OSError: the worker has gone"),
     ):
-        run_campaign(SMALL, executor, Tally(), jobs=1)
+        run_campaign(SMALL, executor, CampaignTotals(), jobs=1)
 
 
 @pytest.mark.parametrize("content", ["", "3", '{"format": 1}'])
 def test_what_is_no_state_or_another_campaigns_is_refused(content, tmp_path):
     file = tmp_path / "state.json"
-    assert Tally() == load_state(file, SMALL)
+    assert CampaignTotals() == load_state(file, SMALL)
     file.write_text(content)
 
-    with pytest.raises(WrongStateFile, match="is not the state of a campaign"):
+    with pytest.raises(InvalidStateFile, match="is not the state of a campaign"):
         load_state(file, SMALL)
-    save_state(file, attrs.evolve(SMALL, level="server"), Tally())
-    with pytest.raises(WrongStateFile, match="is the state of another campaign"):
+    save_state(file, attrs.evolve(SMALL, level="server"), CampaignTotals())
+    with pytest.raises(InvalidStateFile, match="is the state of another campaign"):
         load_state(file, SMALL)
 
 
@@ -137,14 +137,14 @@ def interrupt_yourself():
 
 @pytest.mark.timeout(120)
 def test_workers_hear_of_no_interrupt_and_the_end_waits_for_nothing(capfd):
-    workers, started = Workers(1), time.monotonic()
+    workers, started = WorkerPool(1), time.monotonic()
 
     number = workers.submit(interrupt_yourself).result()
     blocked = workers.submit(signal.pthread_sigmask, signal.SIG_BLOCK, ()).result()
     waiting = [workers.submit(time.sleep, LONG_SECONDS) for _ in range(9)]
     for future in waiting[5:]:
         future.cancel()
-    workers.end()
+    workers.terminate()
 
     assert os.getpid() != number
     assert signal.SIGINT in blocked  # while the process began, too
@@ -161,18 +161,18 @@ def test_the_end_waits_until_a_worker_knows_what_to_do(monkeypatch):
         told.append(function)
 
     monkeypatch.setattr(ProcessPoolExecutor, "submit", submit)
-    with ended_as_interrupted(), pytest.raises(KeyboardInterrupt):
-        Workers(1).submit(int)
+    with sigterm_as_interrupt(), pytest.raises(KeyboardInterrupt):
+        WorkerPool(1).submit(int)
 
     assert [int] == told
 
 
 PARENT = """
 import os, time
-from leto_sim.workers import Workers
+from leto_sim.workers import WorkerPool
 
 if __name__ == "__main__":
-    workers = Workers(1)
+    workers = WorkerPool(1)
     print(workers.submit(os.getpid).result(), flush=True)
     workers.submit(time.sleep, 600)
     time.sleep(600)

@@ -83,7 +83,7 @@ def test_a_partition_leaves_the_majority_in_office(level):
     cluster.partition([old.name, others[0]], others[1:])
 
     assert elect_another(cluster, old).name in others[1:]
-    cluster.mend_links()
+    cluster.heal_links()
     cluster.settle()
     assert 1 == len({node.current_term for node in cluster.nodes})
 

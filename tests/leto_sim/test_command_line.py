@@ -24,14 +24,14 @@ def test_it_ends_quietly_when_its_output_is_read_no_further():
     )
     os.close(writer)
 
-    assert (command_line.NOBODY_READS, b"") == (finished.returncode, finished.stderr)
+    assert (command_line.EXIT_BROKEN_PIPE, b"") == (finished.returncode, finished.stderr)
 
 
 @pytest.mark.parametrize(
     "error,exit_code,told",
     [
         (CommandLineError("no such file: x"), 2, "leto-sim run: no such file: x\n"),
-        (KeyboardInterrupt(), command_line.INTERRUPTED, ""),
+        (KeyboardInterrupt(), command_line.EXIT_INTERRUPTED, ""),
     ],
 )
 def test_a_command_that_cannot_go_on_ends_without_a_traceback(

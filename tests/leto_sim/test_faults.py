@@ -9,7 +9,7 @@ import leto_sim.node_level.faults as of_cores
 import leto_sim.server_level.faults as of_servers
 from leto_sim import faults as f
 from leto_sim.levels import level_named, run_scenario
-from leto_sim.nemesis.plan import Stage, draw_fault
+from leto_sim.nemesis.plan import PlanBounds, draw_fault
 from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
@@ -22,7 +22,7 @@ from leto_sim.world.time import SECOND
 def test_every_fault_can_be_written_in_a_scenario_file_and_strikes(level, faults, planned):
     quiet = level_named(level).scenario_type(seed=1, nodes=5, duration_us=2 * SECOND)
     stage, rng = (
-        Stage(nodes=5, patience_us=SECOND // 5, duration_us=5 * SECOND),
+        PlanBounds(nodes=5, election_timeout_us=SECOND // 5, duration_us=5 * SECOND),
         stream(1, "faults"),
     )
     kinds = [kind for kind in get_args(faults) if kind is not f.LoseQuorum]

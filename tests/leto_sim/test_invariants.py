@@ -5,7 +5,7 @@ from itertools import pairwise
 import attrs
 import pytest
 
-from leto_sim import Invariant, Strike, simulate
+from leto_sim import Invariant, ScheduledFault, simulate
 from leto_sim.invariants import check_invariant
 from leto_sim.result import PropertyViolated, SimulationFailed
 from leto_sim.world.time import MS
@@ -82,13 +82,13 @@ class PullThePlug:
 
     def mend(self, cluster):
         self.log.append(("mend", cluster.now_us))
-        cluster.mend_links()
+        cluster.heal_links()
 
 
 def struck(seed=1, **strike):
     fault = PullThePlug()
     scenario = attrs.evolve(LONGER, seed=seed)
-    result = simulate(scenario=scenario, faults=[Strike(fault=fault, **strike)])
+    result = simulate(scenario=scenario, faults=[ScheduledFault(fault=fault, **strike)])
     assert None is result.violation
     return fault.log, result
 

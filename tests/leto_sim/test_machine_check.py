@@ -15,16 +15,16 @@ from hypothesis import strategies as st
 
 from leto_sim import Invariant
 from leto_sim.machine_check.check import MachineBroken, check_machine
-from leto_sim.machine_check.elsewhere import Address, Elsewhere, address_of
+from leto_sim.machine_check.elsewhere import FactoryLocation, HashSeedProcesses, locate_factory
 from leto_sim.machine_check.trial import (
     DETERMINISTIC,
     PURE,
-    RESTORED,
+    RESTORE_ROUND_TRIPS,
     WELL_BEHAVED,
-    Broken,
     Finding,
+    RuleBroken,
     Trial,
-    watched,
+    call_detecting_impurity,
 )
 from tests.support import machines
 from tests.support.machines import (
@@ -137,13 +137,13 @@ def test_the_clusters_are_of_that_level_and_have_invariants(level):
         (ReturnsAnArray, WELL_BEHAVED, "snapshot() returns a bytearray, not bytes", 0),
         (ReturnsNothing, WELL_BEHAVED, "apply() returns a NoneType, not bytes", 1),
         (RaisesOnThree, WELL_BEHAVED, "apply() raises KeyError: b'3'", 2),
-        (ForgetsAFlag, RESTORED, "command 3 returns another result", 3),
-        (RestoresBadly, RESTORED, "restore() leads to another content", 0),
-        (AddsTheSnapshot, RESTORED, "restore() leads to another content", 0),
+        (ForgetsAFlag, RESTORE_ROUND_TRIPS, "command 3 returns another result", 3),
+        (RestoresBadly, RESTORE_ROUND_TRIPS, "restore() leads to another content", 0),
+        (AddsTheSnapshot, RESTORE_ROUND_TRIPS, "restore() leads to another content", 0),
     ],
 )
 def test_a_broken_promise_is_found(machine, rule, what, commands):
-    with pytest.raises(Broken) as broken:
+    with pytest.raises(RuleBroken) as broken:
         Trial(machine, COMMANDS).run()
 
     found = broken.value.finding
@@ -153,7 +153,7 @@ def test_a_broken_promise_is_found(machine, rule, what, commands):
 
 def test_a_finding_shows_rule_commands_and_both_sides():
     finding = Finding(
-        rule=RESTORED,
+        rule=RESTORE_ROUND_TRIPS,
         what="command 30 returns another result",
         commands=tuple(b"%d" % number for number in range(1, 31)),
         restored_after=29,
@@ -193,7 +193,7 @@ def test_a_finding_shows_rule_commands_and_both_sides():
     ],
 )
 def test_a_forbidden_call_is_noticed(call, name):
-    _, found = watched(lambda: call())  # noqa: PLW0108 - the hook sees calls from Python
+    _, found = call_detecting_impurity(lambda: call())  # noqa: PLW0108 - the hook sees calls from Python
 
     assert name == (None if found is None else found.partition(" (")[0])
     assert gc.isenabled()
@@ -206,7 +206,7 @@ def test_a_profiler_is_not_disturbed():
 
     sys.setprofile(profiler)
     try:
-        _, found = watched(lambda: time.time())  # noqa: PLW0108 - the hook sees calls from Python
+        _, found = call_detecting_impurity(lambda: time.time())  # noqa: PLW0108 - the hook sees calls from Python
         kept = sys.getprofile()
     finally:
         sys.setprofile(None)
@@ -229,22 +229,22 @@ FILE = str(Path(machines.__file__).resolve())
 )
 def test_a_machine_must_do_the_same_elsewhere(machine, what):
     found = None
-    with Elsewhere(address_of(machine)) as elsewhere:
+    with HashSeedProcesses(locate_factory(machine)) as elsewhere:
         try:
-            elsewhere.ask(tuple(SMALL))
-            elsewhere.compare(SMALL, Trial(machine, SMALL).run(), elsewhere.answers())
-        except Broken as broken:
+            elsewhere.send(tuple(SMALL))
+            elsewhere.compare(SMALL, Trial(machine, SMALL).run(), elsewhere.receive())
+        except RuleBroken as broken:
             found = str(broken)
 
     assert what == found or what in found
 
 
 def test_a_machine_is_found_by_its_name_or_not_at_all(monkeypatch, capfd):
-    assert Address("tests.support.machines", FILE, "Adder") == address_of(Adder)
-    assert "Adder" == Address("no.such.module", FILE, "Adder").load().__name__
-    assert None is address_of(lambda: Adder())  # noqa: PLW0108 - it has no name
-    with Elsewhere(Address("tests.support.machines", FILE, "Nemo")) as elsewhere:
+    assert FactoryLocation("tests.support.machines", FILE, "Adder") == locate_factory(Adder)
+    assert "Adder" == FactoryLocation("no.such.module", FILE, "Adder").load().__name__
+    assert None is locate_factory(lambda: Adder())  # noqa: PLW0108 - it has no name
+    with HashSeedProcesses(FactoryLocation("tests.support.machines", FILE, "Nemo")) as elsewhere:
         assert not elsewhere.is_ready
     assert "Nemo" in capfd.readouterr().err
     monkeypatch.setitem(os.environ, "LETO_SIM_ELSEWHERE", "1")
-    assert None is address_of(Adder)  # else each process would start others
+    assert None is locate_factory(Adder)  # else each process would start others

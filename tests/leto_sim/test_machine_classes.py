@@ -8,7 +8,7 @@ import pytest
 
 from leto.replicated import Machine, command
 from leto_sim import MachineBroken, check_machine
-from leto_sim.machine_check.elsewhere import Address
+from leto_sim.machine_check.elsewhere import FactoryLocation
 from leto_sim.machine_check.trial import DETERMINISTIC
 from tests.support.machines import Adder
 
@@ -118,8 +118,8 @@ def test_the_other_processes_set_django_up_if_the_test_has(tmp_path):
 
 @pytest.mark.thorough
 def test_a_class_that_other_processes_cannot_load_is_reported(monkeypatch):
-    nowhere = Address(__name__, __file__, "Nowhere")
-    monkeypatch.setattr("leto_sim.machine_check.check.address_of", lambda _: nowhere)
+    nowhere = FactoryLocation(__name__, __file__, "Nowhere")
+    monkeypatch.setattr("leto_sim.machine_check.check.locate_factory", lambda _: nowhere)
 
     with pytest.warns(UserWarning, match="other processes cannot load Till2"):
         report = check_machine(Till2, seeds=(), examples=1)

@@ -7,7 +7,7 @@ import pytest
 
 from leto_sim import CommandWorkload, Invariant, simulate
 from leto_sim.command_line import main
-from leto_sim.pytest_report import Report
+from leto_sim.pytest_report import FailureReport
 from leto_sim.result import SimulationFailed
 from leto_sim.scenario_files import read_scenario
 from tests.support.machines import Adder
@@ -181,7 +181,7 @@ def test_a_process_that_dies_meanwhile_leaves_the_scenario(tmp_path):
         told.append(text)
         raise SystemExit
 
-    report = Report(path=tmp_path / "runs" / "it", tell=die)
+    report = FailureReport(path=tmp_path / "runs" / "it", print_now=die)
     with pytest.raises(SystemExit):
         report.describe(SimulationFailed(result), None)
 
@@ -266,7 +266,7 @@ def test_a_cluster_that_is_driven_by_hand_is_recorded_if_asked(project, pytester
 
 def test_files_that_cannot_be_written_spoil_nothing(tmp_path):
     (tmp_path / "leto-runs").write_text("in the way")
-    report = Report(path=tmp_path / "leto-runs" / "test_it", shrink_s=0)
+    report = FailureReport(path=tmp_path / "leto-runs" / "test_it", shrink_s=0)
 
     text = report.describe(SimulationFailed(simulate(scenario=QUIET, invariants=NEVER)), None)
 

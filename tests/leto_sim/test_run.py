@@ -9,7 +9,7 @@ from leto_sim.lincheck import Finding, Verdict, Witness
 from leto_sim.result import PropertyViolated
 from leto_sim.run import PROGRESS, Run
 from leto_sim.screen import render
-from leto_sim.view.document import document
+from leto_sim.view.document import build_document
 from leto_sim.workloads import LINEARIZABILITY
 
 EVENTS = 1_000
@@ -25,7 +25,7 @@ def scenario_of(level, seed=7, **changes):
 
 
 def begin(level, *, traced=False):
-    return level_named(level).begin(scenario_of(level), traced=traced)
+    return level_named(level).create_run(scenario_of(level), traced=traced)
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -39,16 +39,16 @@ def test_a_traced_and_recorded_run_is_the_same_run(level):
     assert None is result.violation
     assert result.commits > 0
     assert recording.moments[-1] == result.last_events[-1]
-    assert ["id1", "id2", "id3"] == [change.standing.name for change in recording.changes[:3]]
+    assert ["id1", "id2", "id3"] == [change.summary.name for change in recording.changes[:3]]
 
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monkeypatch):
     def complain(run):
-        node_id = next(iter(run.operator.machines_now())).node_id
+        node_id = next(iter(run.operator.machine_states())).node_id
         raise PropertyViolated("the sun shines", f"not on [{node_id}]")
 
-    monkeypatch.setattr(Run, "_choose_core", lambda run, _: complain(run))
+    monkeypatch.setattr(Run, "_choose_quorum", lambda run, _: complain(run))
 
     result = run_scenario(level_named(level), scenario_of(level))
 
@@ -80,7 +80,7 @@ def test_a_violation_leads_to_the_write_that_it_is_about_however_long_ago(
     result = run.run()
 
     written = result.violation.evidence.events[0]
-    listed = document(recording, result, run)
+    listed = build_document(recording, result, run)
     assert write in written.text
     assert written.event < result.last_events[0].event
     assert f"{written.event:>6}" in render(result)

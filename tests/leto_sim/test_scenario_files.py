@@ -5,19 +5,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto_sim import CommandWorkload, Invariant, Query, Strike
+from leto_sim import CommandWorkload, Invariant, Query, ScheduledFault
 from leto_sim.faults import Direction, Isolate
 from leto_sim.levels import LEVELS, level_named
 from leto_sim.lincheck import Register
 from leto_sim.node_level.faults import Ambush, PlannedFault
 from leto_sim.node_level.scenario import Scenario
-from leto_sim.parts import Parts
+from leto_sim.parts import SystemUnderTest
 from leto_sim.scenario_files import (
-    PartsMissing,
+    InvalidScenarioFile,
     SavedScenario,
-    WrongScenarioFile,
+    SystemNotFound,
+    make_saved_scenario,
     read_scenario,
-    saved_scenario,
     write_scenario,
 )
 from leto_sim.workloads import RegisterWorkload
@@ -65,7 +65,7 @@ def test_only_what_is_unusual_is_written_a_fault_a_line():
 
 
 WORKLOAD = CommandWorkload(commands=[b"1", b"\xff2\n"])
-PARTS = Parts(machine=Adder, workload=WORKLOAD)
+PARTS = SystemUnderTest(machine=Adder, workload=WORKLOAD)
 
 
 def draw(rng):
@@ -90,12 +90,14 @@ NAMED = attrs.evolve(
 @pytest.mark.parametrize("level", ["node", "server"])
 def test_the_machine_and_its_commands_are_found_again(level):
     scenario = level_named(level).draw(1, nodes=3, events_max=100)
-    usual = level_named(level).usual_parts(scenario)
+    usual = level_named(level).default_system(scenario)
     for parts in (PARTS, NAMED, attrs.evolve(PARTS, compares_every_content=True)):
-        saved = read_scenario(write_scenario(saved_scenario(scenario, parts, violates="safety")))
+        saved = read_scenario(
+            write_scenario(make_saved_scenario(scenario, parts, violates="safety"))
+        )
 
-        assert ("safety", parts) == (saved.violates, saved.find_level().parts)
-    assert None is saved_scenario(scenario, usual).made_with
+        assert ("safety", parts) == (saved.violates, saved.find_level().system)
+    assert None is make_saved_scenario(scenario, usual).made_with
 
 
 @pytest.mark.parametrize(
@@ -105,14 +107,16 @@ def test_the_machine_and_its_commands_are_found_again(level):
         ({"workload": CommandWorkload(commands=lambda rng: b"1")}, "clients"),
         ({"workload": CommandWorkload(commands=[b"1"], query=lambda rng: None)}, "clients"),
         ({"workload": RegisterWorkload()}, "clients"),
-        ({"faults": (Strike(fault=None, for_us=1),)}, "faults"),
+        ({"faults": (ScheduledFault(fault=None, for_us=1),)}, "faults"),
     ],
 )
 def test_what_only_the_test_knows_is_refused_with_the_command_that_repeats_it(brought, unnamed):
     parts = attrs.evolve(PARTS, **brought)
-    text = write_scenario(saved_scenario(Scenario(seed=1), parts, again="pytest test_it.py"))
+    text = write_scenario(
+        make_saved_scenario(Scenario(seed=1), parts, rerun_command="pytest test_it.py")
+    )
 
-    with pytest.raises(PartsMissing) as refused:
+    with pytest.raises(SystemNotFound) as refused:
         read_scenario(text).find_level()
 
     assert f"made with {unnamed}" in str(refused.value)
@@ -121,26 +125,26 @@ def test_what_only_the_test_knows_is_refused_with_the_command_that_repeats_it(br
 
 def test_an_invariant_without_a_name_is_left_out_unless_it_is_what_was_violated():
     parts = attrs.evolve(NAMED, invariants=(*NAMED.invariants, Invariant("λ", lambda _: None)))
-    text = write_scenario(saved_scenario(Scenario(seed=1), parts, violates="small"))
+    text = write_scenario(make_saved_scenario(Scenario(seed=1), parts, violates="small"))
 
-    assert NAMED == read_scenario(text).find_level().parts
-    with pytest.raises(PartsMissing, match="made with the invariant 'λ', a function without a"):
+    assert NAMED == read_scenario(text).find_level().system
+    with pytest.raises(SystemNotFound, match="made with the invariant 'λ', a function without a"):
         read_scenario(text.replace('violates = "small"', 'violates = "λ"')).find_level()
 
 
 def test_a_model_is_named_by_its_class():
     parts = attrs.evolve(PARTS, workload=CommandWorkload(commands=[b"1"], model=Register()))
 
-    saved = read_scenario(write_scenario(saved_scenario(Scenario(seed=1), parts)))
+    saved = read_scenario(write_scenario(make_saved_scenario(Scenario(seed=1), parts)))
 
-    assert type(saved.find_level().parts.workload.model) is Register
+    assert type(saved.find_level().system.workload.model) is Register
 
 
 @pytest.mark.parametrize("name", ["no_such_module:Machine", "tests.support.machines:Nemo", "x"])
 def test_a_machine_that_is_gone_is_named(name):
     head = HEAD.replace("[scenario]", f'[made_with]\nmachine = "{name}"\n\n[scenario]')
 
-    with pytest.raises(PartsMissing, match=f"leto-sim cannot import {name}, .* PYTHONPATH"):
+    with pytest.raises(SystemNotFound, match=f"leto-sim cannot import {name}, .* PYTHONPATH"):
         read_scenario(head + "seed = 1").find_level()
 
 
@@ -185,14 +189,14 @@ def test_a_machine_that_is_gone_is_named(name):
     ],
 )
 def test_who_gets_a_file_wrong_is_told_where_and_what_is_allowed(text, complaint):
-    with pytest.raises(WrongScenarioFile) as refused:
+    with pytest.raises(InvalidScenarioFile) as refused:
         read_scenario(text)
 
     assert complaint in str(refused.value)
 
 
 def test_every_mistake_is_told_at_once():
-    with pytest.raises(WrongScenarioFile) as refused:
+    with pytest.raises(InvalidScenarioFile) as refused:
         read_scenario(HEAD + "seed = true\nnodes = 0.5\n")
 
     assert [

@@ -20,7 +20,7 @@ LINES = tuple(
     TraceLine(
         event=number,
         time_us=number * 1_500,
-        lanes=(("id1", "L3"), ("id2", "zf3"), ("id3", "x")),
+        state_labels=(("id1", "L3"), ("id2", "zf3"), ("id3", "x")),
         text=f"id1 < id2 appended t3 up to {number}",
         steps=("commit advanced: commit_index=39",) if number == 39 else (),
     )
@@ -76,7 +76,7 @@ def test_a_node_tells_what_it_believes_and_what_its_disk_holds():
     down = next(host for host in run.cluster.hosts if host.process is not leader)
     run.cluster.crash(down)
 
-    lines, standings = run.describe_nodes()[leader.name], run.standings()
+    lines, standings = run.describe_nodes()[leader.name], run.node_summaries()
 
     assert f"term           1, voted for {leader.name}, leader {leader.name}" == lines[1]
     assert "  1@1          applied     no-op" in lines

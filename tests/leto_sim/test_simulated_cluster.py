@@ -211,9 +211,9 @@ def test_who_asks_the_wrong_way_is_told_the_right_one():
     with pytest.raises(ValueError, match=r"command\(...\)"):
         keys.propose(b"1")
     with pytest.raises(TypeError, match='not a fault of level="node": StopServer'):
-        cores.strike(StopServer(0, 1))
+        cores.inject(StopServer(0, 1))
     with pytest.raises(TypeError, match='not a fault of level="server": CrashWhileWriting'):
-        keys.strike(CrashWhileWriting(0, 1))
+        keys.inject(CrashWhileWriting(0, 1))
     with pytest.raises(UnknownLevel, match="no such level 'moon'; there are \"node\" and"):
         SimulatedCluster(Adder, level="moon")
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto_sim import CommandWorkload, Invariant, Query, Strike, simulate
+from leto_sim import CommandWorkload, Invariant, Query, ScheduledFault, simulate
 from leto_sim.levels import level_named, run_seed
 from tests.support.machines import Adder
 
@@ -38,7 +38,7 @@ def test_invariants_and_faults_of_users_reach_keys_and_values():
             cluster.start("id1")
 
     few = Invariant("few commits", lambda cluster: cluster.commits < 5)
-    outage = Strike(fault=Outage(), at_us=200_000, for_us=300_000)
+    outage = ScheduledFault(fault=Outage(), at_us=200_000, for_us=300_000)
 
     alone = simulate(level="server", seed=2, events=1_500)
     troubled = simulate(level="server", seed=2, events=1_500, faults=[outage])

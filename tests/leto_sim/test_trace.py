@@ -13,7 +13,7 @@ from leto_sim.trace import (
     TRACE_LINES,
     Halted,
     Journal,
-    _learn_form,
+    _build_canonicalizer,
     canonical,
     describe_event,
     describe_message,
@@ -29,7 +29,7 @@ APPEND = AppendEntries(
 def journal_of(*events, where=b"id1"):
     journal = Journal(Scheduler(), tuple)
     for event in events:
-        journal.note(where, event)
+        journal.record_event(where, event)
     return journal
 
 
@@ -44,7 +44,7 @@ def test_a_digest_is_the_same_everywhere():
     """Recorded once: neither the process nor the Python may change it."""
     journal = Journal(Scheduler(), tuple)
     for number in range(300):
-        journal.note("id1", ("append", 2**63 + number, -1, (number, b"x")))
+        journal.record_event("id1", ("append", 2**63 + number, -1, (number, b"x")))
 
     assert "16c7fad68b1914ce8d60d9a1d8e6d4bd" == journal.digest == journal.digest
 
@@ -55,7 +55,7 @@ def test_a_traced_run_keeps_its_last_lines_and_halts_where_its_user_wants():
 
     def go_on():
         for number in range(TRACE_LINES + 9):
-            journal.remark(f"event {number}")
+            journal.log_event(f"event {number}")
 
     with pytest.raises(Halted):
         go_on()
@@ -67,8 +67,8 @@ def test_a_traced_run_keeps_its_last_lines_and_halts_where_its_user_wants():
 def test_an_entry_is_found_where_it_was_first_in_a_log():
     journal = Journal(Scheduler(), tuple, traced=True)
     for number, written in enumerate([entry(1, 6, b"a"), entry(3, 6, b"a"), entry(1, 6, b"a")]):
-        journal.wrote([written], number + 1)
-        journal.remark(f"event {number + 1}")
+        journal.on_entries_written([written], number + 1)
+        journal.log_event(f"event {number + 1}")
 
     found = [journal.lines_about(told, ()) for told in ("6@1 is gone", "as of entry 6", "6@2")]
 
@@ -81,7 +81,10 @@ def test_messages_that_are_taken_apart_by_hand_have_all_their_fields():
 
     by_hand = [canonical(APPEND), canonical(refusal)]
 
-    assert [_learn_form(AppendEntries)(APPEND), _learn_form(type(refusal))(refusal)] == by_hand
+    assert [
+        _build_canonicalizer(AppendEntries)(APPEND),
+        _build_canonicalizer(type(refusal))(refusal),
+    ] == by_hand
 
 
 @given(st.data())

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from leto_sim import check_machine, simulate, workloads
-from leto_sim.habits import Habits
+from leto_sim.habits import ClientProfile
 from leto_sim.lincheck.model import IMPOSSIBLE, Model
 from leto_sim.lincheck.register import (
     Read,
@@ -20,12 +20,12 @@ from leto_sim.workloads import (
     LINEARIZABILITY,
     VERDICT,
     CommandWorkload,
+    HistoryEntry,
     Propose,
     Query,
     Registers,
     RegisterWorkload,
-    Seen,
-    check_order,
+    check_linearizable,
     decode_write,
     encode_write,
 )
@@ -35,7 +35,9 @@ READ = Query(lambda _: None, key=0)
 
 
 def seen(request, invoked, returned, result=None):
-    return Seen(request=request, number=invoked, invoked=invoked, returned=returned, result=result)
+    return HistoryEntry(
+        request=request, number=invoked, invoked=invoked, returned=returned, result=result
+    )
 
 
 def test_a_restored_register_machine_is_the_same_and_another_past_shows_for_ever():
@@ -57,8 +59,8 @@ def test_a_restored_register_machine_is_the_same_and_another_past_shows_for_ever
 def test_readers_of_registers_read_and_writers_write_their_own_number_in_bursts():
     workload, rng = RegisterWorkload(), Random(1)
 
-    reads = workload.draw(rng, Habits(reads=1.0))
-    writes = workload.draw(rng, Habits(reads=0.0, burst_max=30))
+    reads = workload.draw(rng, ClientProfile(reads=1.0))
+    writes = workload.draw(rng, ClientProfile(reads=0.0, burst_max=30))
 
     assert [Query] == [type(request) for request in reads]
     assert {Propose} == {type(request) for request in writes}
@@ -70,9 +72,9 @@ def test_commands_are_chosen_or_drawn_and_equal_ones_differ_by_their_numbers():
     chosen = CommandWorkload(commands=[b"a"], query=lambda _: READ)
     drawn = CommandWorkload(commands=lambda rng: b"%d" % rng.randrange(3))
 
-    assert (READ,) == chosen.draw(Random(1), Habits(reads=1.0))
-    assert (Propose(b"a"),) == chosen.draw(Random(1), Habits(reads=0.0))
-    burst = drawn.draw(Random(1), Habits(reads=1.0, burst_max=50))
+    assert (READ,) == chosen.draw(Random(1), ClientProfile(reads=1.0))
+    assert (Propose(b"a"),) == chosen.draw(Random(1), ClientProfile(reads=0.0))
+    burst = drawn.draw(Random(1), ClientProfile(reads=1.0, burst_max=50))
     assert {b"0", b"1", b"2"} == {request.command for request in burst}
     one, other = (chosen.encode(Propose(b"add"), number) for number in (1, 2))
     assert one != other
@@ -121,10 +123,12 @@ def test_what_has_no_order_is_a_violation_with_the_few_operations_that_show_it()
         return RegisterOperation(key=1, command=command, result=result, client=client, **times)
 
     history = [operation(WriteValue(value), 10 * value, "c1") for value in range(1, 20)]
-    check_order(history, Register(), RegisterDialect())
+    check_linearizable(history, Register(), RegisterDialect())
 
     with pytest.raises(PropertyViolated) as caught:
-        check_order([*history, operation(Read(), 300, "c2", 3)], Register(), RegisterDialect())
+        check_linearizable(
+            [*history, operation(Read(), 300, "c2", 3)], Register(), RegisterDialect()
+        )
 
     evidence = caught.value.evidence()
     title, *rows = evidence.lines

@@ -13,8 +13,8 @@ from tempfile import TemporaryDirectory
 
 from playwright.sync_api import sync_playwright
 
-from leto_sim.mutants.hunting import hunt_bug
-from leto_sim.mutants.planted import read_collection
+from leto_sim.mutants.hunting import run_mutant
+from leto_sim.mutants.planted import read_catalog
 
 MUTANTS = Path(__file__).resolve().parent
 PICTURE = MUTANTS.parents[1] / "docs" / "images" / "time-machine.png"
@@ -23,8 +23,8 @@ BUG = "follower_commits_beyond_what_matches"
 
 def main():
     """Plants, hunts, shows, takes the picture."""
-    collection = read_collection(MUTANTS)
-    bug = next(bug for bug in collection.bugs if bug.name == BUG)
+    collection = read_catalog(MUTANTS)
+    bug = next(bug for bug in collection.mutants if bug.name == BUG)
     with TemporaryDirectory() as name:
         page = Path(name) / "run.html"
         write_page(collection, bug, Path(name) / "source", page)
@@ -33,9 +33,9 @@ def main():
 
 def write_page(collection, bug, source, page):
     """The page of the first run in which the bug is noticed, made small."""
-    finding = hunt_bug(collection, bug).finding
+    finding = run_mutant(collection, bug).finding
     source.mkdir()
-    collection.plant(bug, source)
+    collection.copy_with_mutant(bug, source)
     size = ["--nodes", str(finding.nodes), "--events", str(bug.level.events)]
     scenario = str(source / "small.toml")
     leto_sim(source, "shrink", str(finding.seed), *size, "--time", "5m", "--output", scenario)

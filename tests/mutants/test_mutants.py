@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from leto_sim.mutants.hunting import hunt_bug
-from leto_sim.mutants.planted import read_collection
+from leto_sim.mutants.hunting import run_mutant
+from leto_sim.mutants.planted import read_catalog
 
-COLLECTION = read_collection(Path(__file__).parent)
+COLLECTION = read_catalog(Path(__file__).parent)
 SOON = {  # a few seconds each, one for each sort of loss
     "append_acknowledged_before_durable",
     "commit_index_falls",
@@ -25,13 +25,13 @@ SEEDS_MAX = 100
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "bug", [bug for bug in COLLECTION.bugs if bug.name in SOON], ids=lambda bug: bug.name
+    "bug", [bug for bug in COLLECTION.mutants if bug.name in SOON], ids=lambda bug: bug.name
 )
 def test_planted_bug_is_killed_by_a_property_it_was_planted_for(bug):
-    outcome = hunt_bug(COLLECTION, bug, seeds=SEEDS_MAX)
+    outcome = run_mutant(COLLECTION, bug, seeds=SEEDS_MAX)
 
     assert outcome.is_expected, outcome
 
 
 def test_the_bugs_hunted_here_exist():
-    assert set() == SOON - {bug.name for bug in COLLECTION.bugs}
+    assert set() == SOON - {bug.name for bug in COLLECTION.mutants}

@@ -36,7 +36,7 @@ def folder_fixture(sources):
 @pytest.mark.parametrize("command", [SET, GET], ids=["SET", "GET"])
 def test_all_modules_on_the_way_of_a_command_are_compiled(sources, command):
     cluster = Cluster(WriteMode.REFUSE)
-    executed = cluster.ask(cluster.leader, command, 2, cluster.leader)
+    executed = cluster.execute(cluster.leader, command, 2, cluster.leader)
 
     files = {code.co_filename for code in executed if f"{ROOT}/" in code.co_filename}
     assert set() == {file.removeprefix(f"{ROOT.parent}/") for file in files} - {*sources[1]}

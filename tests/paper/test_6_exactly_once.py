@@ -29,7 +29,7 @@ def add(session, stamp_ms=0):
 
 def obey(host, sessions):
     """Let a node's state machine obey its log from the beginning."""
-    for entry in host.applied:
+    for entry in host.on_applied:
         if isinstance(entry.payload, Command):
             sessions.apply(entry.payload.data)
 

@@ -24,22 +24,22 @@ def nodes(new_node):
 
 def test_leadership_roles_and_priorities_are_changed(nodes, redis_cli):
     first, second, third = nodes
-    assert OK == first.ask("RAFT", "PRIORITY", "id2", "5")
-    assert OK == first.ask("RAFT", "LEASE", "500")
+    assert OK == first.execute("RAFT", "PRIORITY", "id2", "5")
+    assert OK == first.execute("RAFT", "LEASE", "500")
 
-    assert OK == first.ask("RAFT", "TRANSFER")  # to the one that is preferred
+    assert OK == first.execute("RAFT", "TRANSFER")  # to the one that is preferred
 
-    assert wait_until(second.is_leading, within_s=60)
+    assert wait_until(second.is_leading, timeout_s=60)
     client = redis.Redis(port=second.port)
     assert client.set("a", "b")
     assert b"b" == client.get("a")
-    assert OK == second.ask("RAFT", "ROLE", "id3", "LEARNER")
-    assert b"b" == third.ask("GET", "a")
+    assert OK == second.execute("RAFT", "ROLE", "id3", "LEARNER")
+    assert b"b" == third.execute("GET", "a")
     asked = (redis_cli, "-p", str(second.port), "RAFT", "TRANSFER", "id3")
     told = subprocess.run(asked, capture_output=True, text=True, check=False)
     assert "ERR 'id3' cannot lead: it is not a voter" in told.stdout
-    assert OK == second.ask("RAFT", "ROLE", "id3", "VOTER")
-    assert wait_until(third.is_ready, within_s=60)
+    assert OK == second.execute("RAFT", "ROLE", "id3", "VOTER")
+    assert wait_until(third.is_ready, timeout_s=60)
 
 
 @pytest.mark.thorough
@@ -51,17 +51,17 @@ def test_a_member_is_given_another_address(nodes, new_node):
     moved.start()
     (peer_address,) = (flag[10:] for flag in moved.flags if flag.startswith("-raftbind="))
 
-    assert wait_until(lambda: first.ask("JOIN", peer_address, "id3") == OK, within_s=60)
+    assert wait_until(lambda: first.execute("JOIN", peer_address, "id3") == OK, timeout_s=60)
 
-    assert f"address={peer_address},role=voter" in str(first.ask("INFO", "raft"))
-    assert wait_until(moved.is_ready, within_s=60)
-    assert OK == first.ask("SET", "a", "c")
+    assert f"address={peer_address},role=voter" in str(first.execute("INFO", "raft"))
+    assert wait_until(moved.is_ready, timeout_s=60)
+    assert OK == first.execute("SET", "a", "c")
 
 
 def test_a_leader_that_is_stopped_is_replaced(nodes):
     first, second, third = nodes
-    assert OK == first.ask("SET", "a", "b")
+    assert OK == first.execute("SET", "a", "b")
 
     assert 0 == first.stop()
 
-    assert wait_until(lambda: second.is_leading() or third.is_leading(), within_s=60)
+    assert wait_until(lambda: second.is_leading() or third.is_leading(), timeout_s=60)

@@ -61,7 +61,7 @@ def test_a_new_cluster_has_all_that_the_old_one_had(cluster_of_three, new_node, 
 
 def test_a_damaged_file_and_a_directory_with_data_are_refused(cluster_of_three, tmp_path, capsys):
     file, raftdir = tmp_path / "backup", tmp_path / "data"
-    node = next(node for node in cluster_of_three if wait_until(node.is_ready, within_s=60))
+    node = next(node for node in cluster_of_three if wait_until(node.is_ready, timeout_s=60))
     assert 0 == backup.main([str(file), "-a", str(node.port)])
     nowhere = tmp_path / "nowhere" / "backup"
     assert 1 == backup.main([str(nowhere), "-a", str(node.port)])

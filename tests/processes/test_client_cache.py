@@ -21,6 +21,6 @@ def test_redis_py_caches_what_it_reads(new_node):
         writer.set("key", "new")
         assert [1] == writer.hpexpire("hash", 50, "field")
 
-        assert wait_until(lambda: reader.get("key") == b"new", within_s=60)
-        assert wait_until(lambda: reader.hget("hash", "field") is None, within_s=60)
+        assert wait_until(lambda: reader.get("key") == b"new", timeout_s=60)
+        assert wait_until(lambda: reader.hget("hash", "field") is None, timeout_s=60)
         assert b"2" == reader.hget("hash", "stays")

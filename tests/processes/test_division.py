@@ -120,17 +120,19 @@ def test_restored_groups_serve_together_only_after_they_have_met(
         nodes[-1].start()
     lower, upper = nodes
     assert "-16383 are missing" in capsys.readouterr().out
-    assert wait_until(lambda: all(node.is_leading() for node in nodes), within_s=60)
-    assert wait_until(lambda: "Hash slot not served" in str(lower.ask("GET", "a")), within_s=60)
-
-    assert "is alive there" in lower.ask("RAFT", "MEET", f"127.0.0.1:{old.port}").message
+    assert wait_until(lambda: all(node.is_leading() for node in nodes), timeout_s=60)
     assert wait_until(
-        lambda: "OK" in str(lower.ask("RAFT", "MEET", f"127.0.0.1:{upper.port}")), within_s=60
+        lambda: "Hash slot not served" in str(lower.execute("GET", "a")), timeout_s=60
     )
 
-    assert wait_until(lambda: len(upper.ask("CLUSTER", "SLOTS")) == 2, within_s=60)
+    assert "is alive there" in lower.execute("RAFT", "MEET", f"127.0.0.1:{old.port}").message
+    assert wait_until(
+        lambda: "OK" in str(lower.execute("RAFT", "MEET", f"127.0.0.1:{upper.port}")), timeout_s=60
+    )
+
+    assert wait_until(lambda: len(upper.execute("CLUSTER", "SLOTS")) == 2, timeout_s=60)
     assert SOME == values_at(upper)
-    assert {node.port for node in groups} == {row[2][1] for row in old.ask("CLUSTER", "SLOTS")}
+    assert {node.port for node in groups} == {row[2][1] for row in old.execute("CLUSTER", "SLOTS")}
 
 
 def test_a_group_moves_to_another_node(groups, new_node, capsys):
@@ -141,6 +143,6 @@ def test_a_group_moves_to_another_node(groups, new_node, capsys):
     assert [0, 0] == [move.main(order), move.main(order)]
 
     assert "b1 is not a member any more" in capsys.readouterr().out
-    assert wait_until(lambda: new.exit_code is not None, within_s=60)
-    assert wait_until(lambda: status.main([str(old.port)]) == 0, within_s=60)
+    assert wait_until(lambda: new.exit_code is not None, timeout_s=60)
+    assert wait_until(lambda: status.main([str(old.port)]) == 0, timeout_s=60)
     assert SOME == values_at(old)

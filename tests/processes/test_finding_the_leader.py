@@ -34,7 +34,7 @@ def test_letos_own_client_goes_on_to_the_leader(nodes):
 def test_redis_py_reads_from_followers(nodes):
     sentinel = Sentinel([("127.0.0.1", nodes[1].port)])
 
-    assert wait_until(lambda: 2 == len(sentinel.discover_slaves("mymaster")), within_s=60)
+    assert wait_until(lambda: 2 == len(sentinel.discover_slaves("mymaster")), timeout_s=60)
     assert "slave" == sentinel.slave_for("mymaster").info("replication")["role"]
 
 

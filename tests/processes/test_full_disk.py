@@ -58,10 +58,10 @@ def test_a_full_disk_refuses_writes_until_there_is_room(new_node, small_disk):
             return True
         return False
 
-    assert wait_until(is_refused, within_s=60)
+    assert wait_until(is_refused, timeout_s=60)
     assert client.get("a") in {b"b", b"c"}
     ballast.unlink()
-    assert wait_until(lambda: not is_refused(), within_s=60)
+    assert wait_until(lambda: not is_refused(), timeout_s=60)
     assert b"c" == client.get("a")
 
 
@@ -74,12 +74,12 @@ def test_a_node_that_fills_its_disk_by_itself_is_emptied_by_its_clients(new_node
         _set_for_ever(client)
 
     assert node.exit_code is None
-    assert "aof_last_write_status:err" in str(node.ask("INFO", "persistence"))
-    assert MIB == node.ask("STRLEN", "a")
+    assert "aof_last_write_status:err" in str(node.execute("INFO", "persistence"))
+    assert MIB == node.execute("STRLEN", "a")
 
-    assert 1 == node.ask("DEL", "a")
+    assert 1 == node.execute("DEL", "a")
 
-    assert wait_until(lambda: OK == node.ask("SET", "a", "b"), within_s=60)
+    assert wait_until(lambda: OK == node.execute("SET", "a", "b"), timeout_s=60)
     # The log has gone; the snapshot may be of the moment before, and have the last value.
     assert sum(file.stat().st_size for file in (small_disk / "data").iterdir()) < 3 * MIB
 
@@ -96,9 +96,9 @@ def test_a_cluster_that_fills_its_disks_goes_on_when_its_clients_delete_somethin
 
     with pytest.raises(redis.ResponseError, match="MISCONF"):
         _set_for_ever(client, "key {}")
-    assert wait_until(lambda: OK == first.ask("FLUSHALL"), within_s=60)
+    assert wait_until(lambda: OK == first.execute("FLUSHALL"), timeout_s=60)
 
-    assert wait_until(lambda: OK == first.ask("SET", "a", "b"), within_s=60)
+    assert wait_until(lambda: OK == first.execute("SET", "a", "b"), timeout_s=60)
     assert all(node.exit_code is None for node in others)
 
 
@@ -119,10 +119,10 @@ def test_a_follower_whose_disk_is_full_to_the_brim_comes_back(new_node, small_di
     for number in range(300):
         assert client.set("a", 100_000 * bytes((number % 256,)))
     assert full.exit_code is None
-    assert "aof_last_write_status:err" in str(full.ask("INFO", "persistence"))
+    assert "aof_last_write_status:err" in str(full.execute("INFO", "persistence"))
     ballast.unlink()
 
-    assert wait_until(lambda: 100_000 == full.ask("STRLEN", "a"), within_s=60)
+    assert wait_until(lambda: 100_000 == full.execute("STRLEN", "a"), timeout_s=60)
     assert full.exit_code is None
 
 
@@ -134,10 +134,12 @@ def test_a_leader_whose_disk_stays_full_hands_over(cluster_of_three):
     full.flags = (*full.flags, "-diskreserve", "1000000gb")
     start(full)
 
-    assert OK == first.ask("RAFT", "TRANSFER", full.name)
+    assert OK == first.execute("RAFT", "TRANSFER", full.name)
 
-    assert wait_until(lambda: HANDS_OVER in full.log.read_text(), within_s=60)
-    assert wait_until(lambda: OK in {n.ask("SET", "a", "b") for n in (first, other)}, within_s=60)
+    assert wait_until(lambda: HANDS_OVER in full.log.read_text(), timeout_s=60)
+    assert wait_until(
+        lambda: OK in {n.execute("SET", "a", "b") for n in (first, other)}, timeout_s=60
+    )
     assert full.exit_code is None
 
 

@@ -160,9 +160,9 @@ def test_a_request_below_a_limit_works_and_one_above_it_is_refused(node, limited
     below, above, error = LIMITS[limited]
 
     # On a busy machine, a node may stand still, and refuse a write for that reason.
-    assert wait_until(lambda: not isinstance(node.ask(*below, within_s=60), ErrorReply), 60)
+    assert wait_until(lambda: not isinstance(node.execute(*below, timeout_s=60), ErrorReply), 60)
 
-    refused = node.ask(*above, within_s=60)
+    refused = node.execute(*above, timeout_s=60)
 
     assert isinstance(refused, ErrorReply)
     assert refused.message.startswith(error)
@@ -182,7 +182,7 @@ def test_leaked_connections_do_not_end_a_node(new_node):
         assert first.set("a", "c")
         assert first.bgsave()
 
-    assert wait_until(lambda: first.info("persistence")["snapshot_last_index"], within_s=60)
+    assert wait_until(lambda: first.info("persistence")["snapshot_last_index"], timeout_s=60)
     assert node.exit_code is None
 
 
@@ -196,7 +196,7 @@ def test_a_node_whose_log_is_not_read_serves_and_ends(new_node):
     os.set_blocking(stuck, True)
     command = [sys.executable, "-m", "leto_adapters.command_line", *node.flags]
     node.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=stuck)
-    assert wait_until(node.is_ready, within_s=60)
+    assert wait_until(node.is_ready, timeout_s=60)
 
     assert 0 == node.stop()
 

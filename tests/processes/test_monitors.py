@@ -35,7 +35,7 @@ def redis_server(tmp_path):
     options = ("--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(tmp_path))
     with subprocess.Popen([program, *options], stdout=subprocess.DEVNULL) as process:
         try:
-            assert wait_until(lambda: answers(port), within_s=60)
+            assert wait_until(lambda: answers(port), timeout_s=60)
             yield port
         finally:
             process.terminate()
@@ -82,7 +82,7 @@ def exported(exporter, port):
                     told.append(answer.read().decode())
                 return told
 
-            assert wait_until(is_there, within_s=60)
+            assert wait_until(is_there, timeout_s=60)
         finally:
             process.terminate()
     return dict(re.findall(r"^(redis_.+) (\S+)$", told[0], re.MULTILINE))

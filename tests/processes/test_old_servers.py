@@ -83,7 +83,7 @@ def test_a_followed_replica_tells_the_database_and_its_master_stops_writing(new_
     replica = new_server("--replicaof", f"127.0.0.1 {port_of(master)}")
     fifth = redis.Redis(port=port_of(master), db=5)
     fifth.set("before", 1)
-    assert wait_until(lambda: replica.info("keyspace").get("db5"), within_s=60)
+    assert wait_until(lambda: replica.info("keyspace").get("db5"), timeout_s=60)
 
     with follow(replica, node) as importer:
         read_until(importer, COPIED)
@@ -103,7 +103,7 @@ def test_all_masters_of_a_redis_cluster_are_followed(new_server, node):
     masters[0].execute_command("CLUSTER SET-CONFIG-EPOCH", 1)
     masters[1].execute_command("CLUSTER MEET", "127.0.0.1", port_of(masters[0]))
     for master in masters:
-        assert wait_until(lambda m=master: m.cluster("INFO")["cluster_state"] == "ok", within_s=60)
+        assert wait_until(lambda m=master: m.cluster("INFO")["cluster_state"] == "ok", timeout_s=60)
     source = redis.RedisCluster("127.0.0.1", port_of(masters[0]))
     for number in range(50):
         source.set(f"before {number}", number)
@@ -131,7 +131,7 @@ def watched(new_server, tmp_path):
         master = new_server(release=release)
         replica = new_server("--replicaof", f"127.0.0.1 {port_of(master)}", release=release)
         assert wait_until(
-            lambda: replica.info("replication")["master_link_status"] == "up", within_s=60
+            lambda: replica.info("replication")["master_link_status"] == "up", timeout_s=60
         )
         (port,) = free_ports(1)
         settings = tmp_path / "sentinel.conf"
@@ -142,7 +142,7 @@ def watched(new_server, tmp_path):
         command = [program_of(release), settings, "--sentinel"]
         started.append(subprocess.Popen(command, stdout=subprocess.DEVNULL))
         sentinel = redis.Redis(port=port)
-        wait_until(lambda: sentinel.sentinel_slaves("old"), within_s=60)
+        wait_until(lambda: sentinel.sentinel_slaves("old"), timeout_s=60)
         return master, sentinel
 
     yield make

@@ -32,28 +32,28 @@ def destroy(nodes):
 
 def answers(node):
     try:
-        return node.ask("PING") == PONG
+        return node.execute("PING") == PONG
     except OSError:
         return False
 
 
 def is_recovered(survivor, *lost):
-    return survivor.ask("RAFT", "RECOVER", "LOST", *lost) == OK
+    return survivor.execute("RAFT", "RECOVER", "LOST", *lost) == OK
 
 
 def test_one_of_three_goes_on_and_is_joined_by_another(new_node, redis_cli):
     *lost, survivor = cluster_of(new_node, 3)
-    assert OK == lost[0].ask("SET", "a", "b")
-    assert wait_until(lambda: survivor.ask("GET", "a") == b"b", within_s=60)
-    early = survivor.ask("RAFT", "RECOVER", "LOST", "id1", "id2")
-    unknown = survivor.ask("RAFT", "RECOVER", "LOST", "id1", "id7")
+    assert OK == lost[0].execute("SET", "a", "b")
+    assert wait_until(lambda: survivor.execute("GET", "a") == b"b", timeout_s=60)
+    early = survivor.execute("RAFT", "RECOVER", "LOST", "id1", "id2")
+    unknown = survivor.execute("RAFT", "RECOVER", "LOST", "id1", "id7")
     destroy(lost)
     survivor.kill()
     survivor.start()
-    assert wait_until(lambda: answers(survivor), within_s=30), survivor.log.read_text()
+    assert wait_until(lambda: answers(survivor), timeout_s=30), survivor.log.read_text()
 
     # The node has just started, so the command waits until the node knows that no quorum is alive.
-    recovered = survivor.ask("RAFT", "RECOVER", "LOST", "id1", "id2", within_s=20)
+    recovered = survivor.execute("RAFT", "RECOVER", "LOST", "id1", "id2", timeout_s=20)
 
     assert OK == recovered, survivor.log.read_text()
     assert isinstance(early, ErrorReply)
@@ -70,24 +70,24 @@ def test_one_of_three_goes_on_and_is_joined_by_another(new_node, redis_cli):
     assert "RECOVERY: the survivors go on" in log
     new = new_node("id1", "-join", f"127.0.0.1:{survivor.port}")
     start(new)
-    assert OK == survivor.ask("SET", "a", "d")
-    assert wait_until(lambda: new.ask("GET", "a") == b"d", within_s=60)
+    assert OK == survivor.execute("SET", "a", "d")
+    assert wait_until(lambda: new.execute("GET", "a") == b"d", timeout_s=60)
 
 
 @pytest.mark.thorough
 def test_two_of_five_go_on_and_neither_is_forgotten(new_node):
     *lost, one, other = cluster_of(new_node, 5)
-    assert OK == lost[0].ask("SET", "a", "b")
-    assert wait_until(lambda: other.ask("GET", "a") == b"b", within_s=60)
+    assert OK == lost[0].execute("SET", "a", "b")
+    assert wait_until(lambda: other.execute("GET", "a") == b"b", timeout_s=60)
     destroy(lost)
 
-    assert wait_until(lambda: is_recovered(one, "id1", "id2", "id3"), within_s=30), (
+    assert wait_until(lambda: is_recovered(one, "id1", "id2", "id3"), timeout_s=30), (
         one.log.read_text() + other.log.read_text()
     )
 
-    assert OK == one.ask("SET", "a", "c")
-    assert wait_until(lambda: other.ask("GET", "a") == b"c", within_s=60)
+    assert OK == one.execute("SET", "a", "c")
+    assert wait_until(lambda: other.execute("GET", "a") == b"c", timeout_s=60)
     assert "RECOVERY: the configuration was forced" in other.log.read_text()
-    alive = other.ask("RAFT", "RECOVER", "LOST", "id4")
+    alive = other.execute("RAFT", "RECOVER", "LOST", "id4")
     assert isinstance(alive, ErrorReply)
     assert alive.message.startswith("ERR a quorum seems to be alive")

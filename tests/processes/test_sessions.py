@@ -27,7 +27,7 @@ def session_class(monkeypatch):
 
 def leader_of(nodes):
     """The leader, once there is one."""
-    assert wait_until(lambda: any(node.is_leading() for node in nodes), within_s=60)
+    assert wait_until(lambda: any(node.is_leading() for node in nodes), timeout_s=60)
     return next(node for node in nodes if node.is_leading())
 
 
@@ -45,7 +45,7 @@ def test_a_repeated_increment_is_counted_once_though_the_leader_died(
     other = session_class([successor.port])  # another process: what counts is in the command
     again = [other.send(*increment) for _ in range(2)]
     leader.start()
-    assert wait_until(leader.is_ready, within_s=60)
+    assert wait_until(leader.is_ready, timeout_s=60)
 
     assert [1, 1, 1] == [first, *again]
     assert b"1" == redis.Redis(port=leader.port).get("once")
@@ -61,7 +61,7 @@ def test_the_class_of_the_page_counts_right_while_leaders_die(cluster_of_three, 
         leader.kill()
         counted += [session.write("INCR", "visits") for _ in range(5)]
         leader.start()
-        assert wait_until(leader.is_ready, within_s=60)
+        assert wait_until(leader.is_ready, timeout_s=60)
 
     assert list(range(1, 21)) == counted
 

@@ -16,13 +16,13 @@ def test_it_shows_every_member_and_tells_by_its_exit_code_if_one_is_down(
     *_, last = cluster_of_three
     everywhere = ",".join(f"127.0.0.1:{node.port}" for node in reversed(cluster_of_three))
 
-    assert wait_until(lambda: status.main([everywhere]) == 0, within_s=60), capsys.readouterr()
+    assert wait_until(lambda: status.main([everywhere]) == 0, timeout_s=60), capsys.readouterr()
     capsys.readouterr()
     assert 0 == status.main([everywhere, "--json"])
     well = json.loads(capsys.readouterr().out)
     stranger = new_node("id4", "-join", f"127.0.0.1:{free_port}")
     stranger.start()
-    assert wait_until(lambda: not is_free(stranger.port), within_s=60)
+    assert wait_until(lambda: not is_free(stranger.port), timeout_s=60)
     assert 0 == status.main([f"127.0.0.1:{stranger.port},{everywhere}", "--json"])  # it knows less
     capsys.readouterr()
     last.kill()
@@ -60,7 +60,7 @@ def test_members_that_have_lost_their_disks_are_named_as_such(new_node, capsys):
     told = [
         f"the node at 127.0.0.1:{n.port} has started without the data of {n.name}" for n in lost
     ]
-    assert wait_until(lambda: all(text in shown() for text in told), within_s=30), shown()
+    assert wait_until(lambda: all(text in shown() for text in told), timeout_s=30), shown()
     assert "RAFT RECOVER LOST" in shown()
 
 

@@ -54,7 +54,7 @@ def test_tls_is_turned_on_and_certificates_are_renewed_while_a_cluster_serves(
     sentinel = redis.Sentinel([("127.0.0.1", first.port)], sentinel_kwargs=encrypted, **encrypted)
     with sentinel.master_for("mymaster") as master, sentinel.sentinels[0]:
         assert b"c" == master.get("b")
-    assert ErrorReply(TLS_ALONE) == first.ask("PING")
+    assert ErrorReply(TLS_ALONE) == first.execute("PING")
     assert 0 == status.main([f"127.0.0.1:{first.port}", *client_flags(tmp_path)])
     settings = tmp_path / "leto.toml"
     settings.write_text(f'listen = {first.port}\ntls-ca = "{tmp_path / "ca.crt"}"')
@@ -62,7 +62,7 @@ def test_tls_is_turned_on_and_certificates_are_renewed_while_a_cluster_serves(
 
     client = connect(first)
     connection = client.client_id()
-    certs.make(tmp_path, [])
+    certs.create_certificates(tmp_path, [])
     first.signal(signal.SIGHUP)
     assert logs("certificates read again")
     (tmp_path / "node.crt").write_text("")

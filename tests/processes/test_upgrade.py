@@ -134,16 +134,16 @@ def test_until_the_operator_agrees_there_is_a_way_back(new_node, earlier, monkey
     client.rpush("list", *range(100, 200))
     assert 2 == client.eval("return redis.call('incrby', 'by script', 2)", 0)
     client.set("later", "gone", ex=5_000)
-    assert "is new: send RAFT UPGRADE first" in nodes[0].ask("HOLDEXPIRY", "later").message
+    assert "is new: send RAFT UPGRADE first" in nodes[0].execute("HOLDEXPIRY", "later").message
     for node in nodes:
-        assert OK == node.ask("SNAPSHOT")
+        assert OK == node.execute("SNAPSHOT")
     client.zadd("after the snapshot", {"a": 1})
 
     def is_an_upgrade_advised():
         told = status.main([everywhere]), capsys.readouterr().out
         return told[0] == 0 and "send RAFT UPGRADE to use all new features" in told[1]
 
-    assert wait_until(is_an_upgrade_advised, within_s=60)
+    assert wait_until(is_an_upgrade_advised, timeout_s=60)
 
     earlier(SECOND)
     restart(nodes)
@@ -156,50 +156,50 @@ def test_until_the_operator_agrees_there_is_a_way_back(new_node, earlier, monkey
 
     monkeypatch.delenv("PYTHONPATH")
     restart(nodes)
-    assert OK == nodes[1].ask("RAFT", "UPGRADE")
+    assert OK == nodes[1].execute("RAFT", "UPGRADE")
     earlier(SECOND)
     nodes[0].stop()
     nodes[0].start()  # it is too late
     time.sleep(15)
-    assert 201 == nodes[1].ask("RPUSH", "list", "new")
+    assert 201 == nodes[1].execute("RPUSH", "list", "new")
     time.sleep(1)
     assert "its Leto is too old for this log; upgrade it" in nodes[0].log.read_text()
-    assert "leader:\r\n" in nodes[0].ask("INFO", "raft").decode()
+    assert "leader:\r\n" in nodes[0].execute("INFO", "raft").decode()
 
 
 def test_new_commands_wait_until_all_nodes_know_them(new_node, earlier, monkeypatch):
     earlier(THIRD)
     nodes = cluster(new_node, *FORWARD)
-    assert 1 == nodes[0].ask("HSET", "hash", "field", "value")
-    assert 2 == nodes[0].ask("RPUSH", "list", "a", "b")
+    assert 1 == nodes[0].execute("HSET", "hash", "field", "value")
+    assert 2 == nodes[0].execute("RPUSH", "list", "a", "b")
     expire = ("HEXPIRE", "hash", "1000", "FIELDS", "1", "field")
     script = ("EVAL", "return redis.call(unpack(ARGV))", "0")
     monkeypatch.delenv("PYTHONPATH")
     restart(nodes[:2])
-    assert wait_until(lambda: [n.ask("RAFT", "TRANSFER", "id1") for n in nodes].count(OK), 20)
+    assert wait_until(lambda: [n.execute("RAFT", "TRANSFER", "id1") for n in nodes].count(OK), 20)
 
     for request in (expire, (*script, *expire), ("SET", "hash", "a", "IFNE", "b")):
-        assert all(isinstance(node.ask(*request), ErrorReply) for node in nodes)
-    assert isinstance(nodes[0].ask("RAFT", "UPGRADE"), ErrorReply)
-    assert (b"list", b"a") == nodes[0].ask(*script, "BLPOP", "list", "0")
-    assert (b"b",) == nodes[2].ask("LRANGE", "list", "0", "-1")
+        assert all(isinstance(node.execute(*request), ErrorReply) for node in nodes)
+    assert isinstance(nodes[0].execute("RAFT", "UPGRADE"), ErrorReply)
+    assert (b"list", b"a") == nodes[0].execute(*script, "BLPOP", "list", "0")
+    assert (b"b",) == nodes[2].execute("LRANGE", "list", "0", "-1")
 
     restart(nodes[2:])
-    assert wait_until(lambda: OK == nodes[0].ask("RAFT", "UPGRADE"), within_s=60)
-    assert (-1,) == nodes[2].ask("HTTL", "hash", "FIELDS", "1", "field")
-    assert (1,) == nodes[2].ask(*expire)
+    assert wait_until(lambda: OK == nodes[0].execute("RAFT", "UPGRADE"), timeout_s=60)
+    assert (-1,) == nodes[2].execute("HTTL", "hash", "FIELDS", "1", "field")
+    assert (1,) == nodes[2].execute(*expire)
 
 
 def test_the_first_release_goes_on_with_copies_of_its_data(new_node, earlier, monkeypatch):
     earlier(FIRST)
     nodes = cluster(new_node)
-    assert OK == nodes[0].ask("SET", "a", "1")
+    assert OK == nodes[0].execute("SET", "a", "1")
     monkeypatch.delenv("PYTHONPATH")
     for node in nodes:
         assert 0 == node.stop()
         shutil.copytree(node.flags[3], f"{node.flags[3]}-0.1.0")
         start(node)
-    assert wait_until(lambda: OK in {node.ask("SET", "a", "2") for node in nodes}, within_s=60)
+    assert wait_until(lambda: OK in {node.execute("SET", "a", "2") for node in nodes}, timeout_s=60)
 
     earlier(FIRST)
     assert [0, 0, 0] == [node.stop() for node in nodes]  # or the others would send the newer data
@@ -208,8 +208,8 @@ def test_the_first_release_goes_on_with_copies_of_its_data(new_node, earlier, mo
         shutil.move(f"{node.flags[3]}-0.1.0", node.flags[3])
         node.start()
 
-    assert wait_until(nodes[0].is_ready, within_s=60)
-    assert b"1" == nodes[0].ask("GET", "a")
+    assert wait_until(nodes[0].is_ready, timeout_s=60)
+    assert b"1" == nodes[0].execute("GET", "a")
 
 
 def test_the_state_of_a_half_upgraded_cluster_is_found_at_any_address(
@@ -222,7 +222,7 @@ def test_the_state_of_a_half_upgraded_cluster_is_found_at_any_address(
 
     addresses = ",".join(f"127.0.0.1:{node.port}" for node in nodes)
 
-    assert wait_until(lambda: 0 == status.main([addresses]), within_s=60), capsys.readouterr().out
+    assert wait_until(lambda: 0 == status.main([addresses]), timeout_s=60), capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ otherwise: a disk would have to hang while thousands of messages wait for it.
 import attrs
 
 from leto.raft import write_lane
-from leto.raft.write_lane import WriteLane
+from leto.raft.write_lane import WriteQueue
 from leto_sim import draw_scenario
 from leto_sim.node_level.run import NodeLevelRun
 
@@ -22,15 +22,15 @@ def with_slow_disks(seed):
 
 def test_messages_beyond_what_is_held_are_lost_and_nothing_else_is(monkeypatch):
     held = []
-    hold = WriteLane.hold
+    hold = WriteQueue.delay_message
 
     def watched(lane, send, after):
-        held.append(len(lane._held))
+        held.append(len(lane._delayed_messages))
         hold(lane, send, after)
-        assert len(lane._held) <= HELD_MAX
+        assert len(lane._delayed_messages) <= HELD_MAX
 
-    monkeypatch.setattr(write_lane, "HELD_MAX", HELD_MAX)
-    monkeypatch.setattr(WriteLane, "hold", watched)
+    monkeypatch.setattr(write_lane, "DELAYED_MESSAGES_MAX", HELD_MAX)
+    monkeypatch.setattr(WriteQueue, "delay_message", watched)
 
     results = [NodeLevelRun(with_slow_disks(seed)).run() for seed in SEEDS]
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, find, given, note, settings
 
 from leto.raft import Config
-from leto_sim.habits import Habits
+from leto_sim.habits import ClientProfile
 from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.screen import render
@@ -27,7 +27,7 @@ QUIET = Scenario(
         election_timeout_max_us=300 * MS,
         heartbeat_interval_us=100 * MS,
     ),
-    habits=Habits(clients=1, thinking_us=1_000 * MS),
+    habits=ClientProfile(clients=1, thinking_us=1_000 * MS),
 )
 
 
@@ -51,8 +51,8 @@ def test_a_failure_shrinks_to_the_faults_that_matter():
         # After the first election: an earlier fault could decide which node a later one hits.
         later = tuple(attrs.evolve(one, at_us=one.at_us + 400 * MS) for one in plan)
         run = NodeLevelRun(attrs.evolve(QUIET, plan=later))
-        run._storm()
-        return run.cluster.panel.elections > 1
+        run._run_fault_phase()
+        return run.cluster.checker_set.elections > 1
 
     plan = find(plans(), elects_twice, settings=settings(database=None, derandomize=True))
 

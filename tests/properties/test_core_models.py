@@ -146,7 +146,7 @@ class FollowersProgress(RuleBasedStateMachine):
     def send(self, entries, size_bytes):
         """Optimistically, behind all that was sent."""
         last = self.progress.next_index + entries - 1
-        self.progress.sent(last, size_bytes)
+        self.progress.record_sent(last, size_bytes)
         self.in_flight.append((last, size_bytes))
         self.last_index = max(self.last_index, last)
 
@@ -189,9 +189,9 @@ class FollowersProgress(RuleBasedStateMachine):
         assert self.match_index == progress.match_index < progress.next_index
         assert (not self.in_flight) == (not progress.in_flight)
         appends_max, bytes_max = len(self.in_flight) + 1, size_bytes + 1
-        assert progress.has_room(appends_max=appends_max, bytes_max=bytes_max)
-        assert not progress.has_room(appends_max=appends_max - 1, bytes_max=bytes_max)
-        assert not progress.has_room(appends_max=appends_max, bytes_max=bytes_max - 1)
+        assert progress.has_capacity(appends_max=appends_max, bytes_max=bytes_max)
+        assert not progress.has_capacity(appends_max=appends_max - 1, bytes_max=bytes_max)
+        assert not progress.has_capacity(appends_max=appends_max, bytes_max=bytes_max - 1)
         if self.in_flight:
             assert self.in_flight[-1][0] < progress.next_index
 

@@ -12,7 +12,7 @@ from leto_adapters.options import read_file as read_settings
 from leto_sim.lincheck.files import read_file, read_transactions
 from leto_sim.lincheck.history import HistoryError
 from leto_sim.lincheck.search import check_history
-from leto_sim.scenario_files import WrongScenarioFile, read_scenario
+from leto_sim.scenario_files import InvalidScenarioFile, read_scenario
 
 SCENARIOS = Path(__file__).parent.parent / "scenarios"
 EDN = """; a comment
@@ -76,7 +76,7 @@ def test_a_damaged_history_is_read_or_refused(text, cuts):
 @pytest.mark.parametrize("file", sorted(SCENARIOS.glob("*.toml"))[:2], ids=lambda file: file.stem)
 @given(CUTS)
 def test_a_damaged_scenario_is_read_or_refused(file, cuts):
-    with suppress(WrongScenarioFile):
+    with suppress(InvalidScenarioFile):
         read_scenario(damaged(file.read_text("utf-8"), cuts))
 
 
@@ -101,7 +101,7 @@ def test_damaged_settings_are_read_or_refused(tmp_path_factory, cuts):
     ],
 )
 def test_the_place_of_a_mistake_is_named(read, text, named):
-    with pytest.raises((HistoryError, WrongScenarioFile)) as raised:
+    with pytest.raises((HistoryError, InvalidScenarioFile)) as raised:
         read(text)
 
     assert named in str(raised.value)

@@ -5,14 +5,14 @@ import re
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from leto.kv import TRANSACTION, KeyValueMachine, transaction
+from leto.kv import TRANSACTION, KeyValueMachine, encode_transaction
 from leto.kv.commands.table import COMMANDS
-from leto.kv.events import parse_classes
-from leto.kv.outcomes import Outcomes, has_script
-from leto.kv.requests.envelope import AS_USER, FORWARDED, LEAN, command_in
+from leto.kv.events import parse_event_classes
+from leto.kv.outcomes import ScriptEffects, has_script
+from leto.kv.requests.envelope import AS_USER, DENY_GROWTH, FORWARDED, unwrap_envelope
 from leto.log_words import DATABASE
 from leto.resp import RESP3, encode_reply
-from leto.steps import finish, whole
+from leto.steps import run_steps, run_to_end
 
 SYNTAX = " ".join(
     f"{one.name.upper()} {one.syntax}"
@@ -46,7 +46,7 @@ PLACES = st.sampled_from(
         (),
         (DATABASE, b"3"),
         (DATABASE, b"0", AS_USER, b"bob"),
-        (DATABASE, b"0", LEAN, b"no"),
+        (DATABASE, b"0", DENY_GROWTH, b"no"),
     ]
 )
 
@@ -68,11 +68,11 @@ def new_machine():
 @example([((), (b"ZMPOP", b"9", b"a", b"MIN"))], "AKE")
 def test_apply_never_raises(requests, events):
     machine = new_machine()
-    told = machine.tell_events(parse_classes(events)) or machine
+    told = machine.configure_keyspace_events(parse_event_classes(events)) or machine
 
     for stamp_ms, (place, request) in enumerate(requests, 2):
-        assert encode_reply(whole(told.begin((*place, *request), stamp_ms)), RESP3)
-    words = transaction({}, [(*place, *request) for place, request in requests])
+        assert encode_reply(run_to_end(told.begin((*place, *request), stamp_ms)), RESP3)
+    words = encode_transaction({}, [(*place, *request) for place, request in requests])
     machine.apply((DATABASE, b"0", TRANSACTION, *words), 1_000)
 
 
@@ -80,12 +80,12 @@ def test_apply_never_raises(requests, events):
 def test_what_scripts_did_is_the_same_wherever_it_is_applied(requests, is_transaction):
     leader = new_machine()
     leader.apply((DATABASE, b"0", b"LEVEL", b"3"), 1)
-    logged = [(*place, *command_in(request)) for place, request in requests]
+    logged = [(*place, *unwrap_envelope(request)) for place, request in requests]
     if is_transaction:
-        logged.append((DATABASE, b"0", TRANSACTION, *transaction({}, logged)))
-    outcomes = Outcomes(leader, 1_000, 1 << 20)
+        logged.append((DATABASE, b"0", TRANSACTION, *encode_transaction({}, logged)))
+    outcomes = ScriptEffects(leader, 1_000, 1 << 20)
 
-    decided = finish(outcomes.decide(logged))
+    decided = run_steps(outcomes.rewrite_requests(logged))
 
     assert not any(map(has_script, decided))
     for request in decided:

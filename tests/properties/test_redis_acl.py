@@ -58,7 +58,7 @@ def test_users_are_served_and_refused_as_redis_does(redis, commands):
     machine = world.founded()
     theirs, ours = [Redis(redis.path), Redis(redis.path)], [world.client(machine) for _ in "ab"]
     for client in ours:
-        client.ask("HELLO 3")
+        client.execute("HELLO 3")
 
     for is_second, command in commands:
         request = [word.encode() for word in words_of(command)]

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from leto.kv import KeyValueMachine
 from leto.kv.rdb.checksum import crc64
 from leto.kv.rdb.output import encode_length, encode_string
-from leto.kv.rdb.packed import make_listpack
+from leto.kv.rdb.packed import encode_listpack
 from leto.log_words import COMMAND_LEVEL
 from leto.resp import OK
 from tests.support.redis_agreement import MANY_COMMANDS, agree, as_read, execute
@@ -112,7 +112,7 @@ def plain_or_packed(elements):
         b"\2\1"
         + encode_string(elements[0] or b"x")
         + b"\2"
-        + encode_string(make_listpack(elements))
+        + encode_string(encode_listpack(elements))
     )
 
 
@@ -139,8 +139,8 @@ FORMS = st.sampled_from(
         (12, RANKED, packed(old_ziplist)),
         (13, FLAT, packed(old_ziplist)),
         (14, LISTS, nodes(packed(old_ziplist))),
-        (16, FLAT, packed(make_listpack)),
-        (17, RANKED, packed(make_listpack)),
+        (16, FLAT, packed(encode_listpack)),
+        (17, RANKED, packed(encode_listpack)),
         (18, LISTS, plain_or_packed),
     ]
 )

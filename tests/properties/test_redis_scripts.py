@@ -2,10 +2,10 @@
 
 import pytest
 
-from leto.kv import KeyValueMachine, lean
+from leto.kv import KeyValueMachine, deny_growth
 from leto.resp import ErrorReply
 from leto.server.log.errors import OUT_OF_MEMORY
-from leto.steps import finish
+from leto.steps import run_steps
 from tests.support.redis_agreement import assert_agreement
 
 SCRIPTS = """
@@ -99,7 +99,9 @@ def test_full_memory_stops_the_same_scripts_as_in_redis(redis, shebang, first):
     redis.call(b"CONFIG", b"SET", b"maxmemory", b"1")
     theirs = [redis.call(*request) for request in [script, *lengths]]
     redis.call(b"CONFIG", b"SET", b"maxmemory", b"0")
-    decided = finish(machine.prepare(1, 10_000).decide([lean(script, OUT_OF_MEMORY), *lengths]))
+    decided = run_steps(
+        machine.prepare(1, 10_000).rewrite_requests([deny_growth(script, OUT_OF_MEMORY), *lengths])
+    )
     ours = [machine.apply(request, 1) for request in decided]
 
     def code_of(reply):

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.log_words import COMMAND_LEVEL, LEVEL, internal
+from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
 from leto.resp import RESP2, RESP3
 from tests.leto.kv.test_scripts import Leader
 from tests.support.random_requests import random_request
@@ -69,7 +69,7 @@ def assert_same_answers(server, commands, protocol, history):
     names = list(names_in(commands))
     rng = random.Random(f"{names} {protocol} {history}")
     machine = KeyValueMachine()
-    machine.apply(internal(LEVEL, b"%d" % COMMAND_LEVEL), 0)
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 0)
     server.call(b"FLUSHALL")
     first = [tuple(line.split()) for line in FIRST.get(commands, ())]
     chosen = [random_request(rng, rng.choice(names)) for _ in range(COMMANDS_PER_HISTORY)]
@@ -100,7 +100,7 @@ def test_commands_are_answered_as_todays_redis_does(todays_redis, commands, prot
 @pytest.mark.parametrize("protocol", [RESP2, RESP3])
 def test_places_in_polygons_are_those_of_todays_valkey(todays_valkey, protocol):
     server, machine, rng = Redis(todays_valkey, protocol), KeyValueMachine(), random.Random(1)
-    machine.apply(internal(LEVEL, b"%d" % COMMAND_LEVEL), 0)
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 0)
     server.call(b"FLUSHALL")
 
     def position(longitude, latitude, around):
@@ -165,7 +165,7 @@ def with_ids_numbered(reply, known):
 
 def test_entries_that_a_producer_sends_again_are_those_of_todays_redis(todays_redis):
     server, machine, rng = Redis(todays_redis, RESP2), KeyValueMachine(), random.Random(1)
-    machine.apply(internal(LEVEL, b"%d" % COMMAND_LEVEL), 0)
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 0)
     server.call(b"FLUSHALL")
     known, stamp_ms = ({}, {}), int(time.time() * 1000)
     lines = """

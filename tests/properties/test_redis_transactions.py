@@ -28,11 +28,11 @@ def test_transactions_of_two_clients_are_answered_as_redis_does(redis, commands)
     machine = world.founded()
     theirs, ours = [Redis(redis.path), Redis(redis.path)], [world.client(machine) for _ in "ab"]
     for client in ours:
-        client.ask("HELLO 3")
+        client.execute("HELLO 3")
 
     for is_second, command in commands:
         expected = theirs[is_second].call(*command.encode().split())
-        assert expected == ours[is_second].ask(command), (command, commands)
+        assert expected == ours[is_second].execute(command), (command, commands)
 
     for client in theirs:
         client.close()

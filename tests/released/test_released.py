@@ -14,19 +14,19 @@ from leto.raft.entries import Command, Entry, Noop, SnapshotMark
 from leto.raft.types import EntryId, NodeId
 from leto.resp import OK
 from leto.wire import (
-    BatchRefused,
+    AdminCommandResponse,
+    BatchRejected,
+    CheckMessage,
     ClusterId,
-    ComparisonWord,
+    ForwardedAdminCommand,
     ForwardedBatch,
-    ForwardedOrder,
     FrameReader,
     Goodbye,
     GoodbyeCode,
     Hello,
-    OrderAnswered,
     Ping,
     Proof,
-    RefusalCode,
+    RejectionCode,
     Subject,
     decode,
 )
@@ -55,19 +55,19 @@ def client(request):
 
 
 def test_every_key_is_there_and_expires_when_it_should(client):
-    found = client.ask("MGET text counter empty expires once later gone")
+    found = client.execute("MGET text counter empty expires once later gone")
 
     assert (b"hello", b"42", b"", b"in 2100", b"2", b"than the snapshot", None) == found
-    assert 6 == client.ask("DBSIZE")
-    due = [client.ask(f"PEXPIRETIME {key}") for key in ("expires", "empty", "text")]
+    assert 6 == client.execute("DBSIZE")
+    due = [client.execute(f"PEXPIRETIME {key}") for key in ("expires", "empty", "text")]
     assert [IN_2100_MS, IN_2100_MS + 1, -1] == due
 
 
 def test_a_session_remembers_what_it_answered(client):
-    again = [client.ask(f"SESSION PERFORM 1 {number} 1 INCR once") for number in (1, 2, 3)]
+    again = [client.execute(f"SESSION PERFORM 1 {number} 1 INCR once") for number in (1, 2, 3)]
 
     assert [1, 2, 3] == again
-    assert OK == client.ask("SESSION CLOSE 1")
+    assert OK == client.execute("SESSION CLOSE 1")
 
 
 def test_all_that_command_level_3_knows_is_there():
@@ -93,9 +93,9 @@ def test_all_that_command_level_3_knows_is_there():
         "GET elsewhere": b"3",
         "AUTH bob secret": OK,
     }
-    assert expected == {command: client.ask(command) for command in expected}
-    assert OK == again.ask("RAFT UPGRADE")
-    assert [5, 5] == [again.ask("RPUSH list e"), again.ask("LLEN list")]
+    assert expected == {command: client.execute(command) for command in expected}
+    assert OK == again.execute("RAFT UPGRADE")
+    assert [5, 5] == [again.execute("RPUSH list e"), again.execute("LLEN list")]
 
 
 def test_data_of_command_level_4_is_there_and_knows_no_groups_before_an_upgrade():
@@ -108,10 +108,10 @@ def test_data_of_command_level_4_is_there_and_knows_no_groups_before_an_upgrade(
         "SESSION PERFORM 1 1 1 INCR once": 1,
         "DBSIZE": 7,
     }
-    assert expected == {command: client.ask(command) for command in expected}
-    assert "RAFT UPGRADE" in client.ask("RAFT DIVIDE 8192 id2").message
-    assert OK == client.ask("RAFT UPGRADE")
-    assert "RAFT UPGRADE" not in client.ask("RAFT DIVIDE 8192 id2").message
+    assert expected == {command: client.execute(command) for command in expected}
+    assert "RAFT UPGRADE" in client.execute("RAFT DIVIDE 8192 id2").message
+    assert OK == client.execute("RAFT UPGRADE")
+    assert "RAFT UPGRADE" not in client.execute("RAFT DIVIDE 8192 id2").message
 
 
 def test_sessions_of_command_level_5_have_no_owner_even_after_an_upgrade():
@@ -124,12 +124,12 @@ def test_sessions_of_command_level_5_have_no_owner_even_after_an_upgrade():
         "MGET text once scripts shared": (b"hello", b"1", b"1", b"1"),
     }
     repeated = "SESSION PERFORM 2 3 1 INCREX large BYFLOAT 1"
-    assert expected == {command: client.ask(command) for command in expected}
-    assert (b"9007199254740992", b"1") == client.ask(repeated)
-    assert "RAFT UPGRADE" not in client.ask("RAFT DIVIDE 8192 id2").message
-    assert OK == client.ask("RAFT UPGRADE")
-    assert expected == {command: client.ask(command) for command in expected}
-    assert (b"9007199254740993", b"1") == client.ask(repeated)
+    assert expected == {command: client.execute(command) for command in expected}
+    assert (b"9007199254740992", b"1") == client.execute(repeated)
+    assert "RAFT UPGRADE" not in client.execute("RAFT DIVIDE 8192 id2").message
+    assert OK == client.execute("RAFT UPGRADE")
+    assert expected == {command: client.execute(command) for command in expected}
+    assert (b"9007199254740993", b"1") == client.execute(repeated)
 
 
 TWO = Member(node_id=NodeId(2), name="id2", address="b:1", role=MemberRole.LEARNER, priority=0)
@@ -159,16 +159,16 @@ SAID = [
     messages.AppendEntriesResponse(
         term=3, round=4, match_index=0, conflict=messages.Conflict(EntryId(2, 8), EntryId(1, 7))
     ),
-    messages.PreVote(term=3, round=4, last=LAST, needs_room=True),
+    messages.PreVote(term=3, round=4, last=LAST, needs_space=True),
     messages.PreVoteResponse(term=3, round=4, vote_granted=True),
     messages.RequestVote(term=3, last=LAST, is_transfer=True),
     messages.RequestVoteResponse(term=3, vote_granted=False),
     messages.TimeoutNow(term=3),
     messages.InstallSnapshot(term=3, transfer=4, snapshot=MARK, offset=0, data=b"abc"),
     messages.InstallSnapshotResponse(term=3, transfer=4, next_offset=3, match_index=9),
-    messages.ReadIndex(term=3, read=4),
-    messages.ReadIndexResponse(term=3, read=4, index=9),
-    messages.ReadIndexResponse(term=3, read=4, index=None),
+    messages.ReadIndex(term=3, read_id=4),
+    messages.ReadIndexResponse(term=3, read_id=4, index=9),
+    messages.ReadIndexResponse(term=3, read_id=4, index=None),
 ]
 
 
@@ -191,15 +191,21 @@ SAID_SINCE = [
     Ping(unix_ms=WRITTEN_MS),
     Proof(b"p" * 32),
     messages.AppendEntries(
-        term=3, round=4, prev=LAST, entries=(), leader_commit=5, makes_room=True
+        term=3, round=4, prev=LAST, entries=(), leader_commit=5, frees_space=True
     ),
     ForwardedBatch(
-        term=3, life=5, number=6, users=7, may_grow=True, has_scripts=True, data=b"requests"
+        term=3,
+        incarnation=5,
+        batch_id=6,
+        acl_fingerprint=7,
+        may_grow=True,
+        has_scripts=True,
+        data=b"requests",
     ),
-    BatchRefused(6, RefusalCode.GROWTH, "MISCONF"),
-    ForwardedOrder(8, b"order"),
-    OrderAnswered(8, b"+OK\r\n"),
-    ComparisonWord(Subject.KEYS, 9, 10, b"keys"),
+    BatchRejected(6, RejectionCode.GROWTH, "MISCONF"),
+    ForwardedAdminCommand(8, b"order"),
+    AdminCommandResponse(8, b"+OK\r\n"),
+    CheckMessage(Subject.KEYS, 9, 10, b"keys"),
 ]
 
 

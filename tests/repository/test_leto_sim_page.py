@@ -3,7 +3,7 @@
 from argparse import ArgumentParser
 from collections import Counter
 
-from leto_sim.command_line import COMMANDS, command_named
+from leto_sim.command_line import COMMANDS, load_command
 from tests.support.pages import assert_generated
 
 HEAD = ["| Option | Meaning |", "|---|---|"]
@@ -12,7 +12,7 @@ HEAD = ["| Option | Meaning |", "|---|---|"]
 def options_of(name):
     """Each option as it is typed, with its help."""
     parser = ArgumentParser(name, add_help=False)
-    command_named(name).add_flags(parser)
+    load_command(name).add_flags(parser)
     for action in parser._actions:
         value = action.metavar or "|".join(action.choices or ())
         assert action.nargs == 0 or value, f"{action.dest} has no metavar"

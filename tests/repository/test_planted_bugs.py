@@ -2,19 +2,21 @@
 
 from pathlib import Path
 
-from leto_sim.mutants.planted import read_collection
+from leto_sim.mutants.planted import read_catalog
 
 TESTS = Path(__file__).parents[1]
-MUTANTS = read_collection(TESTS / "mutants")
+MUTANTS = read_catalog(TESTS / "mutants")
 
 
 def test_every_text_to_be_replaced_occurs_once():
-    assert [] == MUTANTS.misfits()
+    assert [] == MUTANTS.find_mismatches()
 
 
 def test_every_planted_bug_is_python():
-    for bug in MUTANTS.bugs:
-        texts = {file: (MUTANTS.root / file).read_text(encoding="utf-8") for file in bug.planted_in}
+    for bug in MUTANTS.mutants:
+        texts = {
+            file: (MUTANTS.root / file).read_text(encoding="utf-8") for file in bug.changed_files
+        }
         for change in bug.description.replacements:
             texts[change.file] = texts[change.file].replace(change.old, change.new)
         for file, text in texts.items():
@@ -22,6 +24,6 @@ def test_every_planted_bug_is_python():
 
 
 def test_ids_and_names_are_unique():
-    bugs = MUTANTS.bugs
+    bugs = MUTANTS.mutants
 
     assert len(bugs) == len({bug.description.id for bug in bugs}) == len({bug.name for bug in bugs})

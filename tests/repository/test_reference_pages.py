@@ -9,11 +9,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from leto.kv.commands.table import COMMANDS
 from leto.resp import Simple
-from leto.server.admin.administration import parse
-from leto.server.admin.parameters import TUNING, found
+from leto.server.admin.administration import parse_raft_command
+from leto.server.admin.parameters import TUNING_DEFAULTS, config_get
 from leto.server.settings import ReadMode
 from leto_adapters.commands import COMMANDS as COMMANDS_BESIDE_THE_SERVER
-from leto_adapters.http.metrics import metrics
+from leto_adapters.http.metrics import render_metrics
 from leto_adapters.options import FLAGS
 from tests.support.pages import assert_generated
 from tests.support.sims import Servers
@@ -89,8 +89,8 @@ def general(text):
 
 
 def table_of_metrics():
-    server = Servers().machine.life.server
-    told = metrics(server.status).decode()
+    server = Servers().machine.incarnation.server
+    told = render_metrics(server.status).decode()
     lines = ["| Metric | Type | Meaning |", "|---|---|---|"]
     for family in text_string_to_metric_families(told):
         if family.name.startswith("leto_"):
@@ -145,21 +145,21 @@ def test_the_page_of_parameters_has_each_where_it_belongs():
     parts = (REFERENCE / "parameters.md").read_text().split("\n## ")[1:]
     rows = [re.findall(r"^\| (`.*?`) \|", part, re.MULTILINE) for part in parts]
     told = [set(re.findall("`(.*?)`", " ".join(cells))) for cells in rows]
-    status = Servers().machine.life.server.status
+    status = Servers().machine.incarnation.server.status
 
-    known = found(status, (b"*",))
+    known = config_get(status, (b"*",))
     names = {
         name.decode() for name, _ in known.pairs if not re.search(b"ziplist|slave(?!of)", name)
     }
 
     assert names == set().union(*told)
     assert sum(map(len, told)) == len(names), "each is there once"
-    assert told[3] == {*(name.decode() for name in TUNING), "lua-time-limit"}
+    assert told[3] == {*(name.decode() for name in TUNING_DEFAULTS), "lua-time-limit"}
 
 
 def test_the_page_of_commands_has_every_subcommand_of_raft():
     page = (REFERENCE / "commands.md").read_text()
-    told = parse((b"RAFT", b"HELP"))
+    told = parse_raft_command((b"RAFT", b"HELP"))
     assert isinstance(told, tuple)
     lines = [line.text for line in told if isinstance(line, Simple)]
 

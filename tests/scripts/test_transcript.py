@@ -113,7 +113,7 @@ def start(ports, tmp_path, monkeypatch):
         node = NodeProcess(flags[1], tuple(flags), ports[port], tmp_path / f"{flags[1]}.log")
         node.start()
         started.append(node)
-        assert wait_until(node.is_ready, within_s=60), node.log.read_text()
+        assert wait_until(node.is_ready, timeout_s=60), node.log.read_text()
         return node
 
     yield start_node
@@ -179,9 +179,9 @@ def test_3_2_to_3_5_from_the_first_node_to_the_death_of_the_leader(start, ports)
     assert renumbered(WRITE_TO_SECOND_NODE, ports) == refused
 
     first.stop()
-    assert wait_until(lambda: second.is_leading() or third.is_leading(), within_s=60)
+    assert wait_until(lambda: second.is_leading() or third.is_leading(), timeout_s=60)
     leader, other = (second, third) if second.is_leading() else (third, second)
-    assert wait_until(other.is_ready, within_s=60)
+    assert wait_until(other.is_ready, timeout_s=60)
 
     accepted = Terminal(leader.port).session("get a", "set a b")
     still_refused = Terminal(other.port).session("get a", "set a b")

@@ -10,7 +10,7 @@ from leto_adapters.commands import certs
 def certificates(tmp_path_factory):
     """A directory with what `leto certs` writes; tests read it only."""
     directory = tmp_path_factory.mktemp("certs")
-    certs.make(directory, [])
+    certs.create_certificates(directory, [])
     return directory
 
 

@@ -16,13 +16,13 @@ from tempfile import TemporaryDirectory
 import attrs
 
 import leto.kv
-from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, has_to_wait
+from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, may_block
 from leto.kv.commands.key_places import keys_with_access
-from leto.log_words import COMMAND_LEVEL, LEVEL, internal
-from leto.resp import RESP2, ErrorReply, Simple, encode_reply, read_reply
+from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
+from leto.resp import RESP2, ErrorReply, Simple, decode_reply, encode_reply
 from leto_sim.server_level.applications import conversations
-from leto_sim.server_level.applications.conversations import ANY, KEYS, Step
-from leto_sim.server_level.applications.grammar import Words, forms
+from leto_sim.server_level.applications.conversations import ANY, KEY_PREFIX, Step
+from leto_sim.server_level.applications.grammar import RequestGenerator, load_syntaxes
 from tests.support.redis_agreement import Redis, execute, serving
 from tests.support.redis_source import program_of
 
@@ -101,13 +101,13 @@ LOOKS = {
 }
 
 
-class LastingWords(Words):
+class LastingWords(RequestGenerator):
     """Keys live for years, or not at all; and nobody waits for long."""
 
     def __init__(self, rng, dumps):
-        super().__init__(rng, lambda: 20_000_000_000_000, (KEYS,))
-        self.known["dump"] = rng.choice(dumps)
-        self._drawn |= {
+        super().__init__(rng, lambda: 20_000_000_000_000, (KEY_PREFIX,))
+        self.learned["dump"] = rng.choice(dumps)
+        self._generators |= {
             "seconds": lambda: rng.choice((b"100000000", b"200000000", b"300000000", b"0")),
             "ms": lambda: rng.choice((b"100000000000", b"200000000000", b"300000000000")),
             "second": lambda: rng.choice((b"20000000000", b"20000000009", b"1")),
@@ -116,8 +116,8 @@ class LastingWords(Words):
             "script": lambda: rng.choice(SCRIPTS),
         }
 
-    def request(self, form):
-        words = list(super().request(form))
+    def draw_request(self, form):
+        words = list(super().draw_request(form))
         for at, word in enumerate(words[:-1]):
             if word in {b"BLOCK", b"IDLE"}:
                 words[at + 1] = b"0" if form.name == "xpending" else b"1"
@@ -130,22 +130,22 @@ class LastingWords(Words):
 
 def draw(rng, dumps):
     words, subject = LastingWords(rng, dumps), rng.choice(SUBJECTS).split()
-    known = [form for form in forms() if form.name not in LEFT_OUT and form.name in GROUPS]
+    known = [form for form in load_syntaxes() if form.name not in LEFT_OUT and form.name in GROUPS]
     of_subject = [form for form in known if GROUPS[form.name] in subject]
     if rng.random() < FEW:  # so that one meets what another has done
         of_subject = rng.sample(of_subject, min(len(of_subject), rng.randint(4, 10)))
     of_keys = [form for form in known if GROUPS[form.name] == "generic"]
     requests = [
-        words.request(rng.choice(of_subject if rng.random() < 0.75 else of_keys))
+        words.draw_request(rng.choice(of_subject if rng.random() < 0.75 else of_keys))
         for _ in range(rng.randint(15, 40))
     ]
     if rng.random() < FILLED and subject[0] in FILLING:
         name, size, call = FILLING[subject[0]]
         script = f"for i = 1, {size} do redis.call({call}) end {READING * (name == 'stream1')}"
-        requests.insert(0, (b"EVAL", script.encode(), b"1", KEYS + name.encode()))
+        requests.insert(0, (b"EVAL", script.encode(), b"1", KEY_PREFIX + name.encode()))
     if rng.random() < FILLED and subject[0] == "hash":
         fields = b"FIELDS 3 f 1 g 2.5 n 7".split()
-        requests.insert(0, (b"HSETEX", KEYS + b"hash2", b"EX", b"100000000", *fields))
+        requests.insert(0, (b"HSETEX", KEY_PREFIX + b"hash2", b"EX", b"100000000", *fields))
     return [one for one in requests if has_own_keys(one) and not one[-1].endswith(b"*")]
 
 
@@ -174,9 +174,9 @@ def keys_of(request):
 def has_own_keys(request):
     command = command_for(request)
     keys = keys_of(request)
-    if isinstance(command, Command) and command.is_blocking and has_to_wait(request):
+    if isinstance(command, Command) and command.is_blocking and may_block(request):
         return False  # a node may not know yet what another one has answered
-    return bool(keys) and all(key.startswith(KEYS) for key in keys) and b"DB" not in request
+    return bool(keys) and all(key.startswith(KEY_PREFIX) for key in keys) and b"DB" not in request
 
 
 def dumped(redis):
@@ -209,7 +209,7 @@ def _content(redis, key):
 def ask_all(redis, requests, rng):
     """Redis's answers, and at last how it holds each key."""
     redis.call(b"FLUSHALL")
-    keys = dict.fromkeys(word for one in requests for word in one if word.startswith(KEYS))
+    keys = dict.fromkeys(word for one in requests for word in one if word.startswith(KEY_PREFIX))
     steps = []
     for request in requests:
         before = held(redis, keys)
@@ -266,16 +266,16 @@ def _settled(one, other):
 class Machine:
     def __init__(self, now_ms=lambda: int(time.time() * 1000)):
         self._machine, self._now_ms = KeyValueMachine(), now_ms
-        self._machine.apply(internal(LEVEL, b"%d" % COMMAND_LEVEL), 0)
+        self._machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 0)
 
     def has_expiring(self, keys):
         times = [self.answer((b"HTTL", key, *FIELDS)) for key in keys]
         of_fields = any(isinstance(one, tuple) and max(one) > 0 for one in times)
-        return of_fields or any(self._machine.due_ms_of(0, key) is not None for key in keys)
+        return of_fields or any(self._machine.key_expires_at_ms(0, key) is not None for key in keys)
 
     def answer(self, request):
         reply = execute(self._machine, request, self._now_ms())
-        return read_reply(encode_reply(reply, RESP2))
+        return decode_reply(encode_reply(reply, RESP2))
 
 
 def lines_of(steps):
@@ -305,7 +305,7 @@ def lines_of(steps):
         for step in steps:
             name = step.request[0]
             found.add((is_filled, *shape(step.request, step.reply)))
-            if step.touches and machine.has_expiring(keys_of(step.request)):
+            if step.modifies_key and machine.has_expiring(keys_of(step.request)):
                 found |= {(name, "what expires", number) for number in range(SHOWN_LEAST)}
             if not step.accepts(machine.answer(step.request)):
                 return None
@@ -333,7 +333,7 @@ def choose(drawn):
 def write(steps):
     """A step a line: the words of the request, and the reply; behind a star if it touches a key."""
     lines = [[*[word.decode("latin-1") for word in one.request], _text(one.reply)] for one in steps]
-    stars = ["*" * one.touches for one in steps]
+    stars = ["*" * one.modifies_key for one in steps]
     return "".join(f"{star}{json.dumps(line)}\n" for star, line in zip(stars, lines, strict=True))
 
 
@@ -361,7 +361,7 @@ def main():
         dumps = list(dumped(redis))
         for _ in range(DRAWN):
             steps = settle(redis, ask_all(redis, draw(rng, dumps), rng))
-            told = conversations.read(write(steps), b"0:1:")  # as clients will ask
+            told = conversations.parse_transcript(write(steps), b"0:1:")  # as clients will ask
             if found := lines_of(told):
                 drawn.append((steps, found))
         redis.close()

@@ -135,7 +135,7 @@ class Host:
         self.chunk_reads = []
         self.entry_reads = []
         self.compactions = []
-        self.applied = []
+        self.on_applied = []
         self.answers = {}
         self.records = []  # empty unless it is traced
         self.disk_is_stuck = False
@@ -194,7 +194,7 @@ class Host:
     def apply(self):
         (order,) = self.applies
         self.applies.clear()
-        self.applied.extend(order.entries)
+        self.on_applied.extend(order.entries)
         return self.handle(Applied(order.entries[-1].id.index))
 
     def take(self, content=None):
@@ -274,7 +274,7 @@ class Host:
         self.handle(SnapshotRequested(request_id))
         return request_id
 
-    def ask(self, request):
+    def execute(self, request):
         """Any other request, given its id."""
         request_id = self.new_request()
         self.handle(request(request_id))
@@ -282,7 +282,7 @@ class Host:
 
     def content(self):
         """What the state machine holds: the commands applied, one after the other."""
-        payloads = (e.payload for e in self.applied)
+        payloads = (e.payload for e in self.on_applied)
         return b"".join(p.data for p in payloads if isinstance(p, Command))
 
     # --- what came out --------------------------------------------------------------
@@ -301,7 +301,7 @@ class Host:
         return found
 
     @property
-    def restored(self):
+    def on_restored(self):
         if self.disk.snapshot is not None:
             self.disk.compact(self.disk.snapshot.before_log)
         return Restored(
@@ -315,7 +315,11 @@ class Host:
 
     def restarted(self):
         host = Host(
-            self.restored, self.config, seed=self.incarnation + 1, now=self.now, traced=self.traced
+            self.on_restored,
+            self.config,
+            seed=self.incarnation + 1,
+            now=self.now,
+            traced=self.traced,
         )
         host.disk.contents, host.disk.receiving = self.disk.contents, self.disk.receiving
         return host

@@ -9,7 +9,7 @@ from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import Command, Entry, HardState, SnapshotMark
 from leto.raft.status import FollowerStatus
 from leto.raft.types import EntryId, Index, Micros, NodeId, Term
-from leto_sim.world.log_on_disk import LogImage, Platter
+from leto_sim.world.log_on_disk import DurableState, LogImage
 
 
 @attrs.define
@@ -46,8 +46,8 @@ class StandingNode:
 
     node_id: NodeId = NodeId(1)  # noqa: RUF009 - a number by another name
     status: StandingStatus = attrs.field(factory=StandingStatus)
-    memory: LogImage = attrs.field(factory=LogImage)
-    platter: Platter = attrs.field(factory=Platter)
+    memory_log: LogImage = attrs.field(factory=LogImage)
+    durable_state: DurableState = attrs.field(factory=DurableState)
     node: object = None  # a core that holds nothing
 
     @property
@@ -75,8 +75,8 @@ def log_of(*terms):
 
 def node_with_log(node_id, *terms):
     """A node with that log, in memory and on its disk, in the term of its last entry."""
-    node = StandingNode(NodeId(node_id), memory=log_of(*terms))
-    node.platter.log = log_of(*terms)
+    node = StandingNode(NodeId(node_id), memory_log=log_of(*terms))
+    node.durable_state.log = log_of(*terms)
     node.status.current_term = max(terms, default=0)
     return node
 
@@ -85,6 +85,6 @@ def started(checkers, *nodes):
     """Lets the checkers see that they start, as members of a cluster of three."""
     for node in nodes:
         node.status.configuration = voters(1, 2, 3)
-        node.platter.snapshot = SnapshotMark(configuration=voters(1, 2, 3))
-        node.platter.hard_state = node.status.hard_state
-        checkers.node_started(node)
+        node.durable_state.snapshot = SnapshotMark(configuration=voters(1, 2, 3))
+        node.durable_state.hard_state = node.status.hard_state
+        checkers.on_node_started(node)

@@ -47,7 +47,7 @@ def random_request(rng, name):
     command = find_command(first)
     assert command is not None
     request = [first, *([second] if second else [])]
-    request += _sequence(rng, command.asked(tuple(request)).arguments)
+    request += _sequence(rng, command.subcommand_of(tuple(request)).arguments)
     if rng.random() < 0.06:
         at = rng.randrange(len(name.split(b"|")), len(request) + 1)
         request[at : at + rng.randrange(2)] = rng.choice([[], [rng.choice(WRONG)]])

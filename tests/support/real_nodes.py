@@ -60,10 +60,10 @@ def cluster_of_three(new_node):
 
 def start(node):
     node.start()
-    assert wait_until(node.is_ready, within_s=60), node.log.read_text()
+    assert wait_until(node.is_ready, timeout_s=60), node.log.read_text()
 
 
 def exit_code_of(node):
     """The exit code of a node that ends by itself, as soon as a busy machine lets it."""
-    assert wait_until(lambda: node.exit_code is not None, within_s=60), node.log.read_text()
+    assert wait_until(lambda: node.exit_code is not None, timeout_s=60), node.log.read_text()
     return node.exit_code

@@ -7,7 +7,7 @@ from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import draw_scenario
 from leto_sim.parts import REGISTERS
 from leto_sim.result import RunResult
-from leto_sim.view.document import document
+from leto_sim.view.document import build_document
 from leto_sim.view.recording import Recording
 
 SUNSET = Invariant("the sun shines", lambda cluster: cluster.events < 900 or "it has set")
@@ -20,7 +20,7 @@ class Recorded:
     result: RunResult
 
     def document(self):
-        return dict(document(self.recording, self.result, self.run, "leto-sim replay 3"))
+        return dict(build_document(self.recording, self.result, self.run, "leto-sim replay 3"))
 
 
 def recorded_violation():

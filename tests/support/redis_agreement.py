@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 
 from leto.kv import KeyValueMachine, Kind, command_for
-from leto.log_words import COMMAND_LEVEL, LEVEL, internal
+from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
 from leto.resp import (
     RESP3,
     ErrorReply,
@@ -251,7 +251,7 @@ MANY_COMMANDS = settings(
 def assert_agreement(redis, requests, level=COMMAND_LEVEL):
     """Give both the same commands, and compare every reply."""
     machine = KeyValueMachine()
-    machine.apply(internal(LEVEL, b"%d" % level), 0)
+    machine.apply(control_command(LEVEL, b"%d" % level), 0)
     redis.call(b"FLUSHALL")
     for request in requests:
         stamp_ms = int(time.time() * 1000)

@@ -1,6 +1,6 @@
 """The language of the golden traces, which `tests/scripts/README.md` explains.
 
-Each command is a method of `Stage`, `do_` and its verb, which is given the words behind the verb.
+Each command is a method of `PlanBounds`, `do_` and its verb, which is given the words behind the verb.
 """
 
 import re
@@ -22,7 +22,7 @@ from leto.raft.configuration import (
 from leto.raft.entries import HardState, Restored, SnapshotMark
 from leto.raft.events import (
     ConfigurationForced,
-    DiskRoomChanged,
+    DiskSpaceChanged,
     PeerGone,
     ReadPolicy,
     ReadRequested,
@@ -40,7 +40,7 @@ def run(script):
     """The script with what really happens; what it expected is left out."""
     intent, *commands = re.split(r"^> ", script, flags=re.MULTILINE)
     intent, *remarks = re.split(r"\n(?=#)", intent)
-    stage = Stage()
+    stage = PlanBounds()
     lines = [intent.strip(), ""]
     for text in commands:
         command, *rest = text.splitlines()
@@ -152,7 +152,7 @@ class Letter:
         return (not sender or self.sender == id_of(sender)) and (not to or self.to == id_of(to))
 
 
-class Stage:
+class PlanBounds:
     def __init__(self):
         self.trace = []
         self.now = 0
@@ -330,7 +330,7 @@ class Stage:
 
     def do_restart(self, node):
         former = self.crashed.pop(id_of(node))
-        self.enter(former.restored, former.config, former.disk)
+        self.enter(former.on_restored, former.config, former.disk)
 
     def do_gone(self, dead, ids=""):
         """All nodes, or those named, are told that its process is dead."""
@@ -340,7 +340,7 @@ class Stage:
     def do_disk(self, node, what):
         host = self.hosts[id_of(node)]
         if what in ("full", "room"):
-            host.handle(DiskRoomChanged(has_room=what == "room"))
+            host.handle(DiskSpaceChanged(has_room=what == "room"))
         elif what == "fails":
             host.fail()
         else:
@@ -353,21 +353,21 @@ class Stage:
 
     def do_read(self, node, policy="index"):
         host = self.hosts[id_of(node)]
-        host.ask(lambda request_id: ReadRequested(request_id, ReadPolicy(policy)))
+        host.execute(lambda request_id: ReadRequested(request_id, ReadPolicy(policy)))
 
     def do_change(self, node, *changes):
         self.hosts[id_of(node)].change(*map(change_of, changes))
 
     def do_transfer(self, node, to=None):
         target = None if to is None else id_of(to)
-        self.hosts[id_of(node)].ask(lambda request_id: TransferRequested(request_id, target))
+        self.hosts[id_of(node)].execute(lambda request_id: TransferRequested(request_id, target))
 
     def do_snapshot(self, node):
         self.hosts[id_of(node)].request_snapshot()
 
     def do_force(self, node, survivors):
         ids = tuple(ids_of(survivors))
-        self.hosts[id_of(node)].ask(lambda request_id: ConfigurationForced(request_id, ids))
+        self.hosts[id_of(node)].execute(lambda request_id: ConfigurationForced(request_id, ids))
 
     # --- commands: a look ----------------------------------------------------------------
 

@@ -3,13 +3,13 @@
 import attrs
 
 from leto.raft import Config
-from leto_sim.habits import Habits
+from leto_sim.habits import ClientProfile
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.disk import DiskSpeed
-from leto_sim.node_level.network import Weather
+from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.server_level.cluster import ServerCluster
-from leto_sim.server_level.operator import ServerOperator, is_carried_out
+from leto_sim.server_level.operator import ServerOperator, is_acknowledged
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.world.time import MS
 
@@ -21,9 +21,9 @@ QUICK = Config(
 QUIET = Scenario(
     seed=1,
     config=QUICK,
-    weather=Weather(delay_least_us=MS, delay_tail_us=0),
+    weather=NetworkConditions(delay_least_us=MS, delay_tail_us=0),
     disk=DiskSpeed(sync_least_us=MS, sync_tail_us=0),
-    habits=Habits(thinking_us=10 * MS, patience_us=500 * MS),
+    habits=ClientProfile(thinking_us=10 * MS, patience_us=500 * MS),
 )
 PATIENCE_US = 5_000 * MS
 
@@ -58,7 +58,7 @@ class Servers:
 
     def __init__(self, *parts, nodes=1, **scenario):
         self.cluster = ServerCluster(ServerScenario(seed=1, nodes=nodes, **scenario), *parts)
-        self.run_until(lambda: self.cluster.is_whole)
+        self.run_until(lambda: self.cluster.is_fully_formed)
 
     @property
     def machine(self):
@@ -69,8 +69,8 @@ class Servers:
             assert self.cluster.scheduler.now < 60_000 * MS, "it does not come to that"
             self.cluster.scheduler.step()
 
-    def ask(self, *words):
+    def execute(self, *words):
         heard = []
         operator = ServerOperator(self.cluster)
-        operator.ask(self.cluster.addresses, words, is_carried_out, heard.append)
+        operator.send_command(self.cluster.addresses, words, is_acknowledged, heard.append)
         self.run_until(lambda: bool(heard))

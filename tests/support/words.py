@@ -60,10 +60,10 @@ def _details(message):
             )
         case messages.AppendEntriesResponse(conflict=conflict):
             tail = f" rejects {conflict.rejected}, hint {conflict.hint}" if conflict else ""
-            tail = " no room" if conflict == messages.NO_ROOM else tail
+            tail = " no room" if conflict == messages.NO_SPACE else tail
             return f" round={message.round} match={message.match_index}{tail}"
         case messages.PreVote():
-            return f" last={message.last}{' for room' if message.needs_room else ''}"
+            return f" last={message.last}{' for room' if message.needs_space else ''}"
         case messages.RequestVote():
             return f" last={message.last}{' by transfer' if message.is_transfer else ''}"
         case (
@@ -72,15 +72,15 @@ def _details(message):
         ):
             return " granted" if granted else " refused"
         case messages.TimeoutNow():
-            return " if there is room" if message.needs_room else ""
+            return " if there is room" if message.needs_space else ""
         case messages.InstallSnapshot():
             last_included = message.snapshot.last_included
             return f" as of {last_included} offset={message.offset} bytes={len(message.data)}"
         case messages.InstallSnapshotResponse():
             return f" next_offset={message.next_offset} match={message.match_index}"
-        case messages.ReadIndex(read=read):
+        case messages.ReadIndex(read_id=read):
             return f" read={_of_id(read)}"
-        case messages.ReadIndexResponse(read=read, index=index):
+        case messages.ReadIndexResponse(read_id=read, index=index):
             return f" read={_of_id(read)} {'refused' if index is None else f'index={index}'}"
         case _:
             assert_never(message)

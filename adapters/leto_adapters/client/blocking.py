@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from leto_adapters.client.cluster import PATIENCE_S, Cluster, connect
-from leto_adapters.threads import Block, Loop, Seen
+from leto_adapters.client.cluster import DEFAULT_TIMEOUT_S, Cluster, connect
+from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 
 
 @contextmanager
@@ -16,15 +16,15 @@ def connect_blocking(
     addresses: str | Sequence[str],
     *,
     name: str | None = None,
-    patience_s: float = PATIENCE_S,
+    patience_s: float = DEFAULT_TIMEOUT_S,
     **options: Any,  # noqa: ANN401 - redis-py's own
-) -> Iterator[Seen[Cluster]]:
+) -> Iterator[BlockingProxy[Cluster]]:
     """Connect to a cluster for as long as a block lasts; arguments and errors are those of `connect`."""
-    loop = Loop(RuntimeError("the connection was closed"))
+    loop = LoopThread(RuntimeError("the connection was closed"))
     try:
-        with Block(
+        with BlockingContext(
             connect(addresses, name=name, patience_s=patience_s, **options), loop
         ) as cluster:
-            yield Seen(cluster, loop)
+            yield BlockingProxy(cluster, loop)
     finally:
         loop.close()

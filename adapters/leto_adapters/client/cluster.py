@@ -12,15 +12,15 @@ import redis.asyncio
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from leto.server.addresses import complete_address
+from leto.server.addresses import parse_partial_address
 from leto.server.settings import CLIENT_PORT
 from leto_adapters.client.session import Session
-from leto_adapters.client.things import Counter, LockHeld, Queue, ReplicatedDict
+from leto_adapters.client.things import Counter, LockContext, Queue, ReplicatedDict
 from leto_adapters.threads import Asynchronous
 
 T = TypeVar("T")
-PATIENCE_S: Final = 30.0
-ANSWER_S: Final = 5.0  # a node answers within four
+DEFAULT_TIMEOUT_S: Final = 30.0
+REPLY_TIMEOUT_S: Final = 5.0  # a node answers within four
 
 
 class Cluster(Asynchronous):
@@ -50,11 +50,11 @@ class Cluster(Asynchronous):
             ttl_s: how long others wait when the holder has died. While it lives, the lock is renewed;
                 a block that could not renew it in time is cancelled, and ends with `LeaseLost`.
         """
-        return LockHeld(self._session, f"lock:{name}", ttl_s, self._name)
+        return LockContext(self._session, f"lock:{name}", ttl_s, self._name)
 
     def lead(self, name: str, *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
         """Wait to be elected, and lead while a block runs; as a lock, of which `leader` tells the holder."""
-        return LockHeld(self._session, f"leader:{name}", ttl_s, self._name)
+        return LockContext(self._session, f"leader:{name}", ttl_s, self._name)
 
     async def leader(self, name: str) -> str | None:
         """The name of the program that leads."""
@@ -67,7 +67,7 @@ async def connect(
     addresses: str | Sequence[str],
     *,
     name: str | None = None,
-    patience_s: float = PATIENCE_S,
+    patience_s: float = DEFAULT_TIMEOUT_S,
     **options: Any,  # noqa: ANN401 - redis-py's own
 ) -> AsyncGenerator[Cluster, None]:
     """Connect to a cluster for as long as a block lasts.
@@ -84,11 +84,11 @@ async def connect(
     texts = addresses.split(",") if isinstance(addresses, str) else addresses
     nodes: list[redis.asyncio.Redis] = []
     for text in texts:
-        address = complete_address(text.strip(), CLIENT_PORT)
+        address = parse_partial_address(text.strip(), CLIENT_PORT)
         if address is None or not address.host:
             raise ValueError(f"{text!r} is not an address of a node, such as 10.0.0.1:5379")
         usual: dict[str, Any] = {
-            "socket_timeout": ANSWER_S,
+            "socket_timeout": REPLY_TIMEOUT_S,
             "socket_connect_timeout": 1,
             "retry": Retry(NoBackoff(), 0),
         }

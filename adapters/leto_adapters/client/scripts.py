@@ -10,7 +10,7 @@ local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 """
 
-TAKE_LOCK: Final = """
+ACQUIRE_LOCK: Final = """
 local held = redis.call('HMGET', KEYS[1], 'key', 'token')
 if held[1] and held[1] ~= ARGV[1] then return {0, redis.call('PTTL', KEYS[1])} end
 local token = held[2] or redis.call('INCR', KEYS[2])
@@ -48,7 +48,7 @@ return job
 )
 """Of what waits, when the time of each job is up, and who has it; for a key and milliseconds."""
 
-KEEP_JOB: Final = (
+RENEW_JOB: Final = (
     _NOW
     + """
 if redis.call('HEXISTS', KEYS[3], ARGV[1]) == 0 then return 0 end
@@ -57,7 +57,7 @@ return 1
 """
 )
 
-END_JOB: Final = """
+FINISH_JOB: Final = """
 local job = redis.call('HGET', KEYS[3], ARGV[1])
 if job and ARGV[2] == 'failed' then redis.call('LPUSH', KEYS[1], job) end
 redis.call('HDEL', KEYS[3], ARGV[1])

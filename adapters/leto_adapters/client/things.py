@@ -15,15 +15,15 @@ from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.values import codec_of
 from leto_adapters.client import scripts
 from leto_adapters.client.session import Session
-from leto_adapters.leases import Held
+from leto_adapters.leases import LeaseContext
 from leto_adapters.threads import Asynchronous
 
 T = TypeVar("T")
 
-LOOK_S: Final = 0.1  # how often it is asked whether something is free
+POLL_INTERVAL_S: Final = 0.1  # how often it is asked whether something is free
 
 
-class Thing(Asynchronous):
+class Primitive(Asynchronous):
     """Something under a name."""
 
     def __init__(self, session: Session, name: str) -> None:
@@ -31,7 +31,7 @@ class Thing(Asynchronous):
         self._name = name
 
 
-class Counter(Thing):
+class Counter(Primitive):
     """Counts: a Redis number."""
 
     async def add(self, number: int = 1) -> int:
@@ -43,7 +43,7 @@ class Counter(Thing):
         return int(await self._session.read("GET", self._name) or 0)
 
 
-class ReplicatedDict(Thing, Generic[T]):
+class ReplicatedDict(Primitive, Generic[T]):
     """Values by text: a Redis hash."""
 
     def __init__(self, session: Session, name: str, kind: type[T]) -> None:
@@ -52,12 +52,12 @@ class ReplicatedDict(Thing, Generic[T]):
 
     async def get(self, key: str) -> T | None:
         """The value of a key."""
-        return self._value(await self._session.read("HGET", self._name, key))
+        return self._decode_value(await self._session.read("HGET", self._name, key))
 
     async def items(self) -> dict[str, T]:
         """All of it."""
         found = await self._session.read("HGETALL", self._name)
-        return {key.decode(): cast("T", self._value(value)) for key, value in found.items()}
+        return {key.decode(): cast("T", self._decode_value(value)) for key, value in found.items()}
 
     async def set(self, key: str, value: T) -> None:
         """Give a key a value."""
@@ -72,35 +72,35 @@ class ReplicatedDict(Thing, Generic[T]):
         """Delete a key; tell if it had a value."""
         return bool(await self._session.write("HDEL", self._name, key))
 
-    def _value(self, data: bytes | None) -> T | None:
+    def _decode_value(self, data: bytes | None) -> T | None:
         return None if data is None else cast("T", self._codec.decode(from_bytes(data)))
 
 
-class LockHeld(Held[int]):
+class LockContext(LeaseContext[int]):
     """The block that holds a lock; it is given the token."""
 
     def __init__(self, session: Session, name: str, ttl_s: float, holder: str) -> None:
-        super().__init__(ttl_s, session, name, is_one=True)
+        super().__init__(ttl_s, session, name, is_exclusive=True)
         self._session = session
         self._name = name
         self._holder = holder
-        self._held_ms = 0  # by another one
+        self._remaining_ttl_ms = 0  # by another one
 
-    async def _take(self) -> int | None:
+    async def _try_acquire(self) -> int | None:
         arguments = (self._key, self._ttl_ms, self._holder)
         keys = (self._name, f"{self._name}:tokens")
-        token, self._held_ms = await self._session.write(
-            "EVAL", scripts.TAKE_LOCK, len(keys), *keys, *arguments
+        token, self._remaining_ttl_ms = await self._session.write(
+            "EVAL", scripts.ACQUIRE_LOCK, len(keys), *keys, *arguments
         )
         return token or None
 
-    async def _keep(self, held: int) -> bool:
-        return await self._take() == held
+    async def _try_renew(self, held: int) -> bool:
+        return await self._try_acquire() == held
 
-    async def _wait(self) -> None:
-        await asyncio.sleep(min(max(self._held_ms, 1) / 1000, LOOK_S))
+    async def _wait_until_free(self) -> None:
+        await asyncio.sleep(min(max(self._remaining_ttl_ms, 1) / 1000, POLL_INTERVAL_S))
 
-    async def _give_back(self, *, has_failed: bool) -> None:  # noqa: ARG002 - the block's own affair
+    async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - the block's own affair
         await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._key)
 
 
@@ -112,7 +112,7 @@ class Job(Generic[T]):
     item: T
 
 
-class Queue(Thing, Generic[T]):
+class Queue(Primitive, Generic[T]):
     """A queue whose elements are not lost with the worker that has one: a Redis list."""
 
     def __init__(self, session: Session, name: str, kind: type[T]) -> None:
@@ -135,34 +135,34 @@ class Queue(Thing, Generic[T]):
         It is done when the block ends, and waits again if that raises. If the worker dies it waits
         again after `ttl_s`: what there was to do may then have been done.
         """
-        return JobHeld(self._session, self._name, self.codec, ttl_s)
+        return JobContext(self._session, self._name, self.codec, ttl_s)
 
 
-class JobHeld(Held[Job[T]]):
+class JobContext(LeaseContext[Job[T]]):
     """The block that has an element."""
 
     def __init__(self, session: Session, name: str, codec: Codec, ttl_s: float) -> None:
-        super().__init__(ttl_s, session, name, is_one=False)
+        super().__init__(ttl_s, session, name, is_exclusive=False)
         self._session = session
         self._keys = name, f"{name}:until", f"{name}:taken"
         self._codec = codec
 
-    async def _do(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - the script's
+    async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - the script's
         keys = self._keys
         return await self._session.write("EVAL", script, len(keys), *keys, self._key, *arguments)
 
-    async def _take(self) -> Job[T] | None:
-        found = await self._do(scripts.TAKE_JOB, self._ttl_ms)
+    async def _try_acquire(self) -> Job[T] | None:
+        found = await self._run_script(scripts.TAKE_JOB, self._ttl_ms)
         if found is None:
             return None
         number, _, data = found.partition(b" ")
         return Job(int(number), cast("T", self._codec.decode(from_bytes(data))))
 
-    async def _keep(self, held: Job[T]) -> bool:  # noqa: ARG002 - a key has one
-        return bool(await self._do(scripts.KEEP_JOB, self._ttl_ms))
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - a key has one
+        return bool(await self._run_script(scripts.RENEW_JOB, self._ttl_ms))
 
-    async def _wait(self) -> None:
-        await asyncio.sleep(LOOK_S)
+    async def _wait_until_free(self) -> None:
+        await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _give_back(self, *, has_failed: bool) -> None:
-        await self._do(scripts.END_JOB, "failed" if has_failed else "done")
+    async def _release(self, *, has_failed: bool) -> None:
+        await self._run_script(scripts.FINISH_JOB, "failed" if has_failed else "done")

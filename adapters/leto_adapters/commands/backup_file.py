@@ -30,12 +30,12 @@ from leto_adapters.directory import sync_directory
 
 Description: TypeAlias = Mapping[str, str | int]
 
-_ONE_GROUP: Final = b"leto-backup 1 "
-_SEVERAL_GROUPS: Final = b"leto-backup 2 "
-_BEFORE_PIECE: Final = Struct(">HI")
+_SINGLE_SHARD_MAGIC: Final = b"leto-backup 1 "
+_MULTI_SHARD_MAGIC: Final = b"leto-backup 2 "
+_CHUNK_HEADER: Final = Struct(">HI")
 _CHECKSUM_BYTES: Final = sha256().digest_size
 _LINE_BYTES_MAX: Final = 1 << 22
-_PIECE_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 
 
 @attrs.frozen(kw_only=True)
@@ -44,15 +44,17 @@ class Backup:
 
     path: Path
     description: Description
-    number: int  # its place among the groups of the file
+    shard_index: int  # its place among the groups of the file
     size_bytes: int  # of the snapshot
     checksum: int  # CRC-32 of it, as a node's log wants it
 
-    def pieces(self) -> Iterator[bytes]:
+    def read_chunks(self) -> Iterator[bytes]:
         """The bytes of the snapshot."""
         with self.path.open("rb") as file:
             line = file.readline(_LINE_BYTES_MAX)
-            yield from (piece for number, piece in _pieces_in(file, line) if number == self.number)
+            yield from (
+                piece for number, piece in _read_chunks(file, line) if number == self.shard_index
+            )
 
 
 def write_backup(
@@ -64,9 +66,9 @@ def write_backup(
         Failed: it did not come back as it was written.
         OSError: it cannot be written.
     """
-    with written_aside(path) as (file, aside):
+    with atomic_write(path) as (file, aside):
         whole = sha256()
-        for data in _encoded(descriptions, pieces):
+        for data in _encode_backup(descriptions, pieces):
             file.write(data)
             whole.update(data)
         file.write(whole.digest())
@@ -75,20 +77,20 @@ def write_backup(
     return [attrs.evolve(backup, path=path) for backup in written]
 
 
-def _encoded(
+def _encode_backup(
     descriptions: Sequence[Description], pieces: Iterable[tuple[int, bytes]]
 ) -> Iterator[bytes]:
     if len(descriptions) == 1:
-        yield _ONE_GROUP + json.dumps(descriptions[0]).encode() + b"\n"
+        yield _SINGLE_SHARD_MAGIC + json.dumps(descriptions[0]).encode() + b"\n"
         yield from (piece for _, piece in pieces)
         return
-    yield _SEVERAL_GROUPS + json.dumps(descriptions).encode() + b"\n"
+    yield _MULTI_SHARD_MAGIC + json.dumps(descriptions).encode() + b"\n"
     for number, piece in pieces:
-        yield _BEFORE_PIECE.pack(number, len(piece)) + piece
+        yield _CHUNK_HEADER.pack(number, len(piece)) + piece
 
 
 @contextmanager
-def written_aside(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
+def atomic_write(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
     """Give a file its name only when it is written and synced; until then there is the old one."""
     try:
         descriptor, name = mkstemp(prefix=f"{path.name}.", suffix=".partial", dir=path.parent)
@@ -116,25 +118,27 @@ def read_backup(path: Path) -> Sequence[Backup]:
     """
     with path.open("rb") as file:
         line = file.readline(_LINE_BYTES_MAX)
-        if not line.startswith((_ONE_GROUP, _SEVERAL_GROUPS)) or not line.endswith(b"\n"):
+        if not line.startswith((_SINGLE_SHARD_MAGIC, _MULTI_SHARD_MAGIC)) or not line.endswith(
+            b"\n"
+        ):
             raise Failed(f"{path} is not a backup that this Leto can read")
         whole = sha256(line)
-        for _, piece in _pieces_in(file, _ONE_GROUP):
+        for _, piece in _read_chunks(file, _SINGLE_SHARD_MAGIC):
             whole.update(piece)
         if file.read() != whole.digest():
             raise Failed(f"{path} is damaged: its checksum does not match; take another backup")
-        told = json.loads(line[len(_ONE_GROUP) :])
-        descriptions = [told] if line.startswith(_ONE_GROUP) else told
+        told = json.loads(line[len(_SINGLE_SHARD_MAGIC) :])
+        descriptions = [told] if line.startswith(_SINGLE_SHARD_MAGIC) else told
         sizes, checksums = [0] * len(descriptions), [0] * len(descriptions)
         file.seek(len(line))
-        for number, piece in _pieces_in(file, line):
+        for number, piece in _read_chunks(file, line):
             sizes[number] += len(piece)
             checksums[number] = crc32(piece, checksums[number])
     return [
         Backup(
             path=path,
             description=description,
-            number=number,
+            shard_index=number,
             size_bytes=sizes[number],
             checksum=checksums[number],
         )
@@ -142,13 +146,13 @@ def read_backup(path: Path) -> Sequence[Backup]:
     ]
 
 
-def _pieces_in(file: BinaryIO, first_line: bytes) -> Iterator[tuple[int, bytes]]:
+def _read_chunks(file: BinaryIO, first_line: bytes) -> Iterator[tuple[int, bytes]]:
     """The pieces between the first line, which has been read, and the checksum; each with the number of its group."""
     end = os.fstat(file.fileno()).st_size - _CHECKSUM_BYTES
     while (rest := end - file.tell()) > 0:
-        number, size_bytes = 0, min(rest, _PIECE_BYTES)
-        if first_line.startswith(_SEVERAL_GROUPS):
-            number, size_bytes = _BEFORE_PIECE.unpack(file.read(_BEFORE_PIECE.size))
+        number, size_bytes = 0, min(rest, _CHUNK_BYTES)
+        if first_line.startswith(_MULTI_SHARD_MAGIC):
+            number, size_bytes = _CHUNK_HEADER.unpack(file.read(_CHUNK_HEADER.size))
         piece = file.read(size_bytes)
         if size_bytes and not piece:
             return  # the file has become shorter

@@ -30,13 +30,13 @@ except ImportError:  # an extra
 else:
     HAS_LIBRARY = True
 
-_CA: Final = "Leto CA"
-_CA_LASTS: Final = timedelta(days=3650)
-_CLOCKS_DIFFER: Final = timedelta(hours=1)
+_CA_NAME: Final = "Leto CA"
+_CA_VALIDITY: Final = timedelta(days=3650)
+_CLOCK_SKEW: Final = timedelta(hours=1)
 # Apple's clients accept none that last longer than 825 days, the first and the last second included.
-_LASTS: Final = timedelta(days=825, seconds=-1) - _CLOCKS_DIFFER
-_LOCAL: Final = ("localhost", "127.0.0.1", "::1")
-_HOST: Final = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*\.?", re.ASCII)
+_CERTIFICATE_VALIDITY: Final = timedelta(days=825, seconds=-1) - _CLOCK_SKEW
+_LOCAL_NAMES: Final = ("localhost", "127.0.0.1", "::1")
+_HOST_PATTERN: Final = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*\.?", re.ASCII)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -48,19 +48,19 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "names",
         nargs="*",
-        type=_host,
+        type=_parse_host,
         help="host names and addresses of the nodes; localhost is always included",
     )
     options = parser.parse_args(arguments)
-    return run("certs", lambda: _make(options.directory, options.names))
+    return run("certs", lambda: _create_and_print(options.directory, options.names))
 
 
-def _make(directory: Path, names: Sequence[str]) -> int:
+def _create_and_print(directory: Path, names: Sequence[str]) -> int:
     if not HAS_LIBRARY:
         raise Failed(
             "the package cryptography is missing: in a checkout of Leto, run `pip install '.[certs]'`"
         )
-    until = make(directory, names)
+    until = create_certificates(directory, names)
     print(
         f"Valid until {until:%Y-%m-%d}. Start every node with\n"
         f"    -tls-cert {directory}/node.crt -tls-key {directory}/node.key"
@@ -72,69 +72,77 @@ def _make(directory: Path, names: Sequence[str]) -> int:
     return 0
 
 
-def _host(name: str) -> str:
-    if _HOST.fullmatch(name) or _address_in(name) is not None:
+def _parse_host(name: str) -> str:
+    if _HOST_PATTERN.fullmatch(name) or _parse_ip_address(name) is not None:
         return name
     raise ArgumentTypeError(f"{name!r} is neither the name of a host nor an address")
 
 
-def _address_in(name: str) -> IPv4Address | IPv6Address | None:
+def _parse_ip_address(name: str) -> IPv4Address | IPv6Address | None:
     try:
         return ip_address(name.strip("[]"))
     except ValueError:
         return None
 
 
-def make(directory: Path, names: Sequence[str]) -> datetime:
+def create_certificates(directory: Path, names: Sequence[str]) -> datetime:
     """Write the files; until when the certificates are valid.
 
     Raises:
         OSError: the directory cannot be used.
         Failed: it holds other certificates.
     """
-    reached_at = [_subject(name) for name in dict.fromkeys([*_LOCAL, *names])]
+    reached_at = [_subject_alt_name(name) for name in dict.fromkeys([*_LOCAL_NAMES, *names])]
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    authority_key, authority_ends = _authority(directory)
-    until = min(datetime.now(UTC) + _LASTS, authority_ends)
+    authority_key, authority_ends = _load_or_create_ca(directory)
+    until = min(datetime.now(UTC) + _CERTIFICATE_VALIDITY, authority_ends)
     server, client = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
     of_node = x509.ExtendedKeyUsage([server, client]), x509.SubjectAlternativeName(reached_at)
     for who, extensions in (("node", of_node), ("client", (x509.ExtendedKeyUsage([client]),))):
         key = ec.generate_private_key(ec.SECP256R1())
-        _write(directory / f"{who}.key", _pem(key))
-        _write(
-            directory / f"{who}.crt", _signed(f"Leto {who}", key, until, extensions, authority_key)
+        _write_atomically(directory / f"{who}.key", _encode_private_key(key))
+        _write_atomically(
+            directory / f"{who}.crt",
+            _sign_certificate(f"Leto {who}", key, until, extensions, authority_key),
         )
     return until
 
 
-def _authority(directory: Path) -> "tuple[ec.EllipticCurvePrivateKey, datetime]":
+def _load_or_create_ca(directory: Path) -> "tuple[ec.EllipticCurvePrivateKey, datetime]":
     """The key of the directory's CA, made if there is none, and when its time ends."""
     file, key_file = directory / "ca.crt", directory / "ca.key"
     if file.exists():
         known = x509.load_pem_x509_certificate(file.read_bytes())
         known_key = load_pem_private_key(key_file.read_bytes(), password=None)
-        if known.subject == _name(_CA) and isinstance(known_key, ec.EllipticCurvePrivateKey):
+        if known.subject == _x509_name(_CA_NAME) and isinstance(
+            known_key, ec.EllipticCurvePrivateKey
+        ):
             return known_key, known.not_valid_after_utc
         raise Failed(f"the CA in {directory} is another one: choose another directory")
     for name in ("ca.key", "node.crt", "node.key", "client.crt", "client.key"):
         if (directory / name).exists():
             raise Failed(f"{directory} has {name}, but no ca.crt: choose another directory")
-    key, until = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC) + _CA_LASTS
-    _write(key_file, _pem(key))
-    _write(file, _signed(_CA, key, until, (x509.BasicConstraints(ca=True, path_length=0),), key))
+    key, until = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC) + _CA_VALIDITY
+    _write_atomically(key_file, _encode_private_key(key))
+    _write_atomically(
+        file,
+        _sign_certificate(
+            _CA_NAME, key, until, (x509.BasicConstraints(ca=True, path_length=0),), key
+        ),
+    )
     return key, until
 
 
-def _subject(name: str) -> "x509.GeneralName":
-    address = _address_in(name)
+def _subject_alt_name(name: str) -> "x509.GeneralName":
+    address = _parse_ip_address(name)
     return x509.DNSName(name) if address is None else x509.IPAddress(address)
 
 
-def _name(name: str) -> "x509.Name":
+def _x509_name(name: str) -> "x509.Name":
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-def _signed(
+def _sign_certificate(
     name: str,
     key: "ec.EllipticCurvePrivateKey",
     until: datetime,
@@ -156,11 +164,11 @@ def _signed(
     )
     builder = (
         x509.CertificateBuilder()
-        .subject_name(_name(name))
-        .issuer_name(_name(_CA))
+        .subject_name(_x509_name(name))
+        .issuer_name(_x509_name(_CA_NAME))
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime.now(UTC) - _CLOCKS_DIFFER)
+        .not_valid_before(datetime.now(UTC) - _CLOCK_SKEW)
         .not_valid_after(until)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
@@ -175,11 +183,11 @@ def _signed(
     return builder.sign(authority_key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
-def _pem(key: "ec.EllipticCurvePrivateKey") -> bytes:
+def _encode_private_key(key: "ec.EllipticCurvePrivateKey") -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
-def _write(path: Path, content: bytes) -> None:
+def _write_atomically(path: Path, content: bytes) -> None:
     """Write a file, all of it or nothing; a key is for its owner alone, a certificate for all."""
     new = path.with_name(f"{path.name}.new")
     new.unlink(missing_ok=True)

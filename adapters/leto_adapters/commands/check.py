@@ -11,11 +11,11 @@ from leto.kv import KeyValueMachine
 from leto.raft.entries import SnapshotMark
 from leto.wal import Corrupt, Recovered, has_file, segment_name
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.backup import summary
+from leto_adapters.commands.backup import describe_backup
 from leto_adapters.commands.backup_file import read_backup
 from leto_adapters.commands.stored_node import (
-    configuration_of,
-    directory_at_rest,
+    latest_configuration,
+    open_stopped_directory,
     read_log,
     read_snapshot,
 )
@@ -31,32 +31,35 @@ def main(arguments: Sequence[str]) -> int:
 
     def work() -> int:
         path: Path = options.path
-        found = _of_backup(path) if path.is_file() else look(path)
+        found = _check_backup(path) if path.is_file() else check_directory(path)
         if options.json:
             print(json.dumps(found, indent=2))
         else:
             print(f"{path} is whole.")
             for name, value in found.items():
-                print(f"{name.replace('_', ' '):<14}{_shown(value)}")
+                print(f"{name.replace('_', ' '):<14}{_format_value(value)}")
         return 0
 
     return subcommand.run("check", work)
 
 
-def _of_backup(path: Path) -> Mapping[str, object]:
+def _check_backup(path: Path) -> Mapping[str, object]:
     descriptions = [backup.description for backup in read_backup(path)]
     if len(descriptions) == 1:
         return descriptions[0]
-    return {"time": descriptions[0]["time"], "groups": [summary(told) for told in descriptions]}
+    return {
+        "time": descriptions[0]["time"],
+        "groups": [describe_backup(told) for told in descriptions],
+    }
 
 
-def look(path: Path) -> Mapping[str, object]:
+def check_directory(path: Path) -> Mapping[str, object]:
     """Read all that is in a data directory.
 
     Raises:
         Failed: something is damaged, there is no node, or it runs.
     """
-    with directory_at_rest(path) as directory:
+    with open_stopped_directory(path) as directory:
         outcome = read_log(directory).outcome
         if isinstance(outcome, Corrupt):
             raise Failed(f"{path} is damaged: {outcome}")
@@ -66,10 +69,10 @@ def look(path: Path) -> Mapping[str, object]:
         machine = None if mark is None else read_snapshot(directory, mark)
     if isinstance(machine, Corrupt):
         raise Failed(f"{path} is damaged: {machine}")
-    return _description(outcome, machine)
+    return _describe_node(outcome, machine)
 
 
-def _description(recovered: Recovered, machine: KeyValueMachine | None) -> Mapping[str, object]:
+def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Mapping[str, object]:
     head = recovered.head
     assert head is not None, "there is a node"
     mark = head.snapshot
@@ -79,7 +82,7 @@ def _description(recovered: Recovered, machine: KeyValueMachine | None) -> Mappi
         "cluster_id": f"{head.cluster_id:016x}",
         "members": [
             f"{member.name} ({member.role.value}, {member.address})"
-            for member in configuration_of(recovered).members
+            for member in latest_configuration(recovered).members
         ],
         "term": head.hard_state.current_term,
         "last_entry": head.last_index,
@@ -87,16 +90,16 @@ def _description(recovered: Recovered, machine: KeyValueMachine | None) -> Mappi
         "segments": [segment_name(segment.number) for segment in recovered.segments],
     }
     if mark is not None and has_file(mark):
-        found["snapshot"] = _told(mark, machine)
+        found["snapshot"] = _describe_snapshot(mark, machine)
     if recovered.dropped_tail is not None:
         found["torn_end"] = f"{recovered.dropped_tail}; it was never synced, and a start drops it"
     return found
 
 
-def _told(mark: SnapshotMark, machine: KeyValueMachine | None) -> str:
+def _describe_snapshot(mark: SnapshotMark, machine: KeyValueMachine | None) -> str:
     keys = "" if machine is None else f", {machine.key_count} keys"
     return f"up to entry {mark.last_included.index}{keys}, {mark.size_bytes} bytes"
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     return ", ".join(map(str, value)) if isinstance(value, list) else str(value)

@@ -14,20 +14,20 @@ import attrs
 from leto.server.addresses import parse_address
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.groups import (
-    Information,
+    InfoFields,
     Leader,
-    Leaders,
-    NotYet,
-    other_groups,
-    parts_of,
-    until_done,
+    LeaderFinder,
+    RetryLater,
+    parse_other_shards,
+    parse_subfields,
+    retry_until_done,
 )
-from leto_adapters.commands.status import shortened
+from leto_adapters.commands.status import format_size
 from leto_adapters.commands.subcommand import Failed, Unreachable
 
-RECENT_S: Final = 86_400  # commands across slots that are older do not count
+CROSSSLOT_WINDOW_S: Final = 86_400  # commands across slots that are older do not count
 
-_CROSSING: Final = "crossslot_"
+_CROSSSLOT_FIELD_PREFIX: Final = "crossslot_"
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -51,49 +51,51 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("name each node once")
 
     def work() -> int:
-        access = subcommand.access_from(options)
-        leaders = Leaders(options.address, access)
-        until_done(_Division(leaders, options.names, options.slot, is_checked=options.anyway).go_on)
+        access = subcommand.load_credentials(options)
+        leaders = LeaderFinder(options.address, access)
+        retry_until_done(
+            _Split(leaders, options.names, options.slot, is_checked=options.anyway).run_next_step
+        )
         return 0
 
     return subcommand.run("divide", work)
 
 
 @attrs.define
-class _Division:
+class _Split:
     """One run of the command."""
 
-    leaders: Leaders
+    leaders: LeaderFinder
     names: Sequence[str]
     first_slot: int | None
     is_checked: bool = attrs.field(kw_only=True)
 
-    def go_on(self) -> None:
+    def run_next_step(self) -> None:
         """Do the next step. Return only when the division has ended.
 
         Raises:
             NotYet: there are more steps.
             Failed: the division is not possible.
         """
-        leader = self.leaders.of_member(self.names[0])
+        leader = self.leaders.find_for_member(self.names[0])
         if leader.first_slot and set(leader.members) == set(self.names):
-            self._finish(leader)
+            self._check_finished(leader)
             return
-        if any(set(group.nodes) == set(self.names) for group in other_groups(leader.told)):
-            raise NotYet("waiting until the new group has a leader")
-        self._check(leader)
+        if any(set(group.nodes) == set(self.names) for group in parse_other_shards(leader.info)):
+            raise RetryLater("waiting until the new group has a leader")
+        self._check_preconditions(leader)
         for name in self.names:
             if leader.members[name]["role"] not in {"learner", "dividing"}:
-                leader.order("RAFT", "ROLE", name, "LEARNER")
+                leader.execute("RAFT", "ROLE", name, "LEARNER")
         if self.first_slot is None:
-            self.first_slot = self._weigh(leader)
-        leader.order("RAFT", "DIVIDE", self.first_slot, *self.names)
-        raise NotYet("waiting until the new group has a leader")
+            self.first_slot = self._find_split_point(leader)
+        leader.execute("RAFT", "DIVIDE", self.first_slot, *self.names)
+        raise RetryLater("waiting until the new group has a leader")
 
-    def _check(self, leader: Leader) -> None:
-        if "slots" not in leader.told:
+    def _check_preconditions(self, leader: Leader) -> None:
+        if "slots" not in leader.info:
             raise Failed(
-                f"{leader.told['name']} cannot divide: it needs Leto 0.3 or newer, and keys"
+                f"{leader.info['name']} cannot divide: it needs Leto 0.3 or newer, and keys"
             )
         strangers = [name for name in self.names if name not in leader.members]
         if strangers:
@@ -107,8 +109,8 @@ class _Division:
             raise Failed("no voter would stay: name only the nodes of the new group")
         if self.is_checked:
             return
-        told = list(self._information_of_all(leader))
-        crossings = _crossings(told)
+        told = list(self._fetch_member_infos(leader))
+        crossings = _describe_crossslot_commands(told)
         if crossings:
             raise Failed(
                 f"applications have used keys of several slots in one command in the last day: {crossings}."
@@ -123,49 +125,51 @@ class _Division:
                 file=sys.stderr,
             )
 
-    def _information_of_all(self, leader: Leader) -> Iterator[Information]:
+    def _fetch_member_infos(self, leader: Leader) -> Iterator[InfoFields]:
         """Each node counts the commands of its own clients."""
         for fields in leader.members.values():
             address = parse_address(fields["client_address"])
             if address is not None:
                 with suppress(Unreachable):
-                    yield subcommand.information_at(address, leader.access)
+                    yield subcommand.fetch_info_at(address, leader.access)
 
-    def _weigh(self, leader: Leader) -> int:
-        match leader.order("RAFT", "WEIGH"):
+    def _find_split_point(self, leader: Leader) -> int:
+        match leader.execute("RAFT", "WEIGH"):
             case (_, int(slot), _, int(lower_bytes), _, int(upper_bytes)):
                 first, last = leader.slots.split("-")
                 print(
-                    f"slots {first}-{slot - 1} stay ({shortened(lower_bytes)}), slots {slot}-{last} go to"
-                    f" {', '.join(self.names)} ({shortened(upper_bytes)})",
+                    f"slots {first}-{slot - 1} stay ({format_size(lower_bytes)}), slots {slot}-{last} go to"
+                    f" {', '.join(self.names)} ({format_size(upper_bytes)})",
                     flush=True,
                 )
                 return slot
         raise Failed(f"{leader.address} does not answer as a node of Leto does")
 
-    def _finish(self, new: Leader) -> None:
+    def _check_finished(self, new: Leader) -> None:
         """Wait until the old group has removed the nodes, and both have deleted the keys of the other."""
-        leaders = self.leaders.of_all()
+        leaders = self.leaders.find_all()
         before = [one for one in leaders if one.slots.endswith(f"-{new.first_slot - 1}")]
         if not before:
-            raise NotYet("waiting for a leader in the old group")
+            raise RetryLater("waiting for a leader in the old group")
         both = (before[0], new)
-        percent = min([int(leader.told["swept_percent"]) for leader in both])
+        percent = min([int(leader.info["swept_percent"]) for leader in both])
         if percent < 100:  # noqa: PLR2004 - all
-            raise NotYet(f"both groups serve, and delete the keys of the other: {percent} %")
-        if waited_for := before[0].told["division_waits_for"]:
-            raise NotYet(f"both groups serve; waiting until these nodes have moved: {waited_for}")
+            raise RetryLater(f"both groups serve, and delete the keys of the other: {percent} %")
+        if waited_for := before[0].info["division_waits_for"]:
+            raise RetryLater(
+                f"both groups serve; waiting until these nodes have moved: {waited_for}"
+            )
         for leader in both:
             names = ", ".join(sorted(leader.members))
-            print(f"slots {leader.slots}: {leader.told['keys']} keys at {names}")
+            print(f"slots {leader.slots}: {leader.info['keys']} keys at {names}")
 
 
-def _crossings(told: Sequence[Information]) -> str:
+def _describe_crossslot_commands(told: Sequence[InfoFields]) -> str:
     """The commands that have lately had keys of several slots, with how often."""
     calls: dict[str, int] = {}
     for field, line in [item for one in told for item in one.items()]:
-        parts = parts_of(line) if field.startswith(_CROSSING) else None
-        if parts is not None and int(parts["seconds_ago"]) < RECENT_S:
-            name = field.removeprefix(_CROSSING).upper()
+        parts = parse_subfields(line) if field.startswith(_CROSSSLOT_FIELD_PREFIX) else None
+        if parts is not None and int(parts["seconds_ago"]) < CROSSSLOT_WINDOW_S:
+            name = field.removeprefix(_CROSSSLOT_FIELD_PREFIX).upper()
             calls[name] = calls.get(name, 0) + int(parts["calls"])
     return ", ".join([f"{name} ({count})" for name, count in sorted(calls.items())])

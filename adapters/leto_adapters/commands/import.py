@@ -15,18 +15,18 @@ import attrs
 
 from leto.server.addresses import Address
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Access, Failed
+from leto_adapters.commands.subcommand import Credentials, Failed
 from leto_adapters.importing.files import DataFiles
-from leto_adapters.importing.following import PAUSED_S_MIN, Following
+from leto_adapters.importing.following import PAUSE_MIN_S, LiveImport
 from leto_adapters.importing.keys import copy_keys
-from leto_adapters.importing.link import NotToBeFollowed
+from leto_adapters.importing.link import PsyncRejected
 from leto_adapters.importing.loading import check_files, write_files
 from leto_adapters.importing.report import Report
-from leto_adapters.importing.servers import Server, layout_of
+from leto_adapters.importing.servers import Server, fetch_layout
 from leto_adapters.importing.target import Target
 
 REDIS_PORT: Final = 6379
-PAUSED_S: Final = 60
+DEFAULT_PAUSE_S: Final = 60
 
 
 @attrs.frozen
@@ -34,7 +34,7 @@ class Origin:
     """The redis-server to be read."""
 
     address: Address
-    access: Access
+    access: Credentials
     is_tls: bool
     database: int | None  # None: all
 
@@ -44,7 +44,7 @@ def main(arguments: Sequence[str]) -> int:
     parser = subcommand.Parser("import")
     parser.add_argument(
         "origin",
-        type=_origin,
+        type=_parse_origin,
         metavar="FILE|URL",
         help="a dump.rdb, an append-only file or its folder, or a running server:"
         " redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// with TLS;"
@@ -62,10 +62,10 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--pause",
         type=int,
-        default=PAUSED_S,
+        default=DEFAULT_PAUSE_S,
         metavar="SECONDS",
         help="with --follow: how long the old server pauses writes after the switch, before"
-        f" it refuses them (at least {PAUSED_S_MIN}; default {PAUSED_S})",
+        f" it refuses them (at least {PAUSE_MIN_S}; default {DEFAULT_PAUSE_S})",
     )
     parser.add_path("--from-cacert", "CA certificates for the old server (default: --cacert)")
     parser.add_path("--from-cert", "client certificate for the old server")
@@ -78,26 +78,26 @@ def main(arguments: Sequence[str]) -> int:
         parser.error(f"--pause {options.pause} is not a time to wait")
 
     def work() -> int:
-        access = subcommand.access_from(options)
+        access = subcommand.load_credentials(options)
         origin: Origin | Path = options.origin
         report = Report()
         if isinstance(origin, Path):
             with closing(DataFiles(origin)) as files:
                 has_writes = check_files(files, report, skips_unknown=options.skip_unknown)
-                with closing(_target_of(options, access, report)) as target:
+                with closing(_connect_to_target(options, access, report)) as target:
                     write_files(files, target, report, has_writes=has_writes)
         else:
-            with closing(_target_of(options, access, report)) as target:
-                server = Server(origin.address, _access_to(origin, options))
-                _copy(server, target, report, origin.database, options)
-        return report.tell_result()
+            with closing(_connect_to_target(options, access, report)) as target:
+                server = Server(origin.address, _origin_credentials(origin, options))
+                _copy_from_server(server, target, report, origin.database, options)
+        return report.print_result()
 
     return subcommand.run("import", work)
 
 
-def _target_of(options: Namespace, access: Access, report: Report) -> Target:
+def _connect_to_target(options: Namespace, access: Credentials, report: Report) -> Target:
     """The cluster, which is empty unless the operator says otherwise."""
-    target = Target(options.address, access, report.object)
+    target = Target(options.address, access, report.record_skipped)
     there = target.key_count()
     if there and not options.replace:
         target.close()
@@ -105,25 +105,25 @@ def _target_of(options: Namespace, access: Access, report: Report) -> Target:
     return target
 
 
-def _copy(
+def _copy_from_server(
     server: Server, target: Target, report: Report, database: int | None, options: Namespace
 ) -> None:
     """Follow a running server, or copy its keys."""
     if options.follow:
         try:
-            Following(server, target, report, options.pause).run()
-        except NotToBeFollowed as refused:
-            report.say(
+            LiveImport(server, target, report, options.pause).run()
+        except PsyncRejected as refused:
+            report.print_message(
                 f"{refused}. So its keys are copied one by one: let no application write there"
             )
         else:
             return
-    for address in layout_of(server).slots:
+    for address in fetch_layout(server).slots:
         with attrs.evolve(server, address=address).connect() as client:
             copy_keys(client, target, report, database)
 
 
-def _origin(text: str) -> Origin | Path:
+def _parse_origin(text: str) -> Origin | Path:
     if "://" not in text:
         return Path(text)
     try:
@@ -135,12 +135,12 @@ def _origin(text: str) -> Origin | Path:
     if url.scheme not in {"redis", "rediss"} or not url.hostname or not is_number:
         raise ArgumentTypeError(f"{text!r} is not an address: write redis://10.0.0.1:{REDIS_PORT}")
     password = unquote(url.password or "") or os.environ.get("REDISCLI_AUTH", "")
-    access = Access(user=unquote(url.username or ""), password=password)
+    access = Credentials(user=unquote(url.username or ""), password=password)
     is_tls, database = url.scheme == "rediss", int(path) if path else None
     return Origin(Address(url.hostname, port), access, is_tls, database)
 
 
-def _access_to(origin: Origin, options: Namespace) -> Access:
+def _origin_credentials(origin: Origin, options: Namespace) -> Credentials:
     if not origin.is_tls:
         return origin.access
     authority = options.from_cacert or options.cacert

@@ -12,13 +12,13 @@ from typing import Final
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.resp import Request, RequestParser
-from leto.server.log.entries import batches_in, stamp_of
+from leto.server.log.entries import batch_spans, decode_stamp
 from leto.wal import Corrupt
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.stored_node import directory_at_rest, read_log
-from leto_adapters.commands.subcommand import Failed, readable
+from leto_adapters.commands.stored_node import open_stopped_directory, read_log
+from leto_adapters.commands.subcommand import Failed, quote_arg
 
-_ALL: Final = 1 << 30
+_NO_LIMIT: Final = 1 << 30
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -31,12 +31,16 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def work() -> int:
-        with directory_at_rest(options.path) as directory:
+        with open_stopped_directory(options.path) as directory:
             log = read_log(directory)
         first, last = getattr(options, "from"), options.to
         for entry in log.entries:
             if first <= entry.id.index and (last is None or entry.id.index <= last):
-                print(json.dumps(as_json(entry)) if options.json else "\n".join(as_text(entry)))
+                print(
+                    json.dumps(entry_to_json(entry))
+                    if options.json
+                    else "\n".join(format_entry(entry))
+                )
         if isinstance(log.outcome, Corrupt):
             raise Failed(f"{options.path} is damaged: {log.outcome}")
         return 0
@@ -44,13 +48,13 @@ def main(arguments: Sequence[str]) -> int:
     return subcommand.run("inspect", work)
 
 
-def as_json(entry: Entry) -> Mapping[str, object]:
+def entry_to_json(entry: Entry) -> Mapping[str, object]:
     r"""An entry for programs; bytes that are no UTF-8 are written as `\xff`."""
     told: dict[str, object] = {"index": entry.id.index, "term": entry.id.term}
     match entry.payload:
         case Command(data=data):
-            told["unix_ms"], requests = _batch(data)
-            told["requests"] = [[_text(word) for word in request] for request in requests]
+            told["unix_ms"], requests = _decode_batch(data)
+            told["requests"] = [[_decode_arg(word) for word in request] for request in requests]
         case Configuration() as configuration:
             told["members"] = [
                 {"name": member.name, "role": member.role.value, "address": member.address}
@@ -61,15 +65,15 @@ def as_json(entry: Entry) -> Mapping[str, object]:
     return told
 
 
-def as_text(entry: Entry) -> Iterator[str]:
+def format_entry(entry: Entry) -> Iterator[str]:
     """A line for each request of an entry: index, term, time, what was asked for."""
     place = f"{entry.id.index} {entry.id.term}"
     match entry.payload:
         case Command(data=data):
-            unix_ms, requests = _batch(data)
+            unix_ms, requests = _decode_batch(data)
             time = datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(timespec="milliseconds")
             for request in requests or [(b"time", b"passes")]:
-                yield f"{place} {time[:-6]}Z {' '.join(map(readable, request))}"
+                yield f"{place} {time[:-6]}Z {' '.join(map(quote_arg, request))}"
         case Configuration() as configuration:
             members = [f"{m.name}={m.role.value}@{m.address}" for m in configuration.members]
             yield f"{place} members: {' '.join(members)}"
@@ -77,13 +81,13 @@ def as_text(entry: Entry) -> Iterator[str]:
             yield f"{place} a leader begins its term"
 
 
-def _batch(data: bytes) -> tuple[int, Sequence[Request]]:
+def _decode_batch(data: bytes) -> tuple[int, Sequence[Request]]:
     """The time and the requests of an entry."""
     parser = RequestParser()
-    for _, _, start, end in batches_in(data):
+    for _, _, start, end in batch_spans(data):
         parser.feed(data[start:end])
-    return stamp_of(data), parser.take(_ALL)
+    return decode_stamp(data), parser.take(_NO_LIMIT)
 
 
-def _text(word: bytes) -> str:
+def _decode_arg(word: bytes) -> str:
     return word.decode("utf-8", "backslashreplace")

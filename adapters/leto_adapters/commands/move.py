@@ -8,7 +8,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.groups import Leader, Leaders, NoSuchMember, NotYet, until_done
+from leto_adapters.commands.groups import (
+    Leader,
+    LeaderFinder,
+    NoSuchMember,
+    RetryLater,
+    retry_until_done,
+)
 from leto_adapters.commands.subcommand import Failed
 
 LAG_MAX: Final = 1_000  # entries: half a second of a busy cluster
@@ -27,50 +33,50 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("the new node needs a name of its own")
 
     def work() -> int:
-        access = subcommand.access_from(options)
-        leaders = Leaders(options.address, access)
-        until_done(lambda: _go_on(leaders, options.old, options.new))
+        access = subcommand.load_credentials(options)
+        leaders = LeaderFinder(options.address, access)
+        retry_until_done(lambda: _run_next_step(leaders, options.old, options.new))
         return 0
 
     return subcommand.run("move", work)
 
 
-def _go_on(leaders: Leaders, old: str, new: str) -> None:
+def _run_next_step(leaders: LeaderFinder, old: str, new: str) -> None:
     """Do the next step. Return only when the old member has left."""
     try:
-        leader = leaders.of_member(old)
+        leader = leaders.find_for_member(old)
     except NoSuchMember:
-        found = [one for one in leaders.of_all() if new in one.members]
+        found = [one for one in leaders.find_all() if new in one.members]
         if not found:
             raise
         names = ", ".join(sorted(found[0].members))
         print(f"{old} is not a member any more. Slots {found[0].slots} are at {names}")
         return
     if new not in leader.members:
-        if any(new in one.members for one in leaders.of_all()):
+        if any(new in one.members for one in leaders.find_all()):
             raise Failed(
                 f"{new} belongs to another group: LEAVE it, and start it empty with -join {leader.address}"
             )
-        raise NotYet(f"waiting for {new}: start it with leto -id {new} -join {leader.address}")
-    _make_alike(leader, old, new)
-    if leader.told["name"] == old:
-        leader.order("RAFT", "TRANSFER")
-        raise NotYet(f"{old} hands its leadership over")
-    leader.order("LEAVE", old)
-    raise NotYet(f"{old} leaves")
+        raise RetryLater(f"waiting for {new}: start it with leto -id {new} -join {leader.address}")
+    _prepare_replacement(leader, old, new)
+    if leader.info["name"] == old:
+        leader.execute("RAFT", "TRANSFER")
+        raise RetryLater(f"{old} hands its leadership over")
+    leader.execute("LEAVE", old)
+    raise RetryLater(f"{old} leaves")
 
 
-def _make_alike(leader: Leader, old: str, new: str) -> None:
+def _prepare_replacement(leader: Leader, old: str, new: str) -> None:
     """Give the new node the role and the priority of the old one, and wait until it has the data."""
     leaving, coming = leader.members[old], leader.members[new]
     role = "learner" if leaving["role"] == "learner" else "voter"
     if coming["role"] not in {role, "joining"} or (coming["role"], role) == ("joining", "learner"):
-        leader.order("RAFT", "ROLE", new, role)
+        leader.execute("RAFT", "ROLE", new, role)
     if coming["priority"] != leaving["priority"]:
-        leader.order("RAFT", "PRIORITY", new, leaving["priority"])
-    commit_index = int(leader.told["commit_index"])
+        leader.execute("RAFT", "PRIORITY", new, leaving["priority"])
+    commit_index = int(leader.info["commit_index"])
     lag = commit_index - int(coming.get("match_index", commit_index))
     if coming["link"] != "up":
-        raise NotYet(f"waiting for a link to {new}")
+        raise RetryLater(f"waiting for a link to {new}")
     if lag > LAG_MAX or coming["role"] != role:
-        raise NotYet(f"waiting until {new} has all data: it is {lag} entries behind")
+        raise RetryLater(f"waiting until {new} has all data: it is {lag} entries behind")

@@ -14,20 +14,20 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from leto.kv.groups import changes
-from leto.kv.groups.slots import SLOT_COUNT, written
-from leto.log_words import COMMAND_LEVEL, GROUPS_LEVEL
+from leto.kv.groups.slots import SLOT_COUNT, format_slot_range
+from leto.log_words import COMMAND_LEVEL, SHARDING_LEVEL
 from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, SnapshotMark
 from leto.raft.types import EntryId
 from leto.resp import encode_request
-from leto.server.log.boot import founded_log
+from leto.server.log.boot import bootstrap_log
 from leto.server.log.entries import encode_entry
 from leto.server.settings import InvalidSettings, Settings
 from leto.wal import Recovered, SyncFile, WriteAt, snapshot_name
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup, read_backup
-from leto_adapters.commands.groups import ALL_SLOTS, slots_in
+from leto_adapters.commands.groups import ALL_SLOTS, parse_slot_range
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import Files
@@ -45,7 +45,11 @@ def main(arguments: Sequence[str]) -> int:
         help="data directory to create; it must be empty or not exist",
     )
     parser.add_argument(
-        *("-id", "--id"), type=_settings, required=True, metavar="NAME", help="name of the node"
+        *("-id", "--id"),
+        type=_parse_node_name,
+        required=True,
+        metavar="NAME",
+        help="name of the node",
     )
     parser.add_argument(
         "--slot",
@@ -56,7 +60,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def work() -> int:
-        backup = _chosen(read_backup(options.file), options.slot)
+        backup = _select_backup(read_backup(options.file), options.slot)
         restore(backup, options.raftdir, options.id)
         print(
             f"{options.raftdir}: {backup.description['keys']} keys, in a new cluster of one."
@@ -65,7 +69,7 @@ def main(arguments: Sequence[str]) -> int:
         slots = _slots_of(backup)
         missing = [part for part in (range(slots.start), range(slots.stop, SLOT_COUNT)) if part]
         if missing:
-            named = " and ".join([written(part) for part in missing])
+            named = " and ".join([format_slot_range(part) for part in missing])
             print(
                 f"This group has the slots {backup.description['slots']}. The slots {named} are missing until"
                 " you send RAFT MEET to this node, with the address of a node of another group"
@@ -76,20 +80,20 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _slots_of(backup: Backup) -> range:
-    return slots_in(str(backup.description.get("slots", ALL_SLOTS)))
+    return parse_slot_range(str(backup.description.get("slots", ALL_SLOTS)))
 
 
-def _chosen(backups: Sequence[Backup], slot: int | None) -> Backup:
+def _select_backup(backups: Sequence[Backup], slot: int | None) -> Backup:
     """The backup of the group that owns a slot."""
     found = [backup for backup in backups if slot is None or slot in _slots_of(backup)]
     if len(found) != 1:
         ranges = sorted([_slots_of(backup) for backup in backups], key=lambda slots: slots.start)
-        named = ", ".join([written(slots) for slots in ranges])
+        named = ", ".join([format_slot_range(slots) for slots in ranges])
         raise Failed(f"{backups[0].path} has the slots {named}: choose one group with --slot")
     return found[0]
 
 
-def _settings(name: str) -> Settings:
+def _parse_node_name(name: str) -> Settings:
     try:
         return Settings(name=name)
     except InvalidSettings as error:
@@ -114,7 +118,7 @@ def restore(backup: Backup, path: Path, settings: Settings) -> None:
         if found:
             raise Failed(f"{path} is not empty, it has {found[0].name}: give another directory")
         try:
-            _fill(backup, directory, settings)
+            _write_data_directory(backup, directory, settings)
         except BaseException:
             # Half a directory is not a node: let it be empty again.
             for file in directory.files():
@@ -123,7 +127,7 @@ def restore(backup: Backup, path: Path, settings: Settings) -> None:
             raise
 
 
-def _fill(backup: Backup, directory: DataDirectory, settings: Settings) -> None:
+def _write_data_directory(backup: Backup, directory: DataDirectory, settings: Settings) -> None:
     last_included = EntryId(term=1, index=int(backup.description["index"]))
     name = snapshot_name(last_included)
     content = SnapshotMark(
@@ -135,15 +139,17 @@ def _fill(backup: Backup, directory: DataDirectory, settings: Settings) -> None:
     )
     with closing(Files(directory.descriptor)) as files:
         offset = 0
-        for piece in backup.pieces():
+        for piece in backup.read_chunks():
             files.perform(WriteAt(name, offset, piece))
             offset += len(piece)
         files.perform(SyncFile(name))
-        opened = founded_log(Recovered(), settings, random.SystemRandom(), content)
+        opened = bootstrap_log(Recovered(), settings, random.SystemRandom(), content)
         steps = opened.steps
-        if int(backup.description["command_level"]) >= GROUPS_LEVEL:
+        if int(backup.description["command_level"]) >= SHARDING_LEVEL:
             # The backup may have a table of groups, in which the restored group needs its new id.
-            request = changes.restored(opened.log.cluster_id, time.time_ns() // 1_000_000)
+            request = changes.restored_shard_command(
+                opened.log.cluster_id, time.time_ns() // 1_000_000
+            )
             command = Command(encode_entry(0, [encode_request(request)]).joined())
             first = Entry(EntryId(last_included.term, last_included.index + 1), command)
             steps += opened.log.steps_for(Write(seq=1, entries=(first,)))

@@ -16,12 +16,12 @@ from leto.kv import KeyValueMachine
 from leto.machine import SnapshotUnreadable
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.entries import Entry, SnapshotMark
-from leto.server.settings import USUAL_CONFIG
+from leto.server.settings import DEFAULT_RAFT_CONFIG
 from leto.wal import Corrupt, ReadAt, Recovered, Recovery, SnapshotReader, has_file, snapshot_name
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import LOCK_FILE
 
-KEYS_BEGIN_WITH = b"leto-kv"  # a snapshot of keys and values; a program's own machine has another
+KV_SNAPSHOT_MAGIC = b"leto-kv"  # a snapshot of keys and values; a program's own machine has another
 
 
 @attrs.frozen(kw_only=True)
@@ -33,7 +33,7 @@ class StoredLog:
 
 
 @contextmanager
-def directory_at_rest(path: Path) -> Iterator[int]:
+def open_stopped_directory(path: Path) -> Iterator[int]:
     """Open a data directory that no node uses, nor begins to use; yields its descriptor.
 
     Raises:
@@ -57,9 +57,9 @@ def read_log(directory: int) -> StoredLog:
     """Read the log to its end, or to where it is damaged."""
     with os.scandir(directory) as found:
         files = [(file.name, file.stat().st_size) for file in found if file.is_file()]
-    recovery = Recovery(files, chunk_bytes=USUAL_CONFIG.snapshot_chunk_bytes)
+    recovery = Recovery(files, chunk_bytes=DEFAULT_RAFT_CONFIG.snapshot_chunk_bytes)
     while (step := recovery.step) is not None:
-        recovery.feed(_read(directory, step))
+        recovery.feed(_perform_read(directory, step))
     assert recovery.outcome is not None, "nothing is left to read"
     return StoredLog(outcome=recovery.outcome, entries=recovery.entries)
 
@@ -73,11 +73,11 @@ def read_snapshot(directory: int, mark: SnapshotMark) -> KeyValueMachine | Corru
     machine.begin_restore()
     try:
         while (step := reader.step) is not None:
-            piece = _read(directory, step)
+            piece = _perform_read(directory, step)
             damage = reader.feed(piece)
             if damage is not None:
                 return damage
-            has_keys |= is_first and piece.startswith(KEYS_BEGIN_WITH)
+            has_keys |= is_first and piece.startswith(KV_SNAPSHOT_MAGIC)
             is_first = False
             if has_keys:
                 machine.restore_chunk(piece)
@@ -88,7 +88,7 @@ def read_snapshot(directory: int, mark: SnapshotMark) -> KeyValueMachine | Corru
     return machine if has_keys else None
 
 
-def configuration_of(recovered: Recovered) -> Configuration:
+def latest_configuration(recovered: Recovered) -> Configuration:
     """The members by the last word of the log."""
     for entry in reversed(recovered.entries):
         if isinstance(entry.payload, Configuration):
@@ -97,7 +97,7 @@ def configuration_of(recovered: Recovered) -> Configuration:
     return EMPTY_CONFIGURATION if snapshot is None else snapshot.configuration
 
 
-def _read(directory: int, step: ReadAt) -> bytes:
+def _perform_read(directory: int, step: ReadAt) -> bytes:
     descriptor = os.open(step.file, os.O_RDONLY, dir_fd=directory)
     try:
         return os.pread(descriptor, step.size_bytes, step.offset)

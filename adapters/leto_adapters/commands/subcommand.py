@@ -17,20 +17,20 @@ from typing import Final, NoReturn, Self
 import attrs
 
 from leto.resp import ErrorReply, Reply, ReplyParser, Request, encode_requests
-from leto.server.addresses import Address, complete_address
-from leto.server.log.errors import LOADING_WITHOUT_ROOM
+from leto.server.addresses import Address, parse_partial_address
+from leto.server.log.errors import LOADING_DISK_FULL
 from leto_adapters.commands import COMMANDS
-from leto_adapters.option_values import WrongOption, secret_in
+from leto_adapters.option_values import WrongOption, read_secret
 from leto_adapters.options import read_options
 
-EXIT_NOT_WELL: Final = 1
-EXIT_WRONG_USE: Final = 2
+EXIT_FAILURE: Final = 1
+EXIT_USAGE: Final = 2
 PORT: Final = 5379
-WORD_LENGTH_MAX: Final = 200  # of what is shown of a key or value
-ANSWER_WITHIN_S: Final = 10.0  # a node answers within 4 s, if only that it could not
+DISPLAY_LENGTH_MAX: Final = 200  # of what is shown of a key or value
+REPLY_TIMEOUT_S: Final = 10.0  # a node answers within 4 s, if only that it could not
 
-_RECEIVED_AT_ONCE: Final = 1 << 20
-_HAS_EXPIRED: Final = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
+_RECV_BYTES: Final = 1 << 20
+_CERT_EXPIRED_CODE: Final = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
 
 
 class Failed(Exception):
@@ -47,17 +47,17 @@ def run(name: str, work: Callable[[], int]) -> int:
         return work()
     except Failed as failed:
         print(f"leto {name}: {failed}", file=sys.stderr)
-        return EXIT_NOT_WELL
+        return EXIT_FAILURE
     except BrokenPipeError:  # such as `leto inspect DIR | head`: all is well, and no reader is left
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return EXIT_NOT_WELL
+        return EXIT_FAILURE
     except OSError as error:
         where = "" if error.filename is None else f"{error.filename}: "
         print(f"leto {name}: {where}{error.strerror or error}", file=sys.stderr)
-        return EXIT_NOT_WELL
+        return EXIT_FAILURE
     except KeyboardInterrupt:
         print(f"leto {name}: interrupted", file=sys.stderr)
-        return EXIT_NOT_WELL
+        return EXIT_FAILURE
 
 
 class Parser(ArgumentParser):
@@ -76,14 +76,14 @@ class Parser(ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Say in one line what is wrong, and where help is."""
-        self.exit(EXIT_WRONG_USE, f"{self.prog}: {message}; see {self.prog} -h\n")
+        self.exit(EXIT_USAGE, f"{self.prog}: {message}; see {self.prog} -h\n")
 
 
 # --- how a node is reached ---------------------------------------------------------------
 
 
 @attrs.frozen(kw_only=True)
-class Access:
+class Credentials:
     """What a node wants to know of its clients."""
 
     user: str = ""
@@ -101,7 +101,7 @@ def add_client_flags(parser: Parser) -> None:
     )
     parser.add_argument(
         *("-a", "--address"),
-        type=addresses,
+        type=parse_addresses,
         metavar="HOST:PORT",
         help=f"client addresses of nodes, separated by commas (default 127.0.0.1:{PORT})",
     )
@@ -113,7 +113,7 @@ def add_client_flags(parser: Parser) -> None:
     parser.add_path("--key", "private key of --cert")
 
 
-def addresses(text: str) -> Sequence[Address]:
+def parse_addresses(text: str) -> Sequence[Address]:
     """Client addresses with commas between them; a port alone is one of this machine.
 
     Raises:
@@ -121,14 +121,14 @@ def addresses(text: str) -> Sequence[Address]:
     """
     found: list[Address] = []
     for typed in text.split(","):
-        address = complete_address(typed.strip(), PORT)
+        address = parse_partial_address(typed.strip(), PORT)
         if address is None:
             raise ArgumentTypeError(f"{typed!r} is not an address: write it as 10.0.0.1:{PORT}")
         found.append(address if address.host else Address("127.0.0.1", address.port))
     return found
 
 
-def access_from(options: Namespace) -> Access:
+def load_credentials(options: Namespace) -> Credentials:
     """What the flags say, and for what they leave open the settings of a node.
 
     Raises:
@@ -137,11 +137,11 @@ def access_from(options: Namespace) -> Access:
     try:
         named = ["-config", options.config] if options.config else []
         settings = read_options(named, os.environ).values
-        user, password = "default", secret_in(settings, "requirepass")
+        user, password = "default", read_secret(settings, "requirepass")
     except WrongOption as error:
         raise Failed(str(error)) from error
     if options.address is None:
-        options.address = _found_by(settings)
+        options.address = _addresses_from_settings(settings)
     authority, certificate, key = options.cacert, options.cert, options.key
     if authority is None and not options.tls and settings["tls-ca"]:
         authority = Path(settings["tls-ca"])
@@ -153,10 +153,10 @@ def access_from(options: Namespace) -> Access:
             user = options.user
             password = "" if path is None else path.read_text("utf-8").strip("\r\n")
     except (OSError, UnicodeError) as error:
-        reason = _in_words(error) if isinstance(error, OSError) else "it is not text"
+        reason = _describe_os_error(error) if isinstance(error, OSError) else "it is not text"
         raise Failed(f"cannot use {path}: {reason}") from error
     tls = tls_context(authority, certificate, key) if options.tls or authority else None
-    return Access(user=user, password=password, tls=tls)
+    return Credentials(user=user, password=password, tls=tls)
 
 
 def tls_context(
@@ -174,16 +174,16 @@ def tls_context(
             path = certificate
             tls.load_cert_chain(path, key)
     except OSError as error:
-        raise Failed(f"cannot use {path}: {_in_words(error)}") from error
+        raise Failed(f"cannot use {path}: {_describe_os_error(error)}") from error
     return tls
 
 
-def _found_by(settings: Mapping[str, str]) -> Sequence[Address]:
+def _addresses_from_settings(settings: Mapping[str, str]) -> Sequence[Address]:
     """The node of this machine, then those that it joins."""
-    own = complete_address(settings["listen"], PORT) or Address("", PORT)
-    here = own if own.names_a_host else Address("127.0.0.1", own.port)
-    others = [complete_address(each.strip(), PORT) for each in settings["join"].split(",")]
-    return [here, *[other for other in others if other is not None and other.names_a_host]]
+    own = parse_partial_address(settings["listen"], PORT) or Address("", PORT)
+    here = own if own.has_specific_host else Address("127.0.0.1", own.port)
+    others = [parse_partial_address(each.strip(), PORT) for each in settings["join"].split(",")]
+    return [here, *[other for other in others if other is not None and other.has_specific_host]]
 
 
 class Client:
@@ -194,22 +194,24 @@ class Client:
         Failed: the node does not let this client in.
     """
 
-    def __init__(self, address: Address, access: Access, within_s: float = ANSWER_WITHIN_S) -> None:
+    def __init__(
+        self, address: Address, access: Credentials, timeout_s: float = REPLY_TIMEOUT_S
+    ) -> None:
         self.address = address
         self._parser = ReplyParser()
         self.socket: socket.socket  # also for what is not a reply, once all replies were received
         try:
-            self.socket = _connected(address, access.tls, within_s)
+            self.socket = _open_socket(address, access.tls, timeout_s)
         except OSError as error:
-            raise Unreachable(f"{address} {_trouble_with(error)}") from error
+            raise Unreachable(f"{address} {_describe_connection_error(error)}") from error
         if access.password:
             words = (access.user, access.password) if access.user else (access.password,)
-            reply = self.ask("AUTH", *words)
+            reply = self.execute("AUTH", *words)
             if isinstance(reply, ErrorReply):
                 self.close()
                 if reply.message.startswith("LOADING"):
                     needs = (
-                        ", but its disk is full: make room" if reply == LOADING_WITHOUT_ROOM else ""
+                        ", but its disk is full: make room" if reply == LOADING_DISK_FULL else ""
                     )
                     raise Unreachable(f"{address} is still starting{needs}")
                 raise Failed(f"{address} does not let us in: {reply.message}")
@@ -224,15 +226,15 @@ class Client:
         """Hang up."""
         self.socket.close()
 
-    def ask(self, *words: str | bytes | int) -> Reply:
+    def execute(self, *words: str | bytes | int) -> Reply:
         """Send one command; its reply.
 
         Raises:
             Unreachable: the connection is lost, or the node takes too long.
         """
-        return self.ask_all([words_of(*words)])[0]
+        return self.execute_pipeline([make_request(*words)])[0]
 
-    def ask_all(self, requests: Sequence[Request]) -> Sequence[Reply]:
+    def execute_pipeline(self, requests: Sequence[Request]) -> Sequence[Reply]:
         """Send several commands at once; their replies.
 
         Raises:
@@ -247,7 +249,7 @@ class Client:
         Raises:
             Unreachable: the connection is lost.
         """
-        with self._while_connected():
+        with self._translate_socket_errors():
             self.socket.sendall(encode_requests(requests))
 
     def receive(self, count: int) -> Sequence[Reply]:
@@ -257,43 +259,43 @@ class Client:
             Unreachable: the connection is lost, or the node takes too long.
         """
         replies: list[Reply] = []
-        with self._while_connected():
+        with self._translate_socket_errors():
             while len(replies) < count:
                 replies += self._parser.take(count - len(replies))
                 if len(replies) < count:
-                    self._receive()
+                    self._read_socket()
         return replies
 
     @contextmanager
-    def _while_connected(self) -> Iterator[None]:
+    def _translate_socket_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
             self.close()
-            raise Unreachable(f"{self.address} {_trouble_with(error)}") from error
+            raise Unreachable(f"{self.address} {_describe_connection_error(error)}") from error
 
-    def _receive(self) -> None:
+    def _read_socket(self) -> None:
         if self._parser.error is not None:
             raise Failed(f"{self.address} does not speak Redis's protocol: {self._parser.error}")
-        data = self.socket.recv(_RECEIVED_AT_ONCE)
+        data = self.socket.recv(_RECV_BYTES)
         if not data:
             raise ConnectionResetError("the connection was closed")
         self._parser.feed(data)
 
-    def must(self, *words: str | bytes | int) -> Reply:
+    def execute_checked(self, *words: str | bytes | int) -> Reply:
         """Send one command and return its reply, which must not be an error.
 
         Raises:
             Failed: the reply is an error.
         """
-        reply = self.ask(*words)
+        reply = self.execute(*words)
         if isinstance(reply, ErrorReply):
             needs = "; see --password-file" if reply.message.startswith("NOAUTH") else ""
             raise Failed(f"{self.address} answers: {reply.message}{needs}")
         return reply
 
 
-def _connected(address: Address, tls: ssl.SSLContext | None, within_s: float) -> socket.socket:
+def _open_socket(address: Address, tls: ssl.SSLContext | None, within_s: float) -> socket.socket:
     connection = socket.create_connection((address.host, address.port), within_s)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if tls is None:
@@ -305,50 +307,50 @@ def _connected(address: Address, tls: ssl.SSLContext | None, within_s: float) ->
         raise
 
 
-def connect(found: Iterable[Address], access: Access) -> Client:
+def connect(found: Iterable[Address], access: Credentials) -> Client:
     """A connection to the first node that answers.
 
     Raises:
         Unreachable: none does.
         Failed: the node does not let this client in.
     """
-    objections: dict[str, list[str]] = {}  # the addresses by the reason
+    admission: dict[str, list[str]] = {}  # the addresses by the reason
     for address in found:
         try:
             return Client(address, access)
         except Unreachable as unreachable:
             reason = str(unreachable).removeprefix(f"{address} ")
-            objections.setdefault(reason, []).append(str(address))
-    raise Unreachable("; ".join([f"{', '.join(there)} {why}" for why, there in objections.items()]))
+            admission.setdefault(reason, []).append(str(address))
+    raise Unreachable("; ".join([f"{', '.join(there)} {why}" for why, there in admission.items()]))
 
 
-def words_of(*words: str | bytes | int) -> Request:
+def make_request(*words: str | bytes | int) -> Request:
     """A command as it is sent."""
     return tuple([word if isinstance(word, bytes) else str(word).encode() for word in words])
 
 
-def information(client: Client) -> Mapping[str, str]:
+def fetch_info(client: Client) -> Mapping[str, str]:
     """What INFO says, by the names of its fields.
 
     Raises:
         Failed: the reply is an error.
     """
-    return fields_of(client.must("INFO"))
+    return parse_info(client.execute_checked("INFO"))
 
 
-def information_at(
-    address: Address, access: Access, within_s: float = ANSWER_WITHIN_S
+def fetch_info_at(
+    address: Address, access: Credentials, timeout_s: float = REPLY_TIMEOUT_S
 ) -> Mapping[str, str]:
     """The INFO of the node at this address, over a connection of its own.
 
     Raises:
         Failed: the node does not answer, or answers with an error.
     """
-    with Client(address, access, within_s) as client:
-        return information(client)
+    with Client(address, access, timeout_s) as client:
+        return fetch_info(client)
 
 
-def fields_of(reply: Reply) -> Mapping[str, str]:
+def parse_info(reply: Reply) -> Mapping[str, str]:
     """The fields that a reply of INFO has."""
     text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else ""
     lines = [line.partition(":") for line in text.split("\r\n") if not line.startswith("#")]
@@ -364,35 +366,35 @@ def key_counts(told: Mapping[str, str]) -> Mapping[int, int]:
     }
 
 
-def _in_words(error: OSError) -> str:
+def _describe_os_error(error: OSError) -> str:
     return "it took too long" if isinstance(error, TimeoutError) else error.strerror or str(error)
 
 
-def _trouble_with(error: OSError) -> str:
+def _describe_connection_error(error: OSError) -> str:
     """What is wrong with a node, to be written behind its address."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        if error.verify_code == _HAS_EXPIRED:
+        if error.verify_code == _CERT_EXPIRED_CODE:
             return (
                 "has an expired certificate: create a new one with leto certs; the node will use it"
                 " automatically"
             )
         return f"has a certificate that is not accepted: {error.verify_message}"
-    return f"does not answer: {_in_words(error)}"
+    return f"does not answer: {_describe_os_error(error)}"
 
 
 # --- what clients have written ----------------------------------------------------------
 
 
-def readable(word: bytes) -> str:
+def quote_arg(word: bytes) -> str:
     """A word as one would type it into redis-cli, in quotes if it has to be."""
-    text = word[: 4 * WORD_LENGTH_MAX].decode("utf-8", "surrogateescape")  # 4 bytes a character
-    shown = "".join(map(_visible, text[:WORD_LENGTH_MAX]))
+    text = word[: 4 * DISPLAY_LENGTH_MAX].decode("utf-8", "surrogateescape")  # 4 bytes a character
+    shown = "".join(map(_escape_character, text[:DISPLAY_LENGTH_MAX]))
     if not shown or set(shown) & set(" \"'\\"):
         shown = f'"{shown}"'
-    return shown if len(text) <= WORD_LENGTH_MAX else f"{shown}... ({len(word)} bytes)"
+    return shown if len(text) <= DISPLAY_LENGTH_MAX else f"{shown}... ({len(word)} bytes)"
 
 
-def _visible(character: str) -> str:
+def _escape_character(character: str) -> str:
     if character in {'"', "\\"}:
         return f"\\{character}"
     if character.isprintable():

@@ -59,12 +59,12 @@ class Applier:
         self._machine = machine
         self._results: dict[EntryId, bytes] = {}
         self._request_ids = itertools.count(1)
-        self._waiting: dict[RequestId, Waiting] = {}
+        self._pending: dict[RequestId, Waiting] = {}
 
     def request(self, request: Request, waiting: Waiting) -> Event:
         """Give the request a number, which its one answer will bear."""
         request_id = next(self._request_ids)
-        self._waiting[request_id] = waiting
+        self._pending[request_id] = waiting
         return request(request_id)
 
     def apply(self, order: Apply) -> Applied:
@@ -78,7 +78,7 @@ class Applier:
 
     def settle(self, answer: Answer) -> None:
         """Tell the caller the result of a command, or for a read the content as it is now."""
-        waiting = self._waiting.pop(answer.request_id)
+        waiting = self._pending.pop(answer.request_id)
         if waiting.cancelled():
             return
         match answer.outcome:
@@ -118,7 +118,7 @@ def seconds_until(deadline: Micros | None) -> float:
     return IDLE_S if deadline is None else max(0, deadline - now_us()) / 1_000_000
 
 
-async def whoever_can(
+async def try_each_node(
     nodes: Iterable[NodeT],
     ask: Callable[[NodeT], Awaitable[int]],
     sleep: Callable[[float], Awaitable[None]],
@@ -134,7 +134,7 @@ async def whoever_can(
         await sleep(RETRY_S)
 
 
-def whoever_can_now(nodes: Iterable[NodeT], ask: Callable[[NodeT], int]) -> int:
+def try_each_node_blocking(nodes: Iterable[NodeT], ask: Callable[[NodeT], int]) -> int:
     """Ask one node after the other until one does it; blocks the thread meanwhile."""
     while True:
         for node in nodes:
@@ -144,3 +144,8 @@ def whoever_can_now(nodes: Iterable[NodeT], ask: Callable[[NodeT], int]) -> int:
                 if not refusal.is_safe_to_repeat:
                     raise
         time.sleep(RETRY_S)
+
+
+# Names from earlier releases.
+whoever_can = try_each_node
+whoever_can_now = try_each_node_blocking

@@ -25,7 +25,7 @@ from leto.wal import (
     SnapshotReader,
     Step,
     create_log,
-    entries_in,
+    extract_entries,
     open_log,
     read_chunk,
 )
@@ -46,7 +46,7 @@ Order: TypeAlias = Write | Content | RestoreSnapshot | ReadSnapshotChunk | ReadE
 Done: TypeAlias = Written | WriteFailed | SnapshotTaken | Content | SnapshotChunkRead | EntriesRead
 
 
-def found(root: Path, addresses: Mapping[str, str]) -> None:
+def bootstrap(root: Path, addresses: Mapping[str, str]) -> None:
     """Found a cluster: give each node's directory its identity and the first configuration.
 
     Done once, before any node runs. A node whose directory is lost must not be founded again:
@@ -61,24 +61,24 @@ def found(root: Path, addresses: Mapping[str, str]) -> None:
         directory = DataDirectory(root / member.name)
         files = Files(directory.descriptor)
         opened = create_log(
-            _recovered(directory, files),
+            _recover_log(directory, files),
             Owner(member.node_id, member.name),
             cluster_id=cluster_id,
             founding=SnapshotMark(configuration=Configuration(members)),
         )
-        _perform(files, opened.steps)
+        _perform_steps(files, opened.steps)
         files.close()
         directory.close()
 
 
 class Disk:
-    """The log and the snapshots of one node, in a directory that `found` has made."""
+    """The log and the snapshots of one node, in a directory that `bootstrap` has made."""
 
     def __init__(self, path: Path) -> None:
         self._directory = DataDirectory(path)
         self._files = Files(self._directory.descriptor)
-        opened = open_log(_recovered(self._directory, self._files))
-        _perform(self._files, opened.steps)
+        opened = open_log(_recover_log(self._directory, self._files))
+        _perform_steps(self._files, opened.steps)
         self._log = opened.log
         self._log.synced(self._log.end)
         self._has_failed = False
@@ -106,26 +106,26 @@ class Disk:
     def _perform(self, order: Order) -> Done | None:
         match order:
             case Write(seq=seq):
-                _perform(self._files, self._log.steps_for(order))
+                _perform_steps(self._files, self._log.steps_for(order))
                 self._log.synced(self._log.end)
                 return Written(seq)
             case Content(last_included=last_included, data=data):
                 writer = self._log.snapshots.take(last_included)
-                _perform(self._files, writer.append(data))
+                _perform_steps(self._files, writer.append(data))
                 return writer.taken
             case RestoreSnapshot(snapshot=mark):
                 return Content(mark.last_included, self._read_snapshot(mark))
             case ReadSnapshotChunk(transfer=transfer, offset=offset):
-                data = _perform(self._files, (read_chunk(order),))
+                data = _perform_steps(self._files, (read_chunk(order),))
                 return SnapshotChunkRead(transfer=transfer, offset=offset, data=data)
             case ReadEntries(read=read):
                 step = self._log.step_for_entries(order)
-                entries = entries_in(_perform(self._files, (step,)), step, order)
+                entries = extract_entries(_perform_steps(self._files, (step,)), step, order)
                 if isinstance(entries, Corrupt):
                     raise OSError(str(entries))
                 return EntriesRead(read, entries)
             case Compact():
-                _perform(self._files, self._log.steps_for_compaction(order))
+                _perform_steps(self._files, self._log.steps_for_compaction(order))
                 return None
             case _:
                 assert_never(order)
@@ -133,23 +133,27 @@ class Disk:
     def _read_snapshot(self, mark: SnapshotMark) -> bytes:
         reader, pieces = SnapshotReader(mark), list[bytes]()
         while (step := reader.step) is not None:
-            pieces.append(_perform(self._files, (step,)))
+            pieces.append(_perform_steps(self._files, (step,)))
             damage = reader.feed(pieces[-1])
             if damage is not None:
                 raise OSError(str(damage))
         return b"".join(pieces)
 
 
-def _recovered(directory: DataDirectory, files: Files) -> Recovered:
+def _recover_log(directory: DataDirectory, files: Files) -> Recovered:
     listing = ((file.name, file.size_bytes) for file in directory.files())
     recovery = Recovery(listing, chunk_bytes=Config().snapshot_chunk_bytes)
     while (step := recovery.step) is not None:
-        recovery.feed(_perform(files, (step,)))
+        recovery.feed(_perform_steps(files, (step,)))
     if recovery.outcome is None or isinstance(recovery.outcome, Corrupt):
         raise OSError(str(recovery.outcome))
     return recovery.outcome
 
 
-def _perform(files: Files, steps: Iterable[Step]) -> bytes:
+def _perform_steps(files: Files, steps: Iterable[Step]) -> bytes:
     """Do the steps in order; what they read."""
     return b"".join([files.perform(step) or b"" for step in steps])
+
+
+# Names from earlier releases.
+found = bootstrap

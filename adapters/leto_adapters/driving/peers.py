@@ -10,7 +10,7 @@ from leto.raft.configuration import Member
 from leto.raft.events import MessageReceived
 from leto.raft.messages import Message
 from leto.raft.node import Node
-from leto.wire import FrameReader, Goodbye, Hello, Ping, Unreadable, decode, encode, judge_hello
+from leto.wire import FrameReader, Goodbye, Hello, Ping, Unreadable, check_hello, decode, encode
 from leto_adapters.driving.disk import Disk
 
 
@@ -32,13 +32,13 @@ def greeting(disk: Disk) -> bytes:
     return encode(hello(disk))
 
 
-def others(raft: Node) -> list[Member]:
+def other_members(raft: Node) -> list[Member]:
     """The members of the cluster beside this node; the log knows them and their addresses."""
     status = raft.status
     return [m for m in status.configuration.members if m.node_id != status.node_id]
 
 
-def where(raft: Node) -> tuple[str, int]:
+def listen_address(raft: Node) -> tuple[str, int]:
     """The host and port at which this node listens."""
     me = raft.status.configuration.member(raft.status.node_id)
     assert me is not None, "it was founded as a member"
@@ -67,8 +67,8 @@ class Inbox:
     """Turns the bytes of one incoming connection into events."""
 
     def __init__(self, ours: Hello) -> None:
-        self._ours = ours
-        self._theirs: Hello | None = None
+        self._our_hello = ours
+        self._peer_hello: Hello | None = None
         self._frames = FrameReader()
 
     def feed(self, data: bytes) -> list[MessageReceived]:
@@ -82,21 +82,28 @@ class Inbox:
             word = decode(frame)
             match word:
                 case Hello():
-                    self._meet(word)
+                    self._on_hello(word)
                 case Unreadable(reason=reason):
                     raise ConnectionError(reason)
                 case Ping() | Goodbye() | None:
                     pass
-                case _ if self._theirs is None:
+                case _ if self._peer_hello is None:
                     raise ConnectionError("it did not say hello first")
                 case _ if isinstance(word, Message):  # else it is for a `leto.server`
-                    received.append(MessageReceived(self._theirs.node_id, word))
+                    received.append(MessageReceived(self._peer_hello.node_id, word))
         if self._frames.error is not None:
             raise ConnectionError(self._frames.error)
         return received
 
-    def _meet(self, theirs: Hello) -> None:
-        objection = judge_hello(self._ours, theirs, expected_cluster=self._ours.cluster_id)
-        if objection is not None:
-            raise ConnectionError(objection)
-        self._theirs = theirs
+    def _on_hello(self, theirs: Hello) -> None:
+        rejection = check_hello(
+            self._our_hello, theirs, expected_cluster=self._our_hello.cluster_id
+        )
+        if rejection is not None:
+            raise ConnectionError(rejection)
+        self._peer_hello = theirs
+
+
+# Names from earlier releases.
+others = other_members
+where = listen_address

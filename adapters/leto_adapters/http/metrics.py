@@ -24,10 +24,10 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from leto.raft.actions import RoleName
-from leto.server.admin.health import clock_off_ms, spare_voters
+from leto.server.admin.health import clock_skew_ms, spare_voter_count
 from leto.server.admin.status import ServerStatus
-from leto.server.log.commit_times import BOUNDS_US, CommitTimes
-from leto_adapters.http.document import members, trouble, two_clusters
+from leto.server.log.commit_times import BUCKET_BOUNDS_US, CommitLatency
+from leto_adapters.http.document import describe_cluster_mismatch, member_views, not_ready_reason
 
 METRICS_TYPE: Final = CONTENT_TYPE_LATEST
 
@@ -56,16 +56,16 @@ _GAUGES: Final = {
 }
 
 
-def metrics(server: ServerStatus) -> bytes:
+def render_metrics(server: ServerStatus) -> bytes:
     """The answer to a scrape."""
     registry = CollectorRegistry()
-    registry.register(_Node(server))
+    registry.register(_NodeCollector(server))
     ProcessCollector(registry=registry)
     return generate_latest(registry)
 
 
 @attrs.frozen(eq=False)
-class _Node(Collector):
+class _NodeCollector(Collector):
     _server: ServerStatus
 
     def collect(self) -> Iterator[Metric]:
@@ -73,12 +73,12 @@ class _Node(Collector):
         version, requests = server.settings.version, server.clients.statistics.request_count
         yield InfoMetricFamily("leto_build", "The version of Leto", {"version": version})
         yield CounterMetricFamily("leto_requests", "Commands received from clients", requests)
-        yield _histogram(server.commits)
-        for name, value in _measured(server):
+        yield _commit_histogram(server.commit_latency)
+        for name, value in _gauge_values(server):
             yield GaugeMetricFamily(name, _GAUGES[name], value)  # None: no sample
-        yield from self._members()
+        yield from self._member_metrics()
 
-    def _members(self) -> Iterator[Metric]:
+    def _member_metrics(self) -> Iterator[Metric]:
         linked = GaugeMetricFamily(
             "leto_member_linked", "1 while this node is linked to the member", labels=["member"]
         )
@@ -87,7 +87,7 @@ class _Node(Collector):
             "Log entries that the member still lacks; only the leader reports this",
             labels=["member"],
         )
-        for member in members(self._server):
+        for member in member_views(self._server):
             linked.add_metric([member.name], member.is_linked)
             if member.behind is not None:
                 behind.add_metric([member.name], member.behind)
@@ -95,28 +95,28 @@ class _Node(Collector):
         yield behind
 
 
-def _measured(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
+def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
     """List the gauges with their values; a value is None if the node does not know it now."""
-    compared, raft = server.compared, server.raft
-    full_in_us, ends_ms = server.room.full_in_us, server.certificate_ends_ms
-    use = server.process_use() if server.process_use is not None else None
-    yield "leto_ready", not trouble(server)
+    compared, raft = server.last_check_result, server.raft
+    full_in_us, ends_ms = server.disk_space.time_until_full_us, server.certificate_expires_at_ms
+    use = server.process_usage() if server.process_usage is not None else None
+    yield "leto_ready", not not_ready_reason(server)
     yield "leto_clients", len(server.clients)
     yield "leto_keys", server.key_count
     yield "leto_data_bytes", server.machine.memory_bytes
-    yield "leto_data_max_bytes", server.adjustable.memory_max_bytes or None
-    yield "leto_disk_free_bytes", server.room.free_bytes
+    yield "leto_data_max_bytes", server.runtime_config.memory_max_bytes or None
+    yield "leto_disk_free_bytes", server.disk_space.free_bytes
     yield "leto_disk_full_in_seconds", full_in_us and full_in_us / 1_000_000
     yield "leto_certificate_ends_timestamp_seconds", ends_ms and ends_ms / 1000
-    yield "leto_clock_off_seconds", clock_off_ms(server) / 1000
-    yield "leto_spare_voters", spare_voters(server)
+    yield "leto_clock_off_seconds", clock_skew_ms(server) / 1000
+    yield "leto_spare_voters", spare_voter_count(server)
     yield "leto_memory_max_bytes", use.memory_max_bytes if use else None
-    yield "leto_two_clusters", bool(two_clusters(server))
-    states = [group["state"] for group in server.groups()]
+    yield "leto_two_clusters", bool(describe_cluster_mismatch(server))
+    states = [group["state"] for group in server.shard_fields()]
     yield "leto_groups", len(states) or 1
     yield "leto_groups_unreachable", states.count("silent") + states.count("missing")
     yield "leto_compared_timestamp_seconds", compared.unix_ms / 1000 if compared else None
-    yield "leto_nodes_that_differ", len(compared.differences) if compared else None
+    yield "leto_nodes_that_differ", len(compared.diverged_nodes) if compared else None
     if raft is not None:
         yield "leto_leader", raft.role is RoleName.LEADER
         yield "leto_has_leader", raft.leader is not None
@@ -125,11 +125,11 @@ def _measured(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
         yield "leto_applied_index", raft.last_applied
 
 
-def _histogram(commits: CommitTimes) -> Metric:
-    bounds = [*(str(bound / 1_000_000) for bound in BOUNDS_US), "+Inf"]
+def _commit_histogram(commits: CommitLatency) -> Metric:
+    bounds = [*(str(bound / 1_000_000) for bound in BUCKET_BOUNDS_US), "+Inf"]
     return HistogramMetricFamily(
         "leto_commit_seconds",
         "Time from the proposal of a batch by this leader to its commitment",
-        buckets=list(zip(bounds, accumulate(commits.counts), strict=True)),
+        buckets=list(zip(bounds, accumulate(commits.bucket_counts), strict=True)),
         sum_value=commits.total_us / 1_000_000,
     )

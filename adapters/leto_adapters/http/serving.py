@@ -22,22 +22,28 @@ from typing import Final
 import attrs
 
 from leto.server.admin.status import ServerStatus
-from leto_adapters.http.document import SAMPLE_INTERVAL_S, Memory, document, notice, trouble
-from leto_adapters.http.metrics import METRICS_TYPE, metrics
+from leto_adapters.http.document import (
+    SAMPLE_INTERVAL_S,
+    StatusHistory,
+    build_status_document,
+    not_ready_reason,
+    urgent_warning,
+)
+from leto_adapters.http.metrics import METRICS_TYPE, render_metrics
 
-ANSWER_WITHIN_S: Final = 2  # the node; then it is called stuck
-REQUEST_WITHIN_S: Final = 5  # for an HTTP client to send its request
+RESPONSE_TIMEOUT_S: Final = 2  # the node; then it is called stuck
+REQUEST_TIMEOUT_S: Final = 5  # for an HTTP client to send its request
 REQUESTS_MAX: Final = 32  # at once
 
-_HERE: Final = files("leto_adapters.http")
-_FILES: Final = {
+_PACKAGE_FILES: Final = files("leto_adapters.http")
+_STATIC_FILES: Final = {
     "/": ("page.html", "text/html; charset=utf-8"),
     "/page.css": ("page.css", "text/css; charset=utf-8"),
     "/page.js": ("page.js", "text/javascript; charset=utf-8"),
 }
 _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
-_POLICY: Final = (
+_CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:"
 )
 
@@ -53,79 +59,81 @@ class HttpPort:
     def __init__(self, sockets: Sequence[socket.socket], server: ServerStatus) -> None:
         self._loop = asyncio.get_running_loop()
         self._node = server
-        self._memory = Memory(server)
-        self._sampling = self._loop.call_soon(self._sample)
-        self._servers = [_HttpServer(each, self._ask) for each in sockets]
+        self._history = StatusHistory(server)
+        self._sample_timer = self._loop.call_soon(self._sample)
+        self._servers = [_HttpServer(each, self._respond_from_thread) for each in sockets]
         for each in self._servers:
             threading.Thread(target=each.serve_forever, name="http", daemon=True).start()
 
     def close(self) -> None:
         """Answer no more."""
-        self._sampling.cancel()
+        self._sample_timer.cancel()
         for each in self._servers:
             each.shutdown()
             each.server_close()
 
     def _sample(self) -> None:
-        self._memory.sample(time.time_ns() // 1_000_000)
-        self._sampling = self._loop.call_later(SAMPLE_INTERVAL_S, self._sample)
+        self._history.sample(time.time_ns() // 1_000_000)
+        self._sample_timer = self._loop.call_later(SAMPLE_INTERVAL_S, self._sample)
 
-    def _ask(self, path: str) -> "_Answer":
+    def _respond_from_thread(self, path: str) -> "_Response":
         """Called by the threads: have the loop answer.
 
         Raises:
             TimeoutError: the loop does not get round to it.
         """
-        return asyncio.run_coroutine_threadsafe(self._look(path), self._loop).result(
-            ANSWER_WITHIN_S
+        return asyncio.run_coroutine_threadsafe(self._build_response(path), self._loop).result(
+            RESPONSE_TIMEOUT_S
         )
 
-    async def _look(self, path: str) -> "_Answer":
+    async def _build_response(self, path: str) -> "_Response":
         node = self._node
         match path:
             case "/healthz":
-                return _Answer(b"ok\n")
+                return _Response(b"ok\n")
             case "/readyz":
-                if reason := trouble(node):
-                    return _Answer(f"{reason}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
-                return _Answer(f"{notice(node) or 'ok'}\n".encode())
+                if reason := not_ready_reason(node):
+                    return _Response(f"{reason}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
+                return _Response(f"{urgent_warning(node) or 'ok'}\n".encode())
             case "/status":
-                return _Answer(json.dumps(document(node, self._memory)).encode(), _JSON)
+                return _Response(
+                    json.dumps(build_status_document(node, self._history)).encode(), _JSON
+                )
             case "/metrics":
-                return _Answer(metrics(node), METRICS_TYPE)
+                return _Response(render_metrics(node), METRICS_TYPE)
             case _:
                 there = b"there are /, /status, /metrics, /healthz and /readyz\n"
-                return _Answer(there, status=HTTPStatus.NOT_FOUND)
+                return _Response(there, status=HTTPStatus.NOT_FOUND)
 
 
 @attrs.frozen
-class _Answer:
+class _Response:
     body: bytes
-    kind: str = _TEXT
+    content_type: str = _TEXT
     status: HTTPStatus = HTTPStatus.OK
 
 
 class _HttpServer(ThreadingHTTPServer):
     daemon_threads = True
 
-    def __init__(self, listening: socket.socket, ask: Callable[[str], _Answer]) -> None:
+    def __init__(self, listening: socket.socket, respond: Callable[[str], _Response]) -> None:
         super().__init__(listening.getsockname()[:2], _Handler, bind_and_activate=False)
         self.socket.close()
         self.socket = listening
-        self.ask = ask
-        self._free = threading.BoundedSemaphore(REQUESTS_MAX)
+        self.respond = respond
+        self._request_limit = threading.BoundedSemaphore(REQUESTS_MAX)
 
     def process_request_thread(
         self, request: socket.socket | tuple[bytes, socket.socket], client_address: object
     ) -> None:
         """Answer, unless too many do."""
-        if not self._free.acquire(blocking=False):
+        if not self._request_limit.acquire(blocking=False):
             self.shutdown_request(request)
             return
         try:
             super().process_request_thread(request, client_address)
         finally:
-            self._free.release()
+            self._request_limit.release()
 
     def handle_error(self, request: object, client_address: object) -> None:
         """The HTTP client has disconnected, which the node's log need not report."""
@@ -133,27 +141,27 @@ class _HttpServer(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     server: _HttpServer
-    timeout = REQUEST_WITHIN_S
+    timeout = REQUEST_TIMEOUT_S
     server_version, sys_version = "leto", ""
 
     def do_GET(self) -> None:
         """Answer with a file, or with what the node says."""
         path = self.path.partition("?")[0]
-        if path in _FILES:
-            name, kind = _FILES[path]
-            answer = _Answer(_HERE.joinpath(name).read_bytes(), kind)
+        if path in _STATIC_FILES:
+            name, kind = _STATIC_FILES[path]
+            answer = _Response(_PACKAGE_FILES.joinpath(name).read_bytes(), kind)
         else:
             try:
-                answer = self.server.ask(path)
+                answer = self.server.respond(path)
             except TimeoutError:
-                answer = _Answer(
+                answer = _Response(
                     b"the node does not answer\n", status=HTTPStatus.SERVICE_UNAVAILABLE
                 )
         self.send_response(answer.status)
-        self.send_header("Content-Type", answer.kind)
+        self.send_header("Content-Type", answer.content_type)
         self.send_header("Content-Length", str(len(answer.body)))
         self.send_header("Cache-Control", "no-store")
-        self.send_header("Content-Security-Policy", _POLICY)
+        self.send_header("Content-Security-Policy", _CONTENT_SECURITY_POLICY)
         self.send_header("X-Content-Type-Options", "nosniff")
         self.end_headers()
         if self.command != "HEAD":

@@ -11,7 +11,7 @@ from typing import Final
 
 from leto.kv import DATABASE_COUNT
 from leto.kv.keys.dumps import dump_strings
-from leto.kv.rdb import Item, Key, Library, Parts, Strings, Untaken
+from leto.kv.rdb import ChunkedCollection, Item, Key, Library, StringBatch, Unsupported
 from leto.kv.storage.collection import Collection
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.hashes import Hash
@@ -19,18 +19,24 @@ from leto.kv.types.lists import List
 from leto.kv.types.sets import Set
 from leto.kv.types.sorted_sets.commands import SCORE, SortedSet
 from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, format_id
-from leto.kv.types.streams.value import Delivery, Stream, entry_part, state_part, strings_of
+from leto.kv.types.streams.value import (
+    Delivery,
+    Stream,
+    decode_entry_fields,
+    encode_entry_part,
+    encode_state_part,
+)
 from leto.resp import Request
-from leto_adapters.commands.subcommand import words_of
+from leto_adapters.commands.subcommand import make_request
 from leto_adapters.importing.report import NO_DATABASE, Report
 from leto_adapters.importing.target import Target
 
 STRING_BYTES: Final = 8 << 20  # of a string or stream, in one command
-TOGETHER_KEYS: Final = 400  # with short strings, or fewer that have
-TOGETHER_BYTES: Final = 64 << 10  # or a little more
+MSET_KEYS_MAX: Final = 400  # with short strings, or fewer that have
+MSET_BYTES_MAX: Final = 64 << 10  # or a little more
 
-_ENTRY: Final = entry_part(b"")  # what each entry's part begins with
-_MORE: Final = {Hash: "HSET", List: "RPUSH", Set: "SADD", SortedSet: "ZADD"}
+_STREAM_ENTRY_PREFIX: Final = encode_entry_part(b"")  # what each entry's part begins with
+_APPEND_COMMANDS: Final = {Hash: "HSET", List: "RPUSH", Set: "SADD", SortedSet: "ZADD"}
 
 
 class DumpWriter:
@@ -45,89 +51,95 @@ class DumpWriter:
     def write(self, item: Item) -> None:
         """Write keys or a library, or tell why not."""
         match item:
-            case Strings(database=database, words=words) if database < DATABASE_COUNT:
-                self._write_soon(database, words)
+            case StringBatch(database=database, keys_and_values=words) if database < DATABASE_COUNT:
+                self._buffer_strings(database, words)
                 self._report.key_count += len(words) // 2
-            case Strings(database=database, words=words):
+            case StringBatch(database=database, keys_and_values=words):
                 for name in words[::2]:
-                    self._report.object(name, database, NO_DATABASE)
+                    self._report.record_skipped(name, database, NO_DATABASE)
             case Key() if item.database >= DATABASE_COUNT:
-                self._report.object(item.name, item.database, NO_DATABASE)
+                self._report.record_skipped(item.name, item.database, NO_DATABASE)
             case Key():
                 for request in commands_for(item):
                     self._target.write(item.database, item.name, request)
                 self._report.key_count += 1
             case Library(code=code):
-                self._target.write(0, b"a library", words_of("FUNCTION", "LOAD", "REPLACE", code))
-            case Untaken():
-                self._report.object(item.name, item.database, item.reason)
+                self._target.write(
+                    0, b"a library", make_request("FUNCTION", "LOAD", "REPLACE", code)
+                )
+            case Unsupported():
+                self._report.record_skipped(item.name, item.database, item.reason)
 
-    def _write_soon(self, database: int, words: list[bytes]) -> None:
+    def _buffer_strings(self, database: int, words: list[bytes]) -> None:
         if database != self._database:
             self.flush()
             self._database = database
         self._strings += words
         size_bytes = sum(map(len, self._strings))
-        count = min(TOGETHER_KEYS, TOGETHER_BYTES * len(self._strings) // (2 * size_bytes + 1) + 1)
+        count = min(MSET_KEYS_MAX, MSET_BYTES_MAX * len(self._strings) // (2 * size_bytes + 1) + 1)
         for at in range(2 * count, len(self._strings) + 1, 2 * count):
-            self._write_together(self._strings[at - 2 * count : at])
+            self._write_mset(self._strings[at - 2 * count : at])
         self._strings = self._strings[len(self._strings) // (2 * count) * 2 * count :]
 
-    def _write_together(self, words: list[bytes]) -> None:
+    def _write_mset(self, words: list[bytes]) -> None:
         self._target.write(self._database, words[0], (b"MSET", *words))
 
     def flush(self) -> None:
         """Write the last strings."""
         if self._strings:
-            self._write_together(self._strings)
+            self._write_mset(self._strings)
             self._strings = []
 
 
 def commands_for(key: Key) -> Iterator[Request]:
     """The commands that make a key anew, in place of what has its name."""
-    name, due_ms = key.name, key.due_ms or 0
-    if isinstance(key.value, Parts):
+    name, due_ms = key.name, key.expires_at_ms or 0
+    if isinstance(key.value, ChunkedCollection):
         parts = key.value
-        write = _write_stream if parts.kind is Stream else _write_collection
-        yield from write(parts.kind, name, due_ms, parts.pieces)
+        write = _stream_commands if parts.kind is Stream else _collection_commands
+        yield from write(parts.kind, name, due_ms, parts.chunks)
         return
     first = key.value[:STRING_BYTES]
     due = ("PXAT", due_ms) if due_ms else ()
-    yield words_of("SET", name, first, *due)
+    yield make_request("SET", name, first, *due)
     for at in range(STRING_BYTES, len(key.value), STRING_BYTES):
-        yield words_of("APPEND", name, key.value[at : at + STRING_BYTES])
+        yield make_request("APPEND", name, key.value[at : at + STRING_BYTES])
 
 
-def _restore(kind: type[Collection], name: bytes, due_ms: int, strings: Iterable[bytes]) -> Request:
-    return words_of("RESTORE", name, due_ms, dump_strings(kind.code, strings), "REPLACE", "ABSTTL")
+def _restore_command(
+    kind: type[Collection], name: bytes, due_ms: int, strings: Iterable[bytes]
+) -> Request:
+    return make_request(
+        "RESTORE", name, due_ms, dump_strings(kind.code, strings), "REPLACE", "ABSTTL"
+    )
 
 
-def _write_collection(
+def _collection_commands(
     kind: type[Collection], name: bytes, due_ms: int, pieces: Iterator[Sequence[bytes]]
 ) -> Iterator[Request]:
-    yield _restore(kind, name, due_ms, next(pieces))
+    yield _restore_command(kind, name, due_ms, next(pieces))
     for piece in pieces:
         if kind is ExpiringHash:
-            yield from _write_fields(name, piece)
+            yield from _expiring_field_commands(name, piece)
             continue
         strings = list(piece)
         if kind is SortedSet:  # whose command wants the score first, as a text
             scores = [repr(score).encode() for (score,) in map(SCORE.unpack, piece[1::2])]
             strings = list(chain.from_iterable(zip(scores, piece[::2], strict=True)))
-        yield words_of(_MORE[kind], name, *strings)
+        yield make_request(_APPEND_COMMANDS[kind], name, *strings)
 
 
-def _write_fields(name: bytes, strings: Sequence[bytes]) -> Iterator[Request]:
+def _expiring_field_commands(name: bytes, strings: Sequence[bytes]) -> Iterator[Request]:
     """Write fields, those together that expire at the same time."""
     by_time: dict[bytes, list[bytes]] = {}
     for field, value, due in zip(strings[::3], strings[1::3], strings[2::3], strict=True):
         by_time.setdefault(due, []).extend((field, value))
     for due, words in by_time.items():
         options = ("PXAT", due) if due else ()
-        yield words_of("HSETEX", name, *options, "FIELDS", len(words) // 2, *words)
+        yield make_request("HSETEX", name, *options, "FIELDS", len(words) // 2, *words)
 
 
-def _write_stream(
+def _stream_commands(
     kind: type[Collection], name: bytes, due_ms: int, pieces: Iterator[Sequence[bytes]]
 ) -> Iterator[Request]:
     """A stream whose end is not in the first bytes gets its groups by commands."""
@@ -139,35 +151,37 @@ def _write_stream(
         if size_bytes >= STRING_BYTES:
             break
     else:
-        yield _restore(kind, name, due_ms, parts)
+        yield _restore_command(kind, name, due_ms, parts)
         return
-    entries = [part for part in parts if part.startswith(_ENTRY)]
-    last_id = entries[-1][len(_ENTRY) :][:ID_BYTES] if entries else FIRST_ID
-    yield _restore(kind, name, due_ms, [*entries, state_part(last_id, FIRST_ID, len(entries))])
+    entries = [part for part in parts if part.startswith(_STREAM_ENTRY_PREFIX)]
+    last_id = entries[-1][len(_STREAM_ENTRY_PREFIX) :][:ID_BYTES] if entries else FIRST_ID
+    yield _restore_command(
+        kind, name, due_ms, [*entries, encode_state_part(last_id, FIRST_ID, len(entries))]
+    )
     rest = Stream()
-    rest.load([part for part in parts if not part.startswith(_ENTRY)])
+    rest.load([part for part in parts if not part.startswith(_STREAM_ENTRY_PREFIX)])
     for piece in pieces:
         for part in piece:
-            if part.startswith(_ENTRY):
-                record = part.removeprefix(_ENTRY)
-                yield words_of("XADD", name, format_id(record), *strings_of(record))
+            if part.startswith(_STREAM_ENTRY_PREFIX):
+                record = part.removeprefix(_STREAM_ENTRY_PREFIX)
+                yield make_request("XADD", name, format_id(record), *decode_entry_fields(record))
             else:
                 rest.load([part])
     counts = ("ENTRIESADDED", rest.added_count, "MAXDELETEDID", format_id(rest.max_deleted_id))
-    yield words_of("XSETID", name, format_id(rest.last_id), *counts)
-    yield from _write_groups(name, rest)
+    yield make_request("XSETID", name, format_id(rest.last_id), *counts)
+    yield from _consumer_group_commands(name, rest)
 
 
-def _write_groups(key: bytes, stream: Stream) -> Iterator[Request]:
+def _consumer_group_commands(key: bytes, stream: Stream) -> Iterator[Request]:
     for name, group in stream.groups.items():
-        yield words_of(
+        yield make_request(
             *("XGROUP", "CREATE", key, name, format_id(group.last_id)),
             *("ENTRIESREAD", group.entries_read),
         )
         for consumer in group.consumers:
-            yield words_of("XGROUP", "CREATECONSUMER", key, name, consumer)
-        for delivery in map(Delivery.read, group.pending):
-            yield words_of(
+            yield make_request("XGROUP", "CREATECONSUMER", key, name, consumer)
+        for delivery in map(Delivery.decode, group.pending):
+            yield make_request(
                 *("XCLAIM", key, name, delivery.consumer, 0, format_id(delivery.stream_id)),
                 *("TIME", delivery.time_ms, "RETRYCOUNT", delivery.delivery_count),
                 *("FORCE", "JUSTID"),

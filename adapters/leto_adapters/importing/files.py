@@ -18,17 +18,19 @@ from typing import BinaryIO, Final, TypeAlias
 
 import attrs
 
-from leto.kv.rdb import Input, Item, Malformed, read_dump
+from leto.kv.rdb import Item, MalformedRdb, RdbInput, read_dump
 from leto.resp import Request, RequestParser
 from leto_adapters.commands.subcommand import Failed
 
-_PIECE_BYTES: Final = 1 << 20
-_REQUESTS_AT_ONCE: Final = 1_000
-_DUMPS: Final = (b"REDIS", b"VALKEY")  # how a dump begins
-_WRITES: Final = (b"*", b"#")  # how a file of writes does
-_PART: Final = re.compile(r".+\.\d+\.(base\.rdb|base\.aof|incr\.aof)")  # of an append-only file
+_CHUNK_BYTES: Final = 1 << 20
+_REQUESTS_PER_BATCH: Final = 1_000
+_RDB_MAGICS: Final = (b"REDIS", b"VALKEY")  # how a dump begins
+_AOF_PREFIXES: Final = (b"*", b"#")  # how a file of writes does
+_AOF_PART_PATTERN: Final = re.compile(
+    r".+\.\d+\.(base\.rdb|base\.aof|incr\.aof)"
+)  # of an append-only file
 
-Found: TypeAlias = Item | Request
+FileItem: TypeAlias = Item | Request
 """What a file holds: keys of a dump, or a write."""
 
 
@@ -43,10 +45,10 @@ class _File:
     def starts_with(self, words: tuple[bytes, ...], at: int = 0) -> bool:
         return os.pread(self.file.fileno(), max(map(len, words)), at).startswith(words)
 
-    def pieces(self) -> Iterator[bytes]:
+    def read_chunks(self) -> Iterator[bytes]:
         at = 0
         while at < self.size_bytes:
-            piece = os.pread(self.file.fileno(), min(_PIECE_BYTES, self.size_bytes - at), at)
+            piece = os.pread(self.file.fileno(), min(_CHUNK_BYTES, self.size_bytes - at), at)
             if not piece:
                 return  # it was made shorter
             at += len(piece)
@@ -64,17 +66,17 @@ class DataFiles:
     def __init__(self, path: Path) -> None:
         self.read_bytes = 0
         self.notes: list[str] = []  # what was left out of the end, as redis-server would
-        paths, self._is_whole = _files_of(path)
+        paths, self._has_manifest = _find_files(path)
         with ExitStack() as opened:
             self._files = [_open(one, opened) for one in paths]
-            self._opened = opened.pop_all()
+            self._exit_stack = opened.pop_all()
         self.size_bytes = sum([file.size_bytes for file in self._files])
 
     def close(self) -> None:
         """Close all files."""
-        self._opened.close()
+        self._exit_stack.close()
 
-    def read(self, *, was_checked: bool = False) -> Iterator[Found]:
+    def read(self, *, was_checked: bool = False) -> Iterator[FileItem]:
         """Read everything, in the order in which it was written.
 
         Raises:
@@ -86,45 +88,45 @@ class DataFiles:
             is_last = file is self._files[-1]
             try:
                 yield from self._read_file(file, is_last=is_last, was_checked=was_checked)
-            except Malformed as malformed:
+            except MalformedRdb as malformed:
                 raise Failed(
                     f"{file.path} is damaged, and nothing of it was taken: {malformed}"
                 ) from malformed
 
-    def _read_file(self, file: _File, *, is_last: bool, was_checked: bool) -> Iterator[Found]:
-        pieces = self._counted(file.pieces())
-        source = Input(pieces, was_checked=was_checked)
-        if file.starts_with(_DUMPS):
+    def _read_file(self, file: _File, *, is_last: bool, was_checked: bool) -> Iterator[FileItem]:
+        pieces = self._count_read_bytes(file.read_chunks())
+        source = RdbInput(pieces, is_checksum_verified=was_checked)
+        if file.starts_with(_RDB_MAGICS):
             yield from read_dump(source)
-            if source.about.get(b"aof-base") == b"1" and not self._is_whole:
+            if source.aux_fields.get(b"aof-base") == b"1" and not self._has_manifest:
                 raise Failed(
                     f"{file.path} is only the first part of an append-only file: name the folder"
                     " that also holds the later writes and the manifest"
                 )
-        if source.place == file.size_bytes:
+        if source.offset == file.size_bytes:
             return
-        if not file.starts_with(_WRITES, source.place):
-            raise Malformed(
-                f"it goes on at byte {source.place} after its end"
-                if source.place
+        if not file.starts_with(_AOF_PREFIXES, source.offset):
+            raise MalformedRdb(
+                f"it goes on at byte {source.offset} after its end"
+                if source.offset
                 else "it is neither a dump of Redis nor an append-only file"
             )
         yield from self._read_writes(file, source, pieces, is_last=is_last)
 
-    def _counted(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
+    def _count_read_bytes(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         for piece in pieces:
             self.read_bytes += len(piece)
             yield piece
 
     def _read_writes(
-        self, file: _File, source: Input, pieces: Iterator[bytes], *, is_last: bool
+        self, file: _File, source: RdbInput, pieces: Iterator[bytes], *, is_last: bool
     ) -> Iterator[Request]:
         """Read writes; a transaction counts once its end is there."""
         parser = RequestParser()
         transaction: list[Request] | None = None
-        parser.feed(source.rest())
+        parser.feed(source.read_buffered())
         while True:
-            while requests := parser.take(_REQUESTS_AT_ONCE):
+            while requests := parser.take(_REQUESTS_PER_BATCH):
                 for request in requests:
                     match request[0].upper():
                         case b"MULTI":
@@ -137,14 +139,14 @@ class DataFiles:
                         case _:
                             yield request
             if parser.error is not None:
-                raise Malformed(f"it does not hold writes: {parser.error}")
+                raise MalformedRdb(f"it does not hold writes: {parser.error}")
             piece = next(pieces, None)
             if piece is None:
                 break
             parser.feed(piece)
         if parser.buffered_bytes or transaction is not None:
             if not is_last:
-                raise Malformed("its last write is cut short, although another file follows")
+                raise MalformedRdb("its last write is cut short, although another file follows")
             self.notes.append(f"{file.path} ends in the middle of a write, which is left out")
 
 
@@ -153,7 +155,7 @@ def _open(path: Path, opened: ExitStack) -> _File:
     return _File(path, file, os.fstat(file.fileno()).st_size)
 
 
-def _files_of(path: Path) -> tuple[list[Path], bool]:
+def _find_files(path: Path) -> tuple[list[Path], bool]:
     """The files to be read, in their order, and whether a manifest says that these are all."""
     if path.is_dir():
         manifests = sorted(path.glob("*.manifest")) or sorted(path.glob("*/*.manifest"))
@@ -162,15 +164,15 @@ def _files_of(path: Path) -> tuple[list[Path], bool]:
                 f"{path} has {len(manifests) or 'no'} manifests of an append-only file: name the"
                 " dump.rdb, or one manifest"
             )
-        return _named_in(manifests[0]), True
+        return _read_manifest(manifests[0]), True
     if path.suffix == ".manifest":
-        return _named_in(path), True
-    if _PART.fullmatch(path.name):
+        return _read_manifest(path), True
+    if _AOF_PART_PATTERN.fullmatch(path.name):
         raise Failed(f"{path} is only a part of an append-only file: name its folder")
     return [path], False
 
 
-def _named_in(manifest: Path) -> list[Path]:
+def _read_manifest(manifest: Path) -> list[Path]:
     """The base and the increments that a manifest names; it also names files that are out of date."""
     bases: list[Path] = []
     increments: list[tuple[int, Path]] = []

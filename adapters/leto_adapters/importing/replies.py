@@ -11,7 +11,7 @@ from leto.resp import Reply
 from leto_adapters.commands.subcommand import Failed
 
 
-def fields_of(reply: Reply) -> Mapping[bytes, Reply]:
+def as_map(reply: Reply) -> Mapping[bytes, Reply]:
     """A list of names, each with its value behind it."""
     words = as_tuple(reply)
     return dict(zip(map(as_bytes, words[::2]), words[1::2], strict=True))
@@ -24,18 +24,18 @@ def as_strings(reply: Reply) -> Sequence[bytes]:
 
 def as_tuple(reply: Reply) -> tuple[Reply, ...]:
     """A list."""
-    return reply if isinstance(reply, tuple) else _strange(reply)
+    return reply if isinstance(reply, tuple) else _raise_unexpected_reply(reply)
 
 
 def as_bytes(reply: Reply) -> bytes:
     """A string."""
-    return reply if isinstance(reply, bytes) else _strange(reply)
+    return reply if isinstance(reply, bytes) else _raise_unexpected_reply(reply)
 
 
 def as_integer(reply: Reply) -> int:
     """An integer."""
-    return reply if isinstance(reply, int) else _strange(reply)
+    return reply if isinstance(reply, int) else _raise_unexpected_reply(reply)
 
 
-def _strange(reply: Reply) -> NoReturn:
+def _raise_unexpected_reply(reply: Reply) -> NoReturn:
     raise Failed(f"the server does not answer as Redis does: {reply!r:.100}")

@@ -17,18 +17,20 @@ import attrs
 
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import Address
-from leto_adapters.commands.subcommand import Access, Client, Failed
-from leto_adapters.importing.replies import as_bytes, as_tuple, fields_of
+from leto_adapters.commands.subcommand import Client, Credentials, Failed
+from leto_adapters.importing.replies import as_bytes, as_map, as_tuple
 from leto_adapters.importing.servers import Server
 
-PATIENT_MS: Final = 600_000
+RECOMMENDED_DOWN_AFTER_MS: Final = 600_000
 """The `down-after-milliseconds` that operators are told to set."""
 
-_HEARD_WITHIN_S: Final = 5.0  # each Sentinel says every two seconds where it is
-_ASKED_WITHIN_S: Final = 2.0
+_HELLO_TIMEOUT_S: Final = 5.0  # each Sentinel says every two seconds where it is
+_REQUEST_TIMEOUT_S: Final = 2.0
 _MARGIN_S: Final = 10.0  # for the last writes, and for Sentinel to hear the server again
 _CHANNEL: Final = "__sentinel__:hello"
-_NAME: Final = re.compile(rb"\baddr=(\S+?):\d+ .*?\bname=sentinel-([0-9a-f]{8})-cmd ")
+_SENTINEL_CLIENT_PATTERN: Final = re.compile(
+    rb"\baddr=(\S+?):\d+ .*?\bname=sentinel-([0-9a-f]{8})-cmd "
+)
 
 
 @attrs.frozen
@@ -43,61 +45,63 @@ class Sentinel:
         """The command that makes it wait longer."""
         where = f"-h {shlex.quote(self.address.host)} -p {self.address.port}"
         name = shlex.quote(self.server_name)
-        return f"redis-cli {where} SENTINEL SET {name} down-after-milliseconds {PATIENT_MS}"
+        return f"redis-cli {where} SENTINEL SET {name} down-after-milliseconds {RECOMMENDED_DOWN_AFTER_MS}"
 
-    def waits_for(self, access: Access) -> float:
+    def fetch_down_after_s(self, access: Credentials) -> float:
         """For how many seconds it waits for a silent server; 0 if it does not say."""
         with (
             suppress(Failed, ValueError, KeyError),
-            Client(self.address, access, _ASKED_WITHIN_S) as client,
+            Client(self.address, access, _REQUEST_TIMEOUT_S) as client,
         ):
-            told = client.must("SENTINEL", "MASTER", self.server_name)
-            return int(as_bytes(fields_of(told)[b"down-after-milliseconds"])) / 1000
+            told = client.execute_checked("SENTINEL", "MASTER", self.server_name)
+            return int(as_bytes(as_map(told)[b"down-after-milliseconds"])) / 1000
         return 0
 
 
-def remedies_for(server: Server, paused_s: float) -> Sequence[str]:
+def find_sentinel_remedies(server: Server, paused_s: float) -> Sequence[str]:
     """What to tell Sentinels that would promote a replica if the server let its writers wait so long."""
     with server.connect() as client:
-        clients = client.ask("CLIENT", "LIST")
+        clients = client.execute("CLIENT", "LIST")
     found = {
         run_id: host
-        for host, run_id in _NAME.findall(clients if isinstance(clients, bytes) else b"")
+        for host, run_id in _SENTINEL_CLIENT_PATTERN.findall(
+            clients if isinstance(clients, bytes) else b""
+        )
     }
     if not found:
         return []
-    heard = _hear(server, set(found))
-    stranger = Access(tls=server.access.tls)
+    heard = _discover_sentinels(server, set(found))
+    stranger = Credentials(tls=server.access.tls)
     remedies = [
         sentinel.remedy
         for sentinel in heard.values()
-        if sentinel.waits_for(stranger) < paused_s + _MARGIN_S
+        if sentinel.fetch_down_after_s(stranger) < paused_s + _MARGIN_S
     ]
     for run_id in found.keys() - heard.keys():
         host = found[run_id].decode("utf-8", "replace")
         remedies.append(
-            f"at the Sentinel on {host}: SENTINEL SET NAME down-after-milliseconds {PATIENT_MS}"
+            f"at the Sentinel on {host}: SENTINEL SET NAME down-after-milliseconds {RECOMMENDED_DOWN_AFTER_MS}"
         )
     return sorted(remedies)
 
 
-def _hear(server: Server, run_ids: set[bytes]) -> Mapping[bytes, Sentinel]:
+def _discover_sentinels(server: Server, run_ids: set[bytes]) -> Mapping[bytes, Sentinel]:
     """Listen where Sentinels say who they are, until all have, or for a while."""
     heard: dict[bytes, Sentinel] = {}
-    ends = time.monotonic() + _HEARD_WITHIN_S
+    ends = time.monotonic() + _HELLO_TIMEOUT_S
     with suppress(Failed), server.connect() as client:
-        if isinstance(client.ask("SUBSCRIBE", _CHANNEL), ErrorReply):
+        if isinstance(client.execute("SUBSCRIBE", _CHANNEL), ErrorReply):
             return {}
         while heard.keys() != run_ids and (left_s := ends - time.monotonic()) > 0:
             client.socket.settimeout(left_s)
             (message,) = client.receive(1)
-            sentinel = _read_hello(message)
+            sentinel = _parse_hello(message)
             if sentinel is not None and sentinel[0] in run_ids:
                 heard[sentinel[0]] = sentinel[1]
     return heard
 
 
-def _read_hello(message: Reply) -> tuple[bytes, Sentinel] | None:
+def _parse_hello(message: Reply) -> tuple[bytes, Sentinel] | None:
     """Read `host,port,run id,epoch,name of the server,...`."""
     words = as_bytes(as_tuple(message)[2]).split(b",")
     if len(words) < 5 or not words[1].isdigit():  # noqa: PLR2004 - up to the name

@@ -14,14 +14,14 @@ import attrs
 from leto.resp import ErrorReply
 from leto.server.addresses import Address
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Access, Client, Failed, Unreachable, words_of
+from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable, make_request
 from leto_adapters.importing.replies import as_bytes, as_integer, as_tuple
 
-REFUSED_BELOW: Final = 1_000
+UNREACHABLE_MIN_REPLICAS: Final = 1_000
 """No server has so many replicas: with this `min-replicas-to-write` it refuses all writes."""
 
-_REPLICAS_ABOVE_MAX: Final = 10  # replicas of replicas
-_OPTION: Final = "min-replicas-to-write"
+_REPLICA_CHAIN_MAX: Final = 10  # replicas of replicas
+_MIN_REPLICAS_OPTION: Final = "min-replicas-to-write"
 
 
 @attrs.frozen
@@ -29,7 +29,7 @@ class Server:
     """A redis-server, and how it is reached."""
 
     address: Address
-    access: Access
+    access: Credentials
 
     def connect(self) -> Client:
         """Make a client that is let in."""
@@ -44,45 +44,47 @@ class Layout:
     epoch: str = ""  # grows whenever slots go to another master
 
 
-def layout_of(named: Server) -> Layout:
+def fetch_layout(named: Server) -> Layout:
     """Find the servers that together have all keys.
 
     Raises:
         Failed: slots of a Redis Cluster are moving just now.
     """
     with named.connect() as client:
-        if subcommand.information(client).get("cluster_enabled") != "1":
+        if subcommand.fetch_info(client).get("cluster_enabled") != "1":
             return Layout({named.address: ()})
         slots: dict[Address, list[tuple[int, int]]] = {}
-        for ranged in as_tuple(client.must("CLUSTER", "SLOTS")):
+        for ranged in as_tuple(client.execute_checked("CLUSTER", "SLOTS")):
             first, last, master, *_ = as_tuple(ranged)
             host, port, *_ = as_tuple(master)
             known = host.decode() if isinstance(host, bytes) else ""  # it may not know its own
             address = Address(known or named.address.host, as_integer(port))
             slots.setdefault(address, []).append((as_integer(first), as_integer(last)))
-        epoch = subcommand.fields_of(client.must("CLUSTER", "INFO"))["cluster_current_epoch"]
+        epoch = subcommand.parse_info(client.execute_checked("CLUSTER", "INFO"))[
+            "cluster_current_epoch"
+        ]
     for address in slots:
         with attrs.evolve(named, address=address).connect() as client:
-            _check_settled(address, as_bytes(client.must("CLUSTER", "NODES")))
+            _check_no_slot_migration(address, as_bytes(client.execute_checked("CLUSTER", "NODES")))
     return Layout({address: sorted(slots[address]) for address in sorted(slots, key=str)}, epoch)
 
 
-def _check_settled(address: Address, nodes: bytes) -> None:
+def _check_no_slot_migration(address: Address, nodes: bytes) -> None:
     """A master names the slots that it is giving or getting in its own line, in brackets."""
     for line in nodes.splitlines():
         if b"myself" in line.split(b" ")[2] and b" [" in line:
             raise Failed(f"{address} is moving slots: begin when the Redis Cluster has done that")
 
 
-def master_above(server: Server) -> Server:
+def find_master(server: Server) -> Server:
     """The server that takes the writes of this one, which may be its replica.
 
     Raises:
         Failed: that cannot be reached.
     """
-    for _ in range(_REPLICAS_ABOVE_MAX):
+    for _ in range(_REPLICA_CHAIN_MAX):
         with server.connect() as client:
-            told = subcommand.fields_of(client.must("INFO", "replication"))
+            told = subcommand.parse_info(client.execute_checked("INFO", "replication"))
         if told.get("role") != "slave":
             return server
         address = Address(told["master_host"], int(told["master_port"]))
@@ -99,10 +101,10 @@ class Master:
 
     def __init__(self, server: Server) -> None:
         self.address = server.address
-        self.refuses_writes = False
+        self.rejects_writes = False
         self._client = server.connect()
-        self._lets_us_wait = False  # before 6.2, a pause is for all clients
-        self._option_before = b"0"
+        self._pauses_all_clients = False  # before 6.2, a pause is for all clients
+        self._previous_min_replicas = b"0"
         self._paused_until = 0.0
 
     def close(self) -> None:
@@ -116,47 +118,49 @@ class Master:
 
     def pause(self, duration_s: int) -> int:
         """Let writers wait; return up to where the server has written."""
-        objection = ""
+        rejection = ""
         for words in (["WRITE"], []):
             began = time.monotonic()
-            *_, done = self._client.ask_all(
+            *_, done = self._client.execute_pipeline(
                 [
-                    words_of("MULTI"),
-                    words_of("CLIENT", "PAUSE", duration_s * 1000, *words),
-                    words_of("INFO", "replication"),
-                    words_of("EXEC"),
+                    make_request("MULTI"),
+                    make_request("CLIENT", "PAUSE", duration_s * 1000, *words),
+                    make_request("INFO", "replication"),
+                    make_request("EXEC"),
                 ]
             )
             paused, told = done if isinstance(done, tuple) else (done, None)
             if not isinstance(paused, ErrorReply):
-                self._lets_us_wait = not words
+                self._pauses_all_clients = not words
                 self._paused_until = began + duration_s
-                return int(subcommand.fields_of(told)["master_repl_offset"])
-            objection = paused.message
-        raise Failed(f"{self.address} does not let its writers wait: {objection}")
+                return int(subcommand.parse_info(told)["master_repl_offset"])
+            rejection = paused.message
+        raise Failed(f"{self.address} does not let its writers wait: {rejection}")
 
     def renew_pause(self, duration_s: int) -> None:
         """Let writers wait for longer, if half of the time is over."""
-        if not self._lets_us_wait and time.monotonic() > self._paused_until - duration_s / 2:
+        if not self._pauses_all_clients and time.monotonic() > self._paused_until - duration_s / 2:
             self.pause(duration_s)
 
-    def refuse_writes(self) -> int:
+    def reject_writes(self) -> int:
         """Refuse all writes from now on, if we may; return up to where the server has written."""
-        if self._lets_us_wait:
+        if self._pauses_all_clients:
             return 0
-        before = self._client.ask("CONFIG", "GET", _OPTION)
-        done = self._client.ask("CONFIG", "SET", _OPTION, REFUSED_BELOW)
+        before = self._client.execute("CONFIG", "GET", _MIN_REPLICAS_OPTION)
+        done = self._client.execute("CONFIG", "SET", _MIN_REPLICAS_OPTION, UNREACHABLE_MIN_REPLICAS)
         if isinstance(done, ErrorReply) or not isinstance(before, tuple) or not before:
             return 0
-        self._option_before, self.refuses_writes = as_bytes(before[1]), True
-        told = subcommand.fields_of(self._client.must("INFO", "replication"))
+        self._previous_min_replicas, self.rejects_writes = as_bytes(before[1]), True
+        told = subcommand.parse_info(self._client.execute_checked("INFO", "replication"))
         return int(told["master_repl_offset"])
 
-    def go_on(self) -> None:
+    def resume_writes(self) -> None:
         """Let writers write again, since the cluster does not take over."""
-        if self._lets_us_wait:  # the pause ends by itself
+        if self._pauses_all_clients:  # the pause ends by itself
             return
         with suppress(Unreachable):
-            if self.refuses_writes:
-                self._client.ask("CONFIG", "SET", _OPTION, self._option_before)
-            self._client.ask("CLIENT", "UNPAUSE")
+            if self.rejects_writes:
+                self._client.execute(
+                    "CONFIG", "SET", _MIN_REPLICAS_OPTION, self._previous_min_replicas
+                )
+            self._client.execute("CLIENT", "UNPAUSE")

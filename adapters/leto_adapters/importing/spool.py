@@ -12,12 +12,12 @@ from tempfile import TemporaryFile
 from threading import Condition
 from typing import Final
 
-PIECE_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 
-_MARK_EVERY_S: Final = 0.05
+_TIMESTAMP_INTERVAL_S: Final = 0.05
 
 
-class BegunAnew(Exception):
+class FullResyncNeeded(Exception):
     """Everything must be copied again; the message says why."""
 
 
@@ -28,10 +28,10 @@ class Spool:
         self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - closed by `close`
         self._changed = Condition()
         self._written_bytes = self._read_bytes = 0  # of the file as it is
-        self.is_kept = False  # what was read may be read again; written by the reader
-        self._is_anew = False
+        self.retains_read_data = False  # what was read may be read again; written by the reader
+        self._was_reset = False
         self._error: Exception | None = None
-        self._came: deque[tuple[int, float]] = deque()  # how far it was written, and when
+        self._arrival_times: deque[tuple[int, float]] = deque()  # how far it was written, and when
 
     def close(self) -> None:
         """Let go of the file."""
@@ -45,17 +45,17 @@ class Spool:
             os.pwrite(self._file.fileno(), data, self._written_bytes)
             self._written_bytes += len(data)
             now = time.time()
-            if not self._came or now - self._came[-1][1] > _MARK_EVERY_S:
-                self._came.append((self._written_bytes, now))
+            if not self._arrival_times or now - self._arrival_times[-1][1] > _TIMESTAMP_INTERVAL_S:
+                self._arrival_times.append((self._written_bytes, now))
             else:
-                self._came[-1] = self._written_bytes, self._came[-1][1]
+                self._arrival_times[-1] = self._written_bytes, self._arrival_times[-1][1]
             self._changed.notify()
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Forget everything; the reader hears of it."""
         with self._changed:
-            self._empty()
-            self._is_anew = True
+            self._truncate()
+            self._was_reset = True
             self._changed.notify()
 
     def fail(self, error: Exception) -> None:
@@ -73,41 +73,41 @@ class Spool:
             BegunAnew: once, and then the new ones follow.
         """
         with self._changed:
-            self._changed.wait_for(self._has_news, within_s)
+            self._changed.wait_for(self._is_readable, within_s)
             if self._error is not None:
                 raise self._error
-            if self._is_anew:
-                self._is_anew = False
-                raise BegunAnew("the link broke, and the server sends everything again")
-            data = os.pread(self._file.fileno(), PIECE_BYTES, self._read_bytes)
+            if self._was_reset:
+                self._was_reset = False
+                raise FullResyncNeeded("the link broke, and the server sends everything again")
+            data = os.pread(self._file.fileno(), CHUNK_BYTES, self._read_bytes)
             self._read_bytes += len(data)
-            while len(self._came) > 1 and self._came[0][0] <= self._read_bytes:
-                self._came.popleft()
-            if self._read_bytes == self._written_bytes and not self.is_kept:
-                self._empty()
+            while len(self._arrival_times) > 1 and self._arrival_times[0][0] <= self._read_bytes:
+                self._arrival_times.popleft()
+            if self._read_bytes == self._written_bytes and not self.retains_read_data:
+                self._truncate()
             return data
 
-    def read_again(self) -> None:
+    def rewind(self) -> None:
         """Begin with the first byte again, and keep nothing from now on."""
         with self._changed:
-            self._read_bytes, self.is_kept = 0, False
+            self._read_bytes, self.retains_read_data = 0, False
 
     @property
-    def waiting_bytes(self) -> int:
+    def unread_bytes(self) -> int:
         """How much has come and was not read."""
         return self._written_bytes - self._read_bytes
 
     @property
-    def came_at(self) -> float:
+    def oldest_unread_at(self) -> float:
         """When the bytes came that will be read next, or now if all was read: Unix time."""
         with self._changed:
-            return self._came[0][1] if self._came else time.time()
+            return self._arrival_times[0][1] if self._arrival_times else time.time()
 
-    def _has_news(self) -> bool:
-        return self.waiting_bytes > 0 or self._is_anew or self._error is not None
+    def _is_readable(self) -> bool:
+        return self.unread_bytes > 0 or self._was_reset or self._error is not None
 
-    def _empty(self) -> None:
+    def _truncate(self) -> None:
         if self._written_bytes:
             self._file.truncate(0)
         self._written_bytes = self._read_bytes = 0
-        self._came.clear()
+        self._arrival_times.clear()

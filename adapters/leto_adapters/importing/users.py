@@ -13,16 +13,16 @@ _DEFAULT = b"default"
 
 def copy_users(client: Client, target: Target, report: Report) -> None:
     """Make each user, with the hashes of its passwords and its rules."""
-    listed = client.ask("ACL", "LIST")
+    listed = client.execute("ACL", "LIST")
     if isinstance(listed, ErrorReply):
         if "unknown command" not in listed.message:  # before 6.0 there are none
-            report.object(b"users", None, listed.message)
+            report.record_skipped(b"users", None, listed.message)
         return
     for line in listed if isinstance(listed, tuple) else ():
         if not isinstance(line, bytes):
             continue
         _, name, *rules = line.split(b" ")
         if name != _DEFAULT:
-            reply = target.order("ACL", "SETUSER", name, "reset", *rules)
+            reply = target.execute("ACL", "SETUSER", name, "reset", *rules)
             if isinstance(reply, ErrorReply):
-                report.object(b"user " + name, None, reply.message)
+                report.record_skipped(b"user " + name, None, reply.message)

@@ -15,8 +15,8 @@ from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
 from leto_adapters.certificates import Tls
 from leto_adapters.replicated.machine import Machine
-from leto_adapters.replicated.starting import JOIN_PATIENCE_S, replicate
-from leto_adapters.threads import Block, Loop, Seen, result_of
+from leto_adapters.replicated.starting import JOIN_TIMEOUT_S, replicate
+from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread, as_coroutine
 
 ResultT = TypeVar("ResultT")
 SharedT = TypeVar("SharedT", bound=Machine)
@@ -30,7 +30,7 @@ def replicate_blocking(
     address: str,
     join: str | Sequence[str] | None = None,
     config: Config | None = None,
-    patience_s: float | None = JOIN_PATIENCE_S,
+    patience_s: float | None = JOIN_TIMEOUT_S,
     tls: Tls | None = None,
     advertise: str | None = None,
     pass_over: Sequence[int] = (),
@@ -60,12 +60,12 @@ def replicate_blocking(
     )
 
 
-class Blocking(Seen[SharedT]):
+class Blocking(BlockingProxy[SharedT]):
     """A replicated machine for programs with threads: its commands return when they are done."""
 
     def __init__(self, machine: SharedT, running: AbstractAsyncContextManager[SharedT]) -> None:
-        super().__init__(machine, Loop(NodeStopped("it was closed")))
-        self._running = Block(running, self._loop)
+        super().__init__(machine, LoopThread(NodeStopped("it was closed")))
+        self._running = BlockingContext(running, self._loop)
         try:
             self._running.__enter__()
         except BaseException:
@@ -77,9 +77,9 @@ class Blocking(Seen[SharedT]):
         self, look: Callable[[SharedT], ResultT], *, policy: ReadPolicy = ReadPolicy.INDEX
     ) -> ResultT:
         """Look at the machine when nothing is missing that was acknowledged anywhere before."""
-        self._loop.check()
+        self._loop.check_open()
         read = self._target.read(look, policy=policy)
-        return self._loop.run(result_of(read))
+        return self._loop.run(as_coroutine(read))
 
     def close(self) -> None:
         """End the node."""

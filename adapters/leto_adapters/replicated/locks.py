@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from leto.replicated.machine import common_of
-from leto_adapters.leases import Held
+from leto.replicated.machine import context_of
+from leto_adapters.leases import LeaseContext
 
 if TYPE_CHECKING:
     from leto_adapters.replicated.machine import Machine
@@ -26,30 +26,30 @@ class Lease:
     until_ms: int  # by the log's time
 
 
-class LockHeld(Held[int]):
+class LockContext(LeaseContext[int]):
     """The block that holds a lock; it is given the token."""
 
     def __init__(self, machine: "Machine", name: str, ttl_s: float) -> None:
-        super().__init__(ttl_s, common_of(machine), name, is_one=True)
+        super().__init__(ttl_s, context_of(machine), name, is_exclusive=True)
         self._machine = machine
         self._name = name
-        self._other: Lease | None = None  # who holds it instead
+        self._other_lease: Lease | None = None  # who holds it instead
 
-    async def _take(self) -> int | None:
+    async def _try_acquire(self) -> int | None:
         name, node = self._name, self._machine._caller.node.name  # noqa: SLF001
         lease = await self._machine._take_lease(name, self._key, node, self._ttl_ms)  # noqa: SLF001
-        self._other = lease if lease.key != self._key else None
-        return None if self._other else lease.token
+        self._other_lease = lease if lease.key != self._key else None
+        return None if self._other_lease else lease.token
 
-    async def _keep(self, held: int) -> bool:
-        return await self._take() == held
+    async def _try_renew(self, held: int) -> bool:
+        return await self._try_acquire() == held
 
-    async def _wait(self) -> None:
-        machine, name, other = self._machine, self._name, self._other
+    async def _wait_until_free(self) -> None:
+        machine, name, other = self._machine, self._name, self._other_lease
         assert other is not None, "another one holds it"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(other.until_ms - machine.now_ms, 0) / 1000):
-                await machine._caller.until(lambda: machine._leases.get(name) != other)  # noqa: SLF001
+                await machine._caller.wait_until(lambda: machine._leases.get(name) != other)  # noqa: SLF001
 
-    async def _give_back(self, *, has_failed: bool) -> None:  # noqa: ARG002 - the block's own affair
+    async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - the block's own affair
         await self._machine._release_lease(self._name, self._key)  # noqa: SLF001

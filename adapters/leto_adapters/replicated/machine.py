@@ -11,9 +11,9 @@ from typing import Any, Self, TypeVar, cast
 from leto import replicated as core
 from leto.raft.events import ReadPolicy
 from leto.replicated import command
-from leto.replicated.machine import common_of
+from leto.replicated.machine import context_of
 from leto_adapters.replicated.caller import Caller
-from leto_adapters.replicated.locks import Lease, LockHeld
+from leto_adapters.replicated.locks import Lease, LockContext
 from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.threads import Asynchronous
 
@@ -49,7 +49,7 @@ class Machine(core.Machine, Asynchronous):
 
     def until(self, is_so: Callable[[Self], object]) -> Coroutine[Any, Any, None]:
         """Wait until something is so, as this node knows it."""
-        return self._caller.until(lambda: is_so(self))
+        return self._caller.wait_until(lambda: is_so(self))
 
     def lock(self, name: str, *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
         """Hold a lock while a block runs; the block is given its token, greater than every one before.
@@ -59,11 +59,11 @@ class Machine(core.Machine, Asynchronous):
             ttl_s: how long others wait when the holder has died. While it lives, the lock is renewed;
                 a block that could not renew it in time is cancelled, and ends with `LeaseLost`.
         """
-        return LockHeld(self, f"lock:{name}", ttl_s)
+        return LockContext(self, f"lock:{name}", ttl_s)
 
     def lead(self, name: str = "", *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
         """Wait to be elected, and lead while a block runs; as a lock, of which `leader` tells the holder."""
-        return LockHeld(self, f"leader:{name}", ttl_s)
+        return LockContext(self, f"leader:{name}", ttl_s)
 
     def leader(self, name: str = "") -> str | None:
         """The name of the node that leads, as this one knows it."""
@@ -92,7 +92,7 @@ class Machine(core.Machine, Asynchronous):
 
     @property
     def _caller(self) -> Caller:
-        caller = common_of(self).caller
+        caller = context_of(self).caller
         if not isinstance(caller, Caller):
             raise TypeError(f"{type(self).__name__} is not replicated yet")
         return caller

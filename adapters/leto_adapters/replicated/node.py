@@ -15,10 +15,10 @@ from leto.raft.actions import Readable, RoleName
 from leto.raft.events import ReadPolicy
 from leto.raft.status import Status
 from leto.server.program import (
-    Answered,
     NodeStopped,
     NotDone,
     Refused,
+    ResultCallback,
     Unknown,
 )
 from leto.server.program.watchers import Watchers
@@ -28,7 +28,7 @@ from leto_adapters import logs
 from leto_adapters.clock import monotonic_us
 from leto_adapters.runtime import Runtime
 
-_ARGUMENTS: Final = {
+_ARGUMENT_BY_FLAG: Final = {
     "-raftdir": "directory=",
     "-join": "join=",
     "-id ": "name=",
@@ -36,16 +36,16 @@ _ARGUMENTS: Final = {
     "-listen": "address=",
     "-advertise": "advertise=",
 }
-_FLAG: Final = re.compile(rf"(?<!\w)(?:{'|'.join(_ARGUMENTS)})")
+_FLAG_PATTERN: Final = re.compile(rf"(?<!\w)(?:{'|'.join(_ARGUMENT_BY_FLAG)})")
 
 MachineT = TypeVar("MachineT")
 ResultT = TypeVar("ResultT")
 
-QUERY_PATIENCE_S = 4.0
+QUERY_TIMEOUT_S = 4.0
 RETRY_S = 0.05
 
 
-class Asked(ABC, Generic[MachineT]):
+class NodeHandle(ABC, Generic[MachineT]):
     """What answers a program's questions, from any event loop, until it ends.
 
     Args:
@@ -61,11 +61,11 @@ class Asked(ABC, Generic[MachineT]):
         self.name = name
         self._watchers = watchers
         self._timeout_s = timeout_s
-        self._run = run
+        self._run_task = run
         self._loop = asyncio.get_running_loop()
-        self._process = os.getpid()
-        self._asked: set[asyncio.Future[Any]] = set()
-        run.add_done_callback(self._on_end)
+        self._process_id = os.getpid()
+        self._pending_futures: set[asyncio.Future[Any]] = set()
+        run.add_done_callback(self._on_stopped)
 
     @abstractmethod
     def next_turn(self) -> None:
@@ -78,7 +78,7 @@ class Asked(ABC, Generic[MachineT]):
     @property
     def is_running(self) -> bool:
         """Whether the node has not ended: a running node answers, or waits for a majority."""
-        return not self._run.done()
+        return not self._run_task.done()
 
     @property
     def is_here(self) -> bool:
@@ -87,22 +87,22 @@ class Asked(ABC, Generic[MachineT]):
 
     def check_process(self) -> None:
         """Raise `Refused` in a process that was forked from that of the node."""
-        if os.getpid() != self._process:
+        if os.getpid() != self._process_id:
             raise Refused(
                 "the node runs in the process that this one was forked from: start it here"
             )
 
-    async def ask(self, ask: Callable[[Answered], None]) -> bytes:
-        """Have `ask` ask the node something, and wait for the answer.
+    async def submit(self, ask: Callable[[ResultCallback], None]) -> bytes:
+        """Have `submit` ask the node something, and wait for the answer.
 
         Raises:
             NotDone: as for `propose`.
         """
         self.check_process()
-        if self._run.done():
-            raise stopped(self._run)
+        if self._run_task.done():
+            raise stopped_error(self._run_task)
         if not self.is_here:
-            return await self.there(self.ask(ask))
+            return await self.run_in_node_loop(self.submit(ask))
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         def answer(result: bytes | NotDone) -> None:
@@ -117,7 +117,7 @@ class Asked(ABC, Generic[MachineT]):
         self.next_turn()
         try:
             async with asyncio.timeout(self._timeout_s):
-                return await self.while_it_runs(future)
+                return await self.wait_while_running(future)
         except TimeoutError:
             why = f"no answer within {self._timeout_s:g} s: it may have been done, or may be yet"
             raise Unknown(why) from None
@@ -127,7 +127,7 @@ class Asked(ABC, Generic[MachineT]):
         read: Callable[[MachineT], ResultT],
         *,
         policy: ReadPolicy = ReadPolicy.INDEX,
-        patience_s: float | None = QUERY_PATIENCE_S,
+        patience_s: float | None = QUERY_TIMEOUT_S,
     ) -> ResultT:
         """Read the machine, on any node: nothing acknowledged anywhere before is missing.
 
@@ -157,23 +157,23 @@ class Asked(ABC, Generic[MachineT]):
                 raise failure from None
             raise  # the reader's own
 
-    async def there(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+    async def run_in_node_loop(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Have something awaited in its loop, from another one."""
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
 
-    async def while_it_runs(self, future: asyncio.Future[ResultT]) -> ResultT:
+    async def wait_while_running(self, future: asyncio.Future[ResultT]) -> ResultT:
         """Wait for something that will not come once the node has ended.
 
         Raises:
             NodeStopped: the node has ended.
         """
-        self._asked.add(future)
+        self._pending_futures.add(future)
         try:
             return await future
         finally:
-            self._asked.discard(future)
+            self._pending_futures.discard(future)
 
-    async def next_change(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until the machine may have changed, or the node ends.
 
         Raises:
@@ -186,17 +186,23 @@ class Asked(ABC, Generic[MachineT]):
         finally:
             self._watchers.remove(woken.set)
 
-    def _on_end(self, run: asyncio.Task[Stop]) -> None:
+    def _on_stopped(self, run: asyncio.Task[Stop]) -> None:
         if not run.cancelled() and (run.exception() is not None or run.result().exit_code):
             # The program may call nothing for a while.
-            logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped(run)))
-        self._watchers.end(str(stopped(run)))
-        for future in list(self._asked):
+            logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped_error(run)))
+        self._watchers.on_node_stopped(str(stopped_error(run)))
+        for future in list(self._pending_futures):
             if not future.done():
-                future.set_exception(stopped(run))
+                future.set_exception(stopped_error(run))
+
+    # Names from earlier releases.
+    ask = submit
+    next_change = wait_for_change
+    there = run_in_node_loop
+    while_it_runs = wait_while_running
 
 
-class ReplicatedNode(Asked[MachineT]):
+class ReplicatedNode(NodeHandle[MachineT]):
     """A node that runs. Made by `replicate`; its coroutines may be awaited in any event loop."""
 
     def __init__(
@@ -214,7 +220,7 @@ class ReplicatedNode(Asked[MachineT]):
         self._runtime = runtime
 
     def next_turn(self) -> None:
-        self._runtime.tell(ClockTicked())
+        self._runtime.post_fact(ClockTicked())
 
     @property
     def status(self) -> Status:
@@ -252,7 +258,7 @@ class ReplicatedNode(Asked[MachineT]):
             Unknown: it may have been done. `leto.sessions` makes repeating it safe.
             NodeStopped: the node has ended; the same as Unknown.
         """
-        return await self.ask(lambda answer: self.program.propose(command, answer))
+        return await self.submit(lambda answer: self.program.propose(command, answer))
 
     async def transfer_leadership(self, to: str | None = None) -> None:
         """Let another node lead: the one of that name, or the one that lacks least.
@@ -261,7 +267,7 @@ class ReplicatedNode(Asked[MachineT]):
         Raises:
             NotDone: as for `propose`; `Unknown` if it was asked, and may take over yet.
         """
-        await self.ask(lambda answer: self.program.transfer(to, answer))
+        await self.submit(lambda answer: self.program.transfer(to, answer))
 
     async def change_lease(self, seconds: float) -> None:
         """Let a leader answer `LEASE` queries alone for almost so long after a majority has
@@ -271,7 +277,7 @@ class ReplicatedNode(Asked[MachineT]):
             NotDone: as for `propose`.
         """
         lease_us = round(seconds * 1_000_000)
-        await self.ask(lambda answer: self.program.change_lease(lease_us, answer))
+        await self.submit(lambda answer: self.program.change_lease(lease_us, answer))
 
     async def remove(self, name: str) -> None:
         """End the membership of a node, dead or alive.
@@ -279,7 +285,7 @@ class ReplicatedNode(Asked[MachineT]):
         Raises:
             NotDone: as for `propose`.
         """
-        await self.ask(lambda answer: self.program.remove(name, answer))
+        await self.submit(lambda answer: self.program.remove(name, answer))
 
     # --- inside --------------------------------------------------------------------------
 
@@ -287,7 +293,7 @@ class ReplicatedNode(Asked[MachineT]):
         results: list[ResultT] = []
         broken: list[Exception] = []
 
-        def look(answer: Answered, allowed: Readable | NotDone) -> None:
+        def look(answer: ResultCallback, allowed: Readable | NotDone) -> None:
             if isinstance(allowed, NotDone):
                 answer(allowed)
                 return
@@ -296,9 +302,9 @@ class ReplicatedNode(Asked[MachineT]):
             except Exception as error:  # noqa: BLE001 - the caller's own: raised again to them
                 broken.append(error)
             # Only now: the process may have been asleep since the lease was looked at.
-            answer(Refused("the lease has run out") if _is_over(allowed) else b"")
+            answer(Refused("the lease has run out") if _has_lease_expired(allowed) else b"")
 
-        await self.ask(
+        await self.submit(
             lambda answer: self.program.read(policy, lambda allowed: look(answer, allowed))
         )
         if broken:
@@ -306,22 +312,24 @@ class ReplicatedNode(Asked[MachineT]):
         return results[0]
 
 
-def _is_over(readable: Readable) -> bool:
+def _has_lease_expired(readable: Readable) -> bool:
     return readable.valid_until is not None and monotonic_us() >= readable.valid_until
 
 
-def stopped(run: asyncio.Task[Stop]) -> NodeStopped:
+def stopped_error(run: asyncio.Task[Stop]) -> NodeStopped:
     """Why a node has ended."""
     if run.cancelled():
         return NodeStopped("it was cancelled")
     broken = run.exception()
     return NodeStopped(
-        str(broken) if broken else in_words_of_functions(run.result().message) or "it has stopped"
+        str(broken)
+        if broken
+        else replace_flags_with_arguments(run.result().message) or "it has stopped"
     )
 
 
 @asynccontextmanager
-async def ends_with(run: asyncio.Task[Stop]) -> AsyncGenerator[None, None]:
+async def cancel_when_stopped(run: asyncio.Task[Stop]) -> AsyncGenerator[None, None]:
     """Cancel a block when the node of a program ends: code that only reads would not notice.
 
     Raises:
@@ -341,10 +349,10 @@ async def ends_with(run: asyncio.Task[Stop]) -> AsyncGenerator[None, None]:
                 run.remove_done_callback(end)
     except TimeoutError:
         if run.done() and limit.expired():
-            raise stopped(run) from None
+            raise stopped_error(run) from None
         raise  # the block's own
 
 
-def in_words_of_functions(text: str) -> str:
+def replace_flags_with_arguments(text: str) -> str:
     """What a node says to operators, for programs: they have given no flags, but arguments."""
-    return _FLAG.sub(lambda flag: _ARGUMENTS[flag[0]], text)
+    return _FLAG_PATTERN.sub(lambda flag: _ARGUMENT_BY_FLAG[flag[0]], text)

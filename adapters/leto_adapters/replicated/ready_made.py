@@ -13,7 +13,7 @@ from typing import Generic, TypeVar, overload
 import attrs
 
 from leto.replicated import command
-from leto_adapters.leases import Held
+from leto_adapters.leases import LeaseContext
 from leto_adapters.replicated.machine import Machine
 
 K = TypeVar("K")
@@ -142,7 +142,7 @@ class Queue(Machine, Generic[T]):
         It is done when the block ends, and waits again if that raises. If the worker dies it waits
         again after `ttl_s`: what there was to do may then have been done.
         """
-        return JobHeld(self, ttl_s)
+        return JobContext(self, ttl_s)
 
     @command
     def _take_job(self, key: str, ttl_ms: int) -> Job[T] | None:
@@ -179,25 +179,25 @@ class Queue(Machine, Generic[T]):
         self.lowest = min(self.lowest, job.number)
 
 
-class JobHeld(Held[Job[T]]):
+class JobContext(LeaseContext[Job[T]]):
     """The block that has an element."""
 
     def __init__(self, queue: Queue[T], ttl_s: float) -> None:
-        super().__init__(ttl_s, queue, "", is_one=False)
+        super().__init__(ttl_s, queue, "", is_exclusive=False)
         self._queue = queue
 
-    async def _take(self) -> Job[T] | None:
+    async def _try_acquire(self) -> Job[T] | None:
         return await self._queue._take_job(self._key, self._ttl_ms)  # noqa: SLF001
 
-    async def _keep(self, held: Job[T]) -> bool:  # noqa: ARG002 - a key has one
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - a key has one
         return await self._queue._keep_job(self._key, self._ttl_ms)  # noqa: SLF001
 
-    async def _wait(self) -> None:
+    async def _wait_until_free(self) -> None:
         queue = self._queue
         ends = [job.until_ms - queue.now_ms for job in queue.taken.values()]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(min(ends), 0) / 1000 if ends else None):
                 await queue.until(len)
 
-    async def _give_back(self, *, has_failed: bool) -> None:
+    async def _release(self, *, has_failed: bool) -> None:
         await self._queue._end_job(self._key, not has_failed)  # noqa: SLF001

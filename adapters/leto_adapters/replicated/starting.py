@@ -23,25 +23,30 @@ from typing import Any, Final, TypeVar, overload
 
 from leto.machine import StateMachine
 from leto.raft import Config
-from leto.replicated.machine import common_of
+from leto.replicated.machine import context_of
 from leto.server.program import NotDone, ObjectMachine
-from leto.server.program.shared_machine import SharedMachine
+from leto.server.program.shared_machine import ReplicatedMachine
 from leto.server.server import Server
 from leto.server.settings import InvalidSettings, Settings
 from leto.server.world import Port, Stop
 from leto_adapters.certificates import Tls
 from leto_adapters.directory import DataDirectory, DirectoryInUse, DirectoryUnusable
 from leto_adapters.listening import listen
-from leto_adapters.replicated.arguments import settings_of
+from leto_adapters.replicated.arguments import build_settings
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.machine import Machine
-from leto_adapters.replicated.node import ReplicatedNode, ends_with, in_words_of_functions, stopped
+from leto_adapters.replicated.node import (
+    ReplicatedNode,
+    cancel_when_stopped,
+    replace_flags_with_arguments,
+    stopped_error,
+)
 from leto_adapters.replicated.sharing import shared_node
 from leto_adapters.runtime import Runtime
 
-JOIN_PATIENCE_S: Final = 60.0
-_CAUGHT_UP_WITHIN_S: Final = 5.0  # else the block begins with what this node knows
-_LOOK_S: Final = 0.02  # how often a node that starts is asked whether it has come in
+JOIN_TIMEOUT_S: Final = 60.0
+_CATCH_UP_TIMEOUT_S: Final = 5.0  # else the block begins with what this node knows
+_POLL_INTERVAL_S: Final = 0.02  # how often a node that starts is asked whether it has come in
 
 SharedT = TypeVar("SharedT", bound=Machine)
 MachineT = TypeVar("MachineT", bound=StateMachine)
@@ -56,7 +61,7 @@ def replicate(
     address: str,
     join: str | Sequence[str] | None = None,
     config: Config | None = None,
-    patience_s: float | None = JOIN_PATIENCE_S,
+    patience_s: float | None = JOIN_TIMEOUT_S,
     tls: Tls | None = None,
     advertise: str | None = None,
     pass_over: Sequence[int] = (),
@@ -72,7 +77,7 @@ def replicate(
     address: str,
     join: str | Sequence[str] | None = None,
     config: Config | None = None,
-    patience_s: float | None = JOIN_PATIENCE_S,
+    patience_s: float | None = JOIN_TIMEOUT_S,
     tls: Tls | None = None,
     advertise: str | None = None,
     pass_over: Sequence[int] = (),
@@ -87,7 +92,7 @@ def replicate(
     address: str,
     join: str | Sequence[str] | None = None,
     config: Config | None = None,
-    patience_s: float | None = JOIN_PATIENCE_S,
+    patience_s: float | None = JOIN_TIMEOUT_S,
     tls: Tls | None = None,
     advertise: str | None = None,
     pass_over: Sequence[int] = (),
@@ -127,8 +132,8 @@ def replicate(
             block ran, which is then cancelled.
         TimeoutError: no node at `join` has admitted it in time.
     """
-    shared = SharedMachine(machine) if isinstance(machine, Machine) else None
-    settings = settings_of(
+    shared = ReplicatedMachine(machine) if isinstance(machine, Machine) else None
+    settings = build_settings(
         machine,
         name=name,
         directory=directory,
@@ -143,20 +148,22 @@ def replicate(
         program_version=0 if shared is None else shared.commands.version,
     )
     if not shared_by_workers:
-        return _run(machine, shared, settings, Path(directory), patience_s, timeout_s, tls)
+        return _run_node(machine, shared, settings, Path(directory), patience_s, timeout_s, tls)
     if shared is None:
         raise InvalidSettings("shared_by_workers=True: only a Machine can be shared")
 
     def start(twin: Machine) -> AbstractAsyncContextManager[Machine]:
-        return _run(twin, SharedMachine(twin), settings, Path(directory), patience_s, None, tls)
+        return _run_node(
+            twin, ReplicatedMachine(twin), settings, Path(directory), patience_s, None, tls
+        )
 
     return shared_node(machine, shared, name, Path(directory), start, timeout_s)
 
 
 @asynccontextmanager
-async def _run(
+async def _run_node(
     machine: Any,  # noqa: ANN401 - of one kind or the other
-    shared: SharedMachine | None,
+    shared: ReplicatedMachine | None,
     settings: Settings,
     directory: Path,
     patience_s: float | None,
@@ -167,7 +174,7 @@ async def _run(
     try:
         opened = DataDirectory(directory)
     except DirectoryUnusable as error:
-        text = in_words_of_functions(str(error))
+        text = replace_flags_with_arguments(str(error))
         if isinstance(error, DirectoryInUse) and shared is not None:
             text += "; workers of one web server share a node with shared_by_workers=True"
         error.args = (text,)
@@ -177,27 +184,27 @@ async def _run(
         replicated = ObjectMachine(machine) if shared is None else shared
         server = Server(settings, random.Random(os.urandom(32)), machine=replicated)
         runtime = Runtime(server, data, {Port.PEER: sockets}, tls)
-        run = await _started(runtime)
+        run = await _start_runtime(runtime)
         node = ReplicatedNode(machine, server, runtime, run, timeout_s)
         if shared is not None:
-            caller = common_of(machine).caller = Caller(shared, node, node.program)
+            caller = context_of(machine).caller = Caller(shared, node, node.program)
         try:
-            await _until_settled(server, run, patience_s)
+            await _wait_until_joined(server, run, patience_s)
             if caller is not None:  # programs read fields directly, so the machine catches up first
                 with suppress(NotDone, TimeoutError):
-                    async with asyncio.timeout(_CAUGHT_UP_WITHIN_S):
+                    async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
                         await node.query(lambda _: None, patience_s=None)
                         await caller.upgrade()
-            async with ends_with(run):
+            async with cancel_when_stopped(run):
                 yield node if shared is None else machine
         finally:
             runtime.request_stop("its block has ended")
-            await _ended(run)
+            await _wait_until_stopped(run)
         if not run.cancelled() and (run.exception() is not None or run.result().exit_code):
-            raise stopped(run) from run.exception()
+            raise stopped_error(run) from run.exception()
 
 
-async def _started(runtime: Runtime) -> asyncio.Task[Stop]:
+async def _start_runtime(runtime: Runtime) -> asyncio.Task[Stop]:
     """Start it, but let whatever else goes wrong on this loop be its owner's business."""
     loop = asyncio.get_running_loop()
     handler = loop.get_exception_handler()
@@ -207,7 +214,7 @@ async def _started(runtime: Runtime) -> asyncio.Task[Stop]:
     return run
 
 
-async def _ended(run: asyncio.Task[Stop]) -> None:
+async def _wait_until_stopped(run: asyncio.Task[Stop]) -> None:
     """Wait for the end, though the program be cancelled meanwhile: the node still has its files."""
     cancelled: asyncio.CancelledError | None = None
     while not run.done():
@@ -219,7 +226,7 @@ async def _ended(run: asyncio.Task[Stop]) -> None:
         raise cancelled
 
 
-def _not_admitted(settings: Settings, patience_s: float) -> str:
+def _describe_join_timeout(settings: Settings, patience_s: float) -> str:
     text = f"no node at {settings.join} has admitted this one in {patience_s:g} s"
     here = str(settings.advertised or settings.listen_address)
     if len(settings.join_addresses) > 1 and here not in settings.join_addresses:
@@ -227,14 +234,16 @@ def _not_admitted(settings: Settings, patience_s: float) -> str:
     return text
 
 
-async def _until_settled(server: Server, run: asyncio.Task[Stop], patience_s: float | None) -> None:
+async def _wait_until_joined(
+    server: Server, run: asyncio.Task[Stop], patience_s: float | None
+) -> None:
     began = asyncio.get_running_loop().time()
-    while not server.program.is_settled:
+    while not server.program.is_ready:
         waited_s = asyncio.get_running_loop().time() - began
         raft = server.status.raft
         is_member = raft is None or raft.configuration.members  # or reads its data as yet
         if patience_s is not None and waited_s > patience_s and not is_member:
-            raise TimeoutError(_not_admitted(server.settings, patience_s))
-        await asyncio.wait((run,), timeout=_LOOK_S)
+            raise TimeoutError(_describe_join_timeout(server.settings, patience_s))
+        await asyncio.wait((run,), timeout=_POLL_INTERVAL_S)
         if run.done():
-            raise stopped(run)
+            raise stopped_error(run)

@@ -6,17 +6,17 @@ from typing import Final
 from leto.kv.commands.table import Command, all_commands
 
 # Of groups that are called otherwise; what is told of channels has a flag that says so.
-_OF_GROUPS: Final = {
+_CATEGORY_BY_GROUP: Final = {
     "pubsub": "",
     "generic": "keyspace",
     "sorted-set": "sortedset",
     "transactions": "transaction",
 }
-_LISTED: Final = (  # as Redis does
+_CATEGORY_NAMES: Final = (  # as Redis does
     "keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin"
     " fast slow blocking dangerous connection transaction scripting"
 )
-CATEGORIES: Final = tuple(_LISTED.split())
+CATEGORIES: Final = tuple(_CATEGORY_NAMES.split())
 
 
 @cache
@@ -26,7 +26,7 @@ def categories_of(command: Command) -> tuple[str, ...]:
         return ("slow",)
     found = {*command.categories, "fast" if "fast" in command.flags else "slow"}
     if {"admin", "dangerous", "write"}.issuperset(command.categories):
-        found.add(_OF_GROUPS.get(command.group, command.group))
+        found.add(_CATEGORY_BY_GROUP.get(command.group, command.group))
     if "admin" in command.flags:
         found |= {"admin", "dangerous"}
     if command.group not in {"scripting", "pubsub"}:
@@ -36,6 +36,6 @@ def categories_of(command: Command) -> tuple[str, ...]:
     return tuple([one for one in CATEGORIES if one in found])
 
 
-def commands_in(category: str) -> list[str]:
+def commands_in_category(category: str) -> list[str]:
     """The names of its commands and subcommands."""
     return [one.name for one in all_commands() if category in categories_of(one)]

@@ -10,8 +10,8 @@ from typing import Final
 
 import attrs
 
-_WORD: Final = re.compile(r"[\[\]()|]|[^\s\[\]()|]+")
-_KINDS: Final = {
+_TOKEN: Final = re.compile(r"[\[\]()|]|[^\s\[\]()|]+")
+_KIND_BY_NAME: Final = {
     name: kind
     for kind, names in {
         "key": "key key1 key2 newkey source destination",
@@ -38,50 +38,54 @@ class Argument:
     parts: tuple["Argument", ...] = ()
 
     @property
-    def least(self) -> int:
+    def min_arg_count(self) -> int:
         """How many words it takes, at least."""
-        return 0 if self.is_optional else self.words
+        return 0 if self.is_optional else self.arg_count_if_given
 
     @property
-    def words(self) -> int:
+    def arg_count_if_given(self) -> int:
         """How many words the argument takes at least, if it is given."""
         if self.kind == "oneof":
-            return min(part.least for part in self.parts) + bool(self.token)
+            return min(part.min_arg_count for part in self.parts) + bool(self.token)
         if self.kind == "block":
-            return sum(part.least for part in self.parts)
+            return sum(part.min_arg_count for part in self.parts)
         return 1 + (bool(self.token) and self.kind != "pure-token")
 
     @property
-    def varies(self) -> bool:
+    def has_variable_length(self) -> bool:
         """Whether it may take more."""
-        return self.is_optional or self.is_multiple or any(part.varies for part in self.parts)
+        return (
+            self.is_optional
+            or self.is_multiple
+            or any(part.has_variable_length for part in self.parts)
+        )
 
 
-def read_syntax(text: str) -> tuple[Argument, ...]:
+def parse_syntax(text: str) -> tuple[Argument, ...]:
     """Read what follows a name."""
-    return _sequence(deque(_WORD.findall(text)))
+    return _parse_sequence(deque(_TOKEN.findall(text)))
 
 
 def arity_of(name: str, arguments: tuple[Argument, ...]) -> int:
     """How many words a request has, with the name; negative: at least so many."""
-    least = len(name.split("|")) + sum(argument.least for argument in arguments)
-    return -least if any(argument.varies for argument in arguments) else least
+    least = len(name.split("|")) + sum(argument.min_arg_count for argument in arguments)
+    return -least if any(argument.has_variable_length for argument in arguments) else least
 
 
-def _sequence(words: deque[str]) -> tuple[Argument, ...]:
+def _parse_sequence(words: deque[str]) -> tuple[Argument, ...]:
     """Read arguments up to the end of their bracket, or of an alternative."""
     found: list[Argument] = []
     while words and words[0] not in {"]", ")", "|"}:
         word = words.popleft()
         if word in {"[", "("}:
-            argument = attrs.evolve(_alternatives(words), is_optional=word == "[")
+            argument = attrs.evolve(_parse_alternatives(words), is_optional=word == "[")
         elif word.islower():
-            argument = Argument(name=word, kind=_KINDS.get(word, "string"))
+            argument = Argument(name=word, kind=_KIND_BY_NAME.get(word, "string"))
         elif words and words[0] == "(":
             words.popleft()
-            argument = attrs.evolve(_alternatives(words), token=word)
+            argument = attrs.evolve(_parse_alternatives(words), token=word)
         elif words and words[0].islower():
-            argument = attrs.evolve(_sequence(deque([words.popleft()]))[0], token=word)
+            argument = attrs.evolve(_parse_sequence(deque([words.popleft()]))[0], token=word)
         else:
             argument = Argument(name=word.lower(), kind="pure-token", token=word)
         if words and words[0] == "...":
@@ -91,15 +95,15 @@ def _sequence(words: deque[str]) -> tuple[Argument, ...]:
     return tuple(found)
 
 
-def _alternatives(words: deque[str]) -> Argument:
+def _parse_alternatives(words: deque[str]) -> Argument:
     """Read what stands in a bracket, and its end."""
-    found = [_together(_sequence(words), "block")]
+    found = [_combine_arguments(_parse_sequence(words), "block")]
     while words.popleft() == "|":
-        found.append(_together(_sequence(words), "block"))
-    return _together(tuple(found), "oneof")
+        found.append(_combine_arguments(_parse_sequence(words), "block"))
+    return _combine_arguments(tuple(found), "oneof")
 
 
-def _together(parts: tuple[Argument, ...], kind: str) -> Argument:
+def _combine_arguments(parts: tuple[Argument, ...], kind: str) -> Argument:
     if len(parts) == 1:
         return parts[0]
     return Argument(name="-".join(part.name for part in parts), kind=kind, parts=parts)

@@ -26,36 +26,40 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.key_places import KeyPlace, places_in
-from leto.kv.commands.syntax import Argument, arity_of, read_syntax
+from leto.kv.commands.key_places import KeySpec, build_key_specs
+from leto.kv.commands.syntax import Argument, arity_of, parse_syntax
 from leto.resp import ErrorReply, Reply, Request, Simple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, ValuesView
 
-    from leto.kv.storage.chance import Chance
+    from leto.kv.storage.chance import Prng
     from leto.kv.storage.databases import Databases
     from leto.kv.storage.keyspace import Keyspace
-    from leto.steps import Long
+    from leto.steps import Incremental
 
-    Function: TypeAlias = Callable[[Keyspace, Request, int], Reply | Long[Reply]]
+    Function: TypeAlias = Callable[[Keyspace, Request, int], Reply | Incremental[Reply]]
     """What a command does: to a keyspace, with its words, at a stamp in milliseconds.
 
-    A `Long` reply is made in steps, of which a read looks at a view.
+    A `Incremental` reply is made in steps, of which a read looks at a view.
     """
-    DrawingFunction: TypeAlias = Callable[[Keyspace, Request, Chance], Reply | Long[Reply]]
+    RandomFunction: TypeAlias = Callable[[Keyspace, Request, Prng], Reply | Incremental[Reply]]
     """That of a read that draws chance."""
-    AcrossFunction: TypeAlias = Callable[[Databases, int, Request, int], Reply | Long[Reply]]
+    DatabaseFunction: TypeAlias = Callable[
+        [Databases, int, Request, int], Reply | Incremental[Reply]
+    ]
     """That of a command on several databases, with the number of the client's."""
 
-    Given = TypeVar("Given")
-    SharedFunction: TypeAlias = Callable[[Given, Keyspace, Request, int], Reply | Long[Reply]]
+    BoundValue = TypeVar("BoundValue")
+    SharedFunction: TypeAlias = Callable[
+        [BoundValue, Keyspace, Request, int], Reply | Incremental[Reply]
+    ]
     """The function of several commands; its first argument is what they differ in."""
 
     AnyFunction = TypeVar("AnyFunction", bound=Function)
-    AnyDrawing = TypeVar("AnyDrawing", bound=DrawingFunction)
-    AnyAcross = TypeVar("AnyAcross", bound=AcrossFunction)
-    Served = TypeVar("Served")
+    AnyRandomFunction = TypeVar("AnyRandomFunction", bound=RandomFunction)
+    AnyDatabaseFunction = TypeVar("AnyDatabaseFunction", bound=DatabaseFunction)
+    ServerHandler = TypeVar("ServerHandler")
 
 REDIS_VERSION: Final = "7.4.0"
 """The Redis whose replies ours are like: clients choose their words by it."""
@@ -66,8 +70,8 @@ NEWEST_OPTIONS_LEVEL: Final = 4
 Below this level a node answers them as older nodes do, with a syntax error: the log may hold such requests.
 """
 
-_ACCESS: Final = frozenset(["RO", "RW", "OW", "RM", "access", "update", "insert", "delete"])
-_NOT_OF_HELP: Final = frozenset(["admin", "pubsub", "readonly", "write"])
+_ACCESS_FLAGS: Final = frozenset(["RO", "RW", "OW", "RM", "access", "update", "insert", "delete"])
+_FLAGS_EXCLUDED_FROM_HELP: Final = frozenset(["admin", "pubsub", "readonly", "write"])
 _NAME: Final = re.compile(r"([A-Z_]+(?: [A-Z-]+(?![^ ]))?) ?(.*)")
 
 
@@ -89,11 +93,11 @@ class Command:
     arguments: tuple[Argument, ...]
     arity: int  # with the name; negative: at least so many
     kind: Kind
-    is_executed: bool  # by the state machine
+    runs_in_machine: bool  # by the state machine
     is_blocking: bool  # and perhaps not at once
     flags: tuple[str, ...]  # Redis's words
     categories: tuple[str, ...]  # of ACL rules, that were declared
-    places: tuple[KeyPlace, ...]  # of the keys
+    key_specs: tuple[KeySpec, ...]  # of the keys
     first_key: int  # positions among the words, of those that are always there; 0: no keys
     last_key: int  # negative: from the end
     key_step: int
@@ -108,10 +112,10 @@ class Command:
     # done by the machine or the server.
     subcommands: dict[str, Command] = attrs.field(factory=dict)
     function: Function | None = None
-    drawing: DrawingFunction | None = None
-    across: AcrossFunction | None = None
+    random_function: RandomFunction | None = None
+    database_function: DatabaseFunction | None = None
 
-    def accepts(self, argument_count: int) -> bool:
+    def accepts_arg_count(self, argument_count: int) -> bool:
         """Tell if so many arguments, with the name, are right."""
         return argument_count == self.arity or argument_count >= -self.arity > 0
 
@@ -128,7 +132,7 @@ class Command:
         after = self.last_key + 1 if self.last_key > 0 else len(arguments) + self.last_key + 1
         return arguments[self.first_key : after : self.key_step]
 
-    def asked(self, request: Request) -> Command:
+    def subcommand_of(self, request: Request) -> Command:
         """The subcommand that a request is about, or the command itself."""
         if not self.subcommands or len(request) == 1:
             return self
@@ -141,30 +145,32 @@ class Command:
         """Let this function do it."""
         self.function = function
         if "|" in self.name:
-            _BY_NAME[self.name.partition("|")[0]].function = perform_subcommand
+            _BY_NAME[self.name.partition("|")[0]].function = execute_subcommand
         return function
 
-    def given(self, value: Given) -> Callable[[SharedFunction[Given]], SharedFunction[Given]]:
+    def with_argument(
+        self, value: BoundValue
+    ) -> Callable[[SharedFunction[BoundValue]], SharedFunction[BoundValue]]:
         """Declare a function that several commands share: this command passes `value` first."""
 
-        def declare(function: SharedFunction[Given]) -> SharedFunction[Given]:
+        def declare(function: SharedFunction[BoundValue]) -> SharedFunction[BoundValue]:
             self.function = partial(function, value)
             return function
 
         return declare
 
-    def draws(self, function: AnyDrawing) -> AnyDrawing:
+    def with_prng(self, function: AnyRandomFunction) -> AnyRandomFunction:
         """Declare the function of a read that makes random choices."""
-        self.drawing = function
+        self.random_function = function
         return function
 
-    def spans(self, function: AnyAcross) -> AnyAcross:
+    def with_databases(self, function: AnyDatabaseFunction) -> AnyDatabaseFunction:
         """Declare the function of a command that uses several databases."""
-        self.across = function
+        self.database_function = function
         return function
 
     @staticmethod
-    def marks(function: Served) -> Served:
+    def server_handler(function: ServerHandler) -> ServerHandler:
         """Stand above a function of the server, which knows when to call it."""
         return function
 
@@ -221,9 +227,9 @@ class CommandGroup:
         found = _NAME.fullmatch(syntax)
         assert found is not None, f"no name: {syntax}"
         name, rest = found[1].lower().replace(" ", "|"), found[2]
-        arguments = read_syntax(rest)
+        arguments = parse_syntax(rest)
         *told, since = rules.split("; ")
-        accesses = told.pop() if told and told[-1].split()[0].strip(",") in _ACCESS else ""
+        accesses = told.pop() if told and told[-1].split()[0].strip(",") in _ACCESS_FLAGS else ""
         words = told[0] if told else ""
         said = [word for word in words.split() if word[0] != "@"]
         categories = tuple([word[1:] for word in words.split() if word[0] == "@"])
@@ -232,10 +238,10 @@ class CommandGroup:
             said = [*container.flags, *said]
             categories = (*container.categories, *categories)
         is_write = "write" in said
-        places = places_in(
+        places = build_key_specs(
             name, arguments, accesses.split(", ") if accesses else (), is_write=is_write
         )
-        fixed = [place for place in places if not (place.keyword or place.is_counted)]
+        fixed = [place for place in places if not (place.keyword or place.has_numkeys)]
         if len(fixed) < len(places) and "movablekeys" not in said:
             said.append("movablekeys")
         kind = self.kind or (Kind.WRITE if is_write else Kind.READ)
@@ -245,11 +251,11 @@ class CommandGroup:
             arguments=arguments,
             arity=arity or arity_of(name, arguments),
             kind=kind,
-            is_executed=kind in {Kind.WRITE, Kind.READ},
+            runs_in_machine=kind in {Kind.WRITE, Kind.READ},
             is_blocking="blocking" in said,
             flags=tuple(said),
             categories=categories,
-            places=places,
+            key_specs=places,
             first_key=fixed[0].first if fixed else 0,
             last_key=min(fixed[-1].last, 0) or fixed[-1].first if fixed else 0,
             key_step=fixed[0].step if fixed else 0,
@@ -260,11 +266,11 @@ class CommandGroup:
             level=(level or self.level) if kind is Kind.WRITE else 1,
             writes_with=frozenset(writes_with.encode().split()),
         )
-        _enter(command)
+        _register(command)
         return command
 
 
-def _enter(command: Command) -> None:
+def _register(command: Command) -> None:
     container = _BY_NAME.get(command.name.partition("|")[0])
     if "|" not in command.name:
         _BY_NAME[command.name] = command
@@ -281,35 +287,39 @@ def _enter(command: Command) -> None:
             arity=2,
             summary="Print this help",
             subcommands={},
-            flags=tuple([flag for flag in container.flags if flag not in _NOT_OF_HELP]),
+            flags=tuple(
+                [flag for flag in container.flags if flag not in _FLAGS_EXCLUDED_FROM_HELP]
+            ),
         )
     container.subcommands[command.name] = command
     if command.first_key:
         container.first_key, container.last_key, container.key_step = 2, 2, 1
 
 
-def perform_subcommand(keyspace: Keyspace, request: Request, stamp_ms: int) -> Reply | Long[Reply]:
+def execute_subcommand(
+    keyspace: Keyspace, request: Request, stamp_ms: int
+) -> Reply | Incremental[Reply]:
     """Do what a subcommand's function does."""
     asked = subcommand_for(request)
     if not isinstance(asked, Command):
         return asked
     if asked.function is None:  # it is about the node: a script has sent it
-        return errors.not_for_log(asked.name)
+        return errors.not_a_log_command(asked.name)
     return asked.function(keyspace, request, stamp_ms)
 
 
 def subcommand_for(request: Request) -> Command | Reply:
     """Look up what a request asks of a command with subcommands; else what HELP answers, or an error."""
-    command = accepted_command(request[0])
-    asked = command.asked(request)
-    is_right = asked is not command and asked.accepts(len(request))
+    command = get_validated_command(request[0])
+    asked = command.subcommand_of(request)
+    is_right = asked is not command and asked.accepts_arg_count(len(request))
     return asked if is_right and not asked.name.endswith("|help") else help_or_error(request)
 
 
 def help_or_error(request: Request) -> Reply:
     """What HELP says, or why a subcommand does nothing: there is none such, or it takes other words."""
-    command = accepted_command(request[0])
-    asked = command.asked(request)
+    command = get_validated_command(request[0])
+    asked = command.subcommand_of(request)
     if asked is command:
         return errors.unknown_subcommand(command.name, request[1])
     if not asked.name.endswith("|help") or len(request) != asked.arity:
@@ -325,7 +335,7 @@ def find_command(name: bytes) -> Command | None:
     return _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())
 
 
-def accepted_command(name: bytes) -> Command:
+def get_validated_command(name: bytes) -> Command:
     """Look up the command of a request that `command_for` has accepted."""
     return _BY_SPELLING.get(name) or _BY_SPELLING[name.upper()]
 
@@ -333,7 +343,7 @@ def accepted_command(name: bytes) -> Command:
 def command_for(request: Request) -> Command | ErrorReply:
     """Look up what a request asks for; an error if there is no such command, or not so."""
     name = request[0]
-    # This repeats `find_command` and `accepts`, to save two calls for each request.
+    # This repeats `find_command` and `accepts_arg_count`, to save two calls for each request.
     command = _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())
     if command is None:
         return errors.unknown_command(request)

@@ -20,136 +20,146 @@ from typing import Final
 
 import attrs
 
-from leto.kv.groups.table import Group, GroupTable, decode_groups, encode_groups
-from leto.kv.storage.databases import GROUPS, Databases
-from leto.kv.storage.keyspace import SHARD_COUNT
-from leto.log_words import internal
+from leto.kv.groups.table import Shard, ShardMap, decode_shards, encode_shards
+from leto.kv.storage.databases import SHARD_MAP_DB, Databases
+from leto.kv.storage.keyspace import BUCKET_COUNT
+from leto.log_words import control_command
 from leto.resp import Request
 
-CHANGE_GROUPS: Final = b"GROUPS"
-DIVIDE: Final = b"DIVIDE"
+CHANGE_SHARD_MAP: Final = b"GROUPS"
+SPLIT: Final = b"DIVIDE"
 BEGIN: Final = b"BEGIN"
 _LEARN: Final = b"LEARN"
 _SWEEP: Final = b"SWEEP"
 _RESTORED: Final = b"RESTORED"
 
 # The keys in the database `GROUPS`.
-_US: Final = b"us"
-_ROWS: Final = b"rows"
-_AWAITED: Final = b"awaited"  # the first slot of the new group, until the sweep begins
-_SWEPT: Final = b"swept"  # the number of shards without keys of other groups, until the sweep ends
+_OWN_SHARD_ID_KEY: Final = b"us"
+_ROWS_KEY: Final = b"rows"
+_PENDING_SPLIT_SLOT_KEY: Final = (
+    b"awaited"  # the first slot of the new group, until the sweep begins
+)
+_SWEPT_BUCKETS_KEY: Final = (
+    b"swept"  # the number of shards without keys of other groups, until the sweep ends
+)
 
 
-def divide(us: int, first_slot: int, rows: Iterable[Group]) -> Request:
+def split_command(own_shard_id: int, first_slot: int, rows: Iterable[Shard]) -> Request:
     """Give the slots from `first_slot` on to the group that `rows` have there."""
-    return internal(CHANGE_GROUPS, DIVIDE, b"%d" % us, b"%d" % first_slot, encode_groups(rows))
+    return control_command(
+        CHANGE_SHARD_MAP, SPLIT, b"%d" % own_shard_id, b"%d" % first_slot, encode_shards(rows)
+    )
 
 
-def begin_group(us: int) -> Request:
+def begin_shard_command(own_shard_id: int) -> Request:
     """From here on, the log belongs to this new group."""
-    return internal(CHANGE_GROUPS, BEGIN, b"%d" % us)
+    return control_command(CHANGE_SHARD_MAP, BEGIN, b"%d" % own_shard_id)
 
 
-def learn(us: int, rows: Iterable[Group]) -> Request:
+def merge_rows_command(own_shard_id: int, rows: Iterable[Shard]) -> Request:
     """Merge these rows into the table."""
-    return internal(CHANGE_GROUPS, _LEARN, b"%d" % us, encode_groups(rows))
+    return control_command(CHANGE_SHARD_MAP, _LEARN, b"%d" % own_shard_id, encode_shards(rows))
 
 
-def sweep(shards: range) -> Request:
+def sweep_command(buckets: range) -> Request:
     """Delete the keys of other groups in these shards."""
-    return internal(CHANGE_GROUPS, _SWEEP, b"%d" % shards.start, b"%d" % shards.stop)
+    return control_command(CHANGE_SHARD_MAP, _SWEEP, b"%d" % buckets.start, b"%d" % buckets.stop)
 
 
-def ends_sweep(words: Request) -> bool:
+def is_last_sweep_command(words: Request) -> bool:
     """Whether a request, without its first word, is the last part of a sweep."""
-    return words[0] == _SWEEP and int(words[2]) == SHARD_COUNT
+    return words[0] == _SWEEP and int(words[2]) == BUCKET_COUNT
 
 
-def restored(us: int, unix_ms: int) -> Request:
+def restored_shard_command(own_shard_id: int, unix_ms: int) -> Request:
     """From here on, the log belongs to a group that was restored from a backup at that time."""
-    return internal(CHANGE_GROUPS, _RESTORED, b"%d" % us, b"%d" % unix_ms)
+    return control_command(CHANGE_SHARD_MAP, _RESTORED, b"%d" % own_shard_id, b"%d" % unix_ms)
 
 
-class StoredGroups:
+class StoredShardMap:
     """The table of groups in a machine's databases."""
 
     def __init__(self, databases: Databases) -> None:
         self._databases = databases
 
     @property
-    def awaited_slot(self) -> int | None:
+    def pending_split_slot(self) -> int | None:
         """The first slot of the new group, while that group is not known to have a majority."""
-        return self._number(_AWAITED)
+        return self._get_int(_PENDING_SPLIT_SLOT_KEY)
 
     @property
-    def swept_shards(self) -> int | None:
+    def swept_bucket_count(self) -> int | None:
         """How many shards are free of other groups' keys; None if all are."""
-        return self._number(_SWEPT)
+        return self._get_int(_SWEPT_BUCKETS_KEY)
 
-    def read(self) -> GroupTable | None:
+    def load(self) -> ShardMap | None:
         """Read the table, and hide the keys of other groups; None while there is one group."""
-        us = self._number(_US)
-        table = None if us is None else GroupTable(_rows_in(self._text(_ROWS)), us)
-        is_swept = self.swept_shards is None
-        self._databases.show_only(None if table is None or is_swept else table.owns_key)
+        us = self._get_int(_OWN_SHARD_ID_KEY)
+        table = (
+            None if us is None else ShardMap(_decode_logged_rows(self._get_bytes(_ROWS_KEY)), us)
+        )
+        is_swept = self.swept_bucket_count is None
+        self._databases.set_key_filter(None if table is None or is_swept else table.owns_key)
         return table
 
-    def change(self, table: GroupTable | None, words: Request) -> None:
+    def apply(self, table: ShardMap | None, words: Request) -> None:
         """Apply a request, without its first word."""
         name, number = words[0], int(words[1])
         if name == _SWEEP:
             self._sweep(range(number, int(words[2])))
             return
         rows = () if table is None else table.rows
-        if name in {DIVIDE, _LEARN}:
-            rows += _rows_in(words[-1])
+        if name in {SPLIT, _LEARN}:
+            rows += _decode_logged_rows(words[-1])
         elif name == _RESTORED and table is not None:
-            rows = tuple([_restored(row, table, number, int(words[2])) for row in rows])
+            rows = tuple([_row_after_restore(row, table, number, int(words[2])) for row in rows])
         if not rows:
             return  # the backup of a cluster that has never divided
-        changed, stored = GroupTable(rows, number), self._databases[GROUPS]
-        stored.put(_US, words[1])
-        stored.put(_ROWS, encode_groups(changed.rows))
-        if changed.own is None:
+        changed, stored = ShardMap(rows, number), self._databases[SHARD_MAP_DB]
+        stored.put(_OWN_SHARD_ID_KEY, words[1])
+        stored.put(_ROWS_KEY, encode_shards(changed.rows))
+        if changed.own_shard is None:
             # A restored group has replaced this one, whose keys the operator may want.
-            stored.remove(_SWEPT)
+            stored.remove(_SWEPT_BUCKETS_KEY)
         elif table is None or changed.own_slots != table.own_slots:
-            stored.put(_SWEPT, b"0")
-        awaited = self.awaited_slot
-        if name == DIVIDE:
-            stored.put(_AWAITED, words[2])
+            stored.put(_SWEPT_BUCKETS_KEY, b"0")
+        awaited = self.pending_split_slot
+        if name == SPLIT:
+            stored.put(_PENDING_SPLIT_SLOT_KEY, words[2])
         elif awaited is not None and (name != _LEARN or awaited in changed.own_slots):
-            stored.remove(_AWAITED)
+            stored.remove(_PENDING_SPLIT_SLOT_KEY)
 
     def _sweep(self, shards: range) -> None:
-        if shards.start != self.swept_shards:
+        if shards.start != self.swept_bucket_count:
             return  # an earlier leader has written the same request
-        stored = self._databases[GROUPS]
-        stored.remove(_AWAITED)
+        stored = self._databases[SHARD_MAP_DB]
+        stored.remove(_PENDING_SPLIT_SLOT_KEY)
         for keyspace in self._databases:
             keyspace.remove_hidden(shards)
-        if shards.stop < SHARD_COUNT:
-            stored.put(_SWEPT, b"%d" % shards.stop)
+        if shards.stop < BUCKET_COUNT:
+            stored.put(_SWEPT_BUCKETS_KEY, b"%d" % shards.stop)
         else:
-            stored.remove(_SWEPT)
+            stored.remove(_SWEPT_BUCKETS_KEY)
 
-    def _text(self, key: bytes) -> bytes:
-        stored = self._databases.used(GROUPS)
-        return (stored.string(key) if stored is not None else None) or b""
+    def _get_bytes(self, key: bytes) -> bytes:
+        stored = self._databases.get_if_used(SHARD_MAP_DB)
+        return (stored.get_string(key) if stored is not None else None) or b""
 
-    def _number(self, key: bytes) -> int | None:
-        text = self._text(key)
+    def _get_int(self, key: bytes) -> int | None:
+        text = self._get_bytes(key)
         return int(text) if text else None
 
 
-def _rows_in(data: bytes) -> tuple[Group, ...]:
-    rows = decode_groups(data)
+def _decode_logged_rows(data: bytes) -> tuple[Shard, ...]:
+    rows = decode_shards(data)
     assert rows is not None, "only nodes write rows into the log"
     return rows
 
 
-def _restored(row: Group, table: GroupTable, us: int, unix_ms: int) -> Group:
+def _row_after_restore(row: Shard, table: ShardMap, us: int, unix_ms: int) -> Shard:
     """A row without nodes: a backup that is restored for a test must not disturb the groups that serve."""
-    if row.group_id != table.us:
-        return attrs.evolve(row, nodes=(), founders=())
-    return Group(first_slot=row.first_slot, group_id=us, born_ms=max(unix_ms, row.born_ms + 1))
+    if row.shard_id != table.own_shard_id:
+        return attrs.evolve(row, nodes=(), initial_nodes=())
+    return Shard(
+        first_slot=row.first_slot, shard_id=us, created_at_ms=max(unix_ms, row.created_at_ms + 1)
+    )

@@ -11,21 +11,21 @@ from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.databases import DATABASE_COUNT, Databases
 from leto.resp import OK, Reply, Request, parse_integer
-from leto.steps import Long, Steps
+from leto.steps import Incremental, Steps
 
 generic_command = CommandGroup("generic")
 command = CommandGroup("server")
 
-HELD_MS_MAX: Final = 3_600_000  # for so long keys may be held, unless it is said again
+EXPIRY_PAUSE_MS_MAX: Final = 3_600_000  # for so long keys may be held, unless it is said again
 
 
 @command(
     "FLUSHALL [ASYNC | SYNC]", "write @keyspace @dangerous; 1.0.0", "Delete all keys", level=1
-).spans
+).with_databases
 def flushall(databases: Databases, _number: int, arguments: Request, _stamp_ms: int) -> Reply:
     if not _is_flush_mode(arguments):
         return errors.SYNTAX
-    databases.tell_flushed("FLUSHALL", sum([keyspace.key_count for keyspace in databases]))
+    databases.on_flush("FLUSHALL", sum([keyspace.key_count for keyspace in databases]))
     databases.clear()
     return OK
 
@@ -36,25 +36,25 @@ def flushall(databases: Databases, _number: int, arguments: Request, _stamp_ms: 
     "Keep keys from expiring for some time",
     differs="Used by `leto import --follow`: keys expire only when the followed server says so.",
     level=3,
-).spans
+).with_databases
 def holdexpiry(
     databases: Databases, _number: int, arguments: Request, stamp_ms: int
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     duration_ms = read_integer(arguments[1])
-    if not 0 <= duration_ms <= HELD_MS_MAX:
+    if not 0 <= duration_ms <= EXPIRY_PAUSE_MS_MAX:
         return errors.NOT_AN_INTEGER
 
     def hold() -> Steps[Reply]:
-        yield from databases.forget_overdue()
-        databases.hold_expiry(stamp_ms + duration_ms if duration_ms else 0)
+        yield from databases.sweep_all_expired()
+        databases.pause_expiry(stamp_ms + duration_ms if duration_ms else 0)
         return OK
 
-    return Long(hold())
+    return Incremental(hold())
 
 
 @command(
     "SWAPDB index1 index2", "write fast @keyspace @dangerous; 4.0.0", "Swap two databases"
-).spans
+).with_databases
 def swapdb(databases: Databases, _number: int, arguments: Request, _stamp_ms: int) -> Reply:
     first = required(parse_integer(arguments[1]), errors.INVALID_FIRST_DATABASE)
     second = required(parse_integer(arguments[2]), errors.INVALID_SECOND_DATABASE)
@@ -66,15 +66,15 @@ def swapdb(databases: Databases, _number: int, arguments: Request, _stamp_ms: in
 
 @generic_command(
     "COPY source destination [DB destination-db] [REPLACE]", "write denyoom; 6.2.0", "Copy a key"
-).spans
+).with_databases
 def copy(databases: Databases, number: int, arguments: Request, _stamp_ms: int) -> Reply:
     key, new_key = arguments[1:3]
-    options = read_options(arguments, DB=_read_number)
-    target = options.number("DB", number)
+    options = read_options(arguments, DB=_read_db_index)
+    target = options.get_int("DB", number)
     if (target, new_key) == (number, key):
         return errors.SAME_OBJECT
     source, destination = databases[number], databases[target]
-    value, due_ms = source.get(key), source.due_ms(key)
+    value, due_ms = source.get(key), source.expires_at_ms(key)
     if value is None or (destination.get(new_key) is not None and "REPLACE" not in options):
         return 0
     destination.put(new_key, value if isinstance(value, bytes) else value.copy())
@@ -83,16 +83,18 @@ def copy(databases: Databases, number: int, arguments: Request, _stamp_ms: int) 
     return 1
 
 
-@generic_command("MOVE key db", "write fast; 1.0.0", "Move a key to another database").spans
+@generic_command(
+    "MOVE key db", "write fast; 1.0.0", "Move a key to another database"
+).with_databases
 def move(databases: Databases, number: int, arguments: Request, _stamp_ms: int) -> Reply:
-    target = _read_number(arguments[2])
+    target = _read_db_index(arguments[2])
     if target == number:
         return errors.SAME_OBJECT
     key, source, destination = arguments[1], databases[number], databases[target]
-    due_ms = source.due_ms(key)
+    due_ms = source.expires_at_ms(key)
     if source.get(key) is None or destination.get(key) is not None:
         return 0
-    value = source.take(key)
+    value = source.pop(key)
     assert value is not None, "it was just seen"
     destination.put(key, value if isinstance(value, bytes) else value.copy())
     if due_ms is not None:
@@ -105,12 +107,12 @@ def move(databases: Databases, number: int, arguments: Request, _stamp_ms: int) 
     "write @keyspace @dangerous; 1.0.0",
     "Delete all keys of a database",
     level=1,
-).spans
+).with_databases
 def flushdb(databases: Databases, number: int, arguments: Request, _stamp_ms: int) -> Reply:
     if not _is_flush_mode(arguments):
         return errors.SYNTAX
     if number < DATABASE_COUNT:  # the others hold sources of scripts
-        databases.tell_flushed(f"FLUSHDB {number}", databases[number].key_count)
+        databases.on_flush(f"FLUSHDB {number}", databases[number].key_count)
     databases[number].clear()
     return OK
 
@@ -120,7 +122,7 @@ def _is_flush_mode(arguments: Request) -> bool:
     return [word.upper() for word in arguments[1:]] in ([], [b"ASYNC"], [b"SYNC"])
 
 
-def _read_number(text: bytes) -> int:
+def _read_db_index(text: bytes) -> int:
     """Read the number of a database."""
     number = read_integer(text)
     if not 0 <= number < DATABASE_COUNT:

@@ -10,13 +10,13 @@ from typing import Final
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import CommandGroup
-from leto.kv.commands.times import MILLIS, SECONDS, UNIX_MILLIS, UNIX_SECONDS, TimeForm
+from leto.kv.commands.times import MILLIS, SECONDS, UNIX_MILLIS, UNIX_SECONDS, TimeFormat
 from leto.kv.errors import CommandError
-from leto.kv.keys.glob import PATTERN_BYTES_MAX, fitting
-from leto.kv.storage.chance import Chance
+from leto.kv.keys.glob import PATTERN_BYTES_MAX, filter_by_glob
+from leto.kv.storage.chance import Prng
 from leto.kv.storage.keyspace import Keyspace, Value
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, Simple
-from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Long, Steps, pieces
+from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, iter_chunks
 
 command = CommandGroup("generic", level=1)
 server_command = CommandGroup("server", level=1)
@@ -39,8 +39,8 @@ def del_(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command("RENAME key newkey", "write; access delete, OW update; 1.0.0", "Rename a key")
 def rename(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, new_key = arguments
-    due_ms = keyspace.due_ms(key)
-    value = keyspace.take(key)
+    due_ms = keyspace.expires_at_ms(key)
+    value = keyspace.pop(key)
     if value is None:
         raise CommandError(errors.NO_SUCH_KEY)
     keyspace.put(new_key, value)
@@ -70,34 +70,34 @@ def exists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command(
     "EXPIRE key seconds [NX | XX | GT | LT]", "write fast; update; 1.0.0", "Set a time to live"
-).given(SECONDS)
+).with_argument(SECONDS)
 @command(
     "PEXPIRE key milliseconds [NX | XX | GT | LT]",
     "write fast; update; 2.6.0",
     "Set an expiry in ms",
-).given(MILLIS)
+).with_argument(MILLIS)
 @command(
     "EXPIREAT key unix-time-seconds [NX | XX | GT | LT]",
     "write fast; update; 1.2.0",
     "Set an expiry as a Unix time",
-).given(UNIX_SECONDS)
+).with_argument(UNIX_SECONDS)
 @command(
     "PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]",
     "write fast; update; 2.6.0",
     "Set an expiry as a Unix time in ms",
-).given(UNIX_MILLIS)
-def expire(form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+).with_argument(UNIX_MILLIS)
+def expire(form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     options = arguments[3:]
     conditions = _read_conditions(options) if options else []
     time = read_integer(arguments[2])
-    due_ms = form.unix_ms(time, stamp_ms)
+    due_ms = form.to_unix_ms(time, stamp_ms)
     if time * form.unit_ms < INTEGER_MIN or due_ms > INTEGER_MAX:
         return errors.invalid_expire_time(arguments[0].lower())
     key = arguments[1]
     if keyspace.get(key) is None:
         return 0
     for condition in conditions:
-        if not CONDITIONS[condition](keyspace.due_ms(key), due_ms):
+        if not EXPIRE_CONDITIONS[condition](keyspace.expires_at_ms(key), due_ms):
             return 0
     keyspace.expire_at(key, due_ms)
     return 1
@@ -105,7 +105,7 @@ def expire(form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int
 
 # By option: may a key due then (None: never) become due at the new time? A key
 # that never expires counts as due later than any other.
-CONDITIONS: Final[dict[bytes, Callable[[int | None, int], bool]]] = {
+EXPIRE_CONDITIONS: Final[dict[bytes, Callable[[int | None, int], bool]]] = {
     b"NX": lambda old_ms, _: old_ms is None,
     b"XX": lambda old_ms, _: old_ms is not None,
     b"GT": lambda old_ms, due_ms: old_ms is not None and due_ms > old_ms,
@@ -116,7 +116,7 @@ CONDITIONS: Final[dict[bytes, Callable[[int | None, int], bool]]] = {
 def _read_conditions(words: Request) -> list[bytes]:
     conditions = [word.upper() for word in words]
     for word, condition in zip(words, conditions, strict=True):
-        if condition not in CONDITIONS:
+        if condition not in EXPIRE_CONDITIONS:
             raise CommandError(errors.unsupported_option(word))
     if b"NX" in conditions and any(condition != b"NX" for condition in conditions):
         raise CommandError(errors.NX_WITH_OTHERS)
@@ -130,21 +130,23 @@ def persist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return int(keyspace.persist(arguments[1]))
 
 
-@command("TTL key", "readonly fast; 1.0.0", "Return the seconds until a key expires").given(SECONDS)
-@command("PTTL key", "readonly fast; 2.6.0", "Return the milliseconds until a key expires").given(
-    MILLIS
-)
-@command("EXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time when a key expires").given(
-    UNIX_SECONDS
+@command("TTL key", "readonly fast; 1.0.0", "Return the seconds until a key expires").with_argument(
+    SECONDS
 )
 @command(
+    "PTTL key", "readonly fast; 2.6.0", "Return the milliseconds until a key expires"
+).with_argument(MILLIS)
+@command(
+    "EXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time when a key expires"
+).with_argument(UNIX_SECONDS)
+@command(
     "PEXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time in ms when a key expires"
-).given(UNIX_MILLIS)
-def ttl(form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+).with_argument(UNIX_MILLIS)
+def ttl(form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     if keyspace.get(arguments[1]) is None:
         return _NO_KEY
-    due_ms = keyspace.due_ms(arguments[1])
-    return _NO_EXPIRY if due_ms is None else form.reported(due_ms, stamp_ms, form.unit_ms // 2)
+    due_ms = keyspace.expires_at_ms(arguments[1])
+    return _NO_EXPIRY if due_ms is None else form.from_unix_ms(due_ms, stamp_ms, form.unit_ms // 2)
 
 
 @command("TYPE key", "readonly fast; RO; 1.0.0", "Return the type of a value")
@@ -160,24 +162,24 @@ def type_of(value: Value | None) -> Simple:
 
 
 @server_command("DBSIZE", "readonly fast @keyspace; 1.0.0", "Count the keys")
-def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    if keyspace.shows is None:
+def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    if keyspace.key_filter is None:
         return keyspace.key_count
-    return keyspace.result_of(_count_shown(keyspace.view()), keyspace.key_count)
+    return keyspace.run_steps(_count_visible_keys(keyspace.view()), keyspace.key_count)
 
 
-def _count_shown(keyspace: Keyspace) -> Steps[Reply]:
+def _count_visible_keys(keyspace: Keyspace) -> Steps[Reply]:
     """Count the keys without those of other groups, which are not all deleted yet."""
     count = 0
-    for piece in pieces(iter(keyspace)):
+    for piece in iter_chunks(iter(keyspace)):
         count += len(piece)
         yield
     return count
 
 
-@command("RANDOMKEY", "readonly; 1.0.0", "Return a random key").draws
-def randomkey(keyspace: Keyspace, _arguments: Request, chance: Chance) -> Reply:
-    return keyspace.choose(chance)
+@command("RANDOMKEY", "readonly; 1.0.0", "Return a random key").with_prng
+def randomkey(keyspace: Keyspace, _arguments: Request, chance: Prng) -> Reply:
+    return keyspace.random_key(chance)
 
 
 @command(
@@ -185,20 +187,20 @@ def randomkey(keyspace: Keyspace, _arguments: Request, chance: Chance) -> Reply:
     "readonly @dangerous; 1.0.0",
     "Return the keys that match a pattern",
 )
-def keys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def keys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     if len(arguments[1]) > PATTERN_BYTES_MAX:
         return errors.PATTERN_TOO_LONG
-    keyspace.look_at(10 * keyspace.key_count)
+    keyspace.charge_work(10 * keyspace.key_count)
     if keyspace.key_count <= ELEMENTS_AT_ONCE:
-        return fitting(arguments[1], keyspace)
-    return Long(_search(keyspace.view(), arguments[1]))
+        return filter_by_glob(arguments[1], keyspace)
+    return Incremental(_match_keys_in_steps(keyspace.view(), arguments[1]))
 
 
-def _search(keyspace: Keyspace, pattern: bytes) -> Steps[Reply]:
+def _match_keys_in_steps(keyspace: Keyspace, pattern: bytes) -> Steps[Reply]:
     found: list[bytes] = []
     cursor = -1
     while cursor:
         cursor, some = keyspace.scan(max(cursor, 0), ELEMENTS_PER_STEP)
-        found += fitting(pattern, some)
+        found += filter_by_glob(pattern, some)
         yield
     return tuple(found)

@@ -26,11 +26,11 @@ _CLASS_END: Final = ord("]")
 _ESCAPE: Final = ord("\\")
 _LITERAL: Final = re.compile(rb"[^*?\[\\]+")
 
-_Scanned: TypeAlias = tuple[bytes, int]
+_RegexAndOffset: TypeAlias = tuple[bytes, int]
 """An expression for one byte of the key, and where the pattern goes on."""
 
 
-def fitting(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
+def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
     """Pick the keys that fit the pattern."""
     if pattern == b"*":
         return tuple(keys)
@@ -54,7 +54,7 @@ def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
             runs[-1].append(re.escape(literal[0]))
             at = literal.end()
             continue
-        one_byte, at = _scan_one(pattern, at)
+        one_byte, at = _translate_one(pattern, at)
         runs[-1].append(one_byte)
     first, *others = [b"".join(run) for run in runs]
     if pattern:
@@ -65,19 +65,19 @@ def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
     return re.compile(b"%b%b.*%b" % (first, between, others[-1]), re.DOTALL)
 
 
-def _scan_one(pattern: bytes, at: int) -> _Scanned:
+def _translate_one(pattern: bytes, at: int) -> _RegexAndOffset:
     """Translate `?`, a class, or a byte behind a backslash."""
     byte = pattern[at]
     if byte == _ANY:
         return b".", at + 1
     if byte == _CLASS:
-        return _scan_class(pattern, at + 1)
+        return _translate_class(pattern, at + 1)
     if byte == _ESCAPE and at + 1 < len(pattern):
         at += 1
     return re.escape(pattern[at : at + 1]), at + 1
 
 
-def _scan_class(pattern: bytes, at: int) -> _Scanned:
+def _translate_class(pattern: bytes, at: int) -> _RegexAndOffset:
     """Translate a class, from behind its bracket."""
     negated = pattern[at : at + 1] == b"^"
     at += negated

@@ -6,11 +6,11 @@ Responsible for what these tell of a value, in Redis's words though Leto keeps i
 from typing import Final
 
 from leto.kv import errors
-from leto.kv.commands.options import at_least, read_options
+from leto.kv.commands.options import at_least_parser, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES, Keyspace, Value
 from leto.kv.types.expiring_hashes import ExpiringHash
-from leto.kv.types.sets import INTEGERS_MAX
+from leto.kv.types.sets import INTSET_MEMBERS_MAX
 from leto.resp import OK, Reply, Request, parse_integer
 
 command = CommandGroup("generic")
@@ -22,7 +22,7 @@ _COMPACT_ELEMENTS_MAX: Final = 128
 _COMPACT_STRING_BYTES_MAX: Final = 64
 _COMPACT_LIST_BYTES_MAX: Final = 8 * 1024
 
-_SPREAD: Final = {"hash": b"hashtable", "set": b"hashtable", "zset": b"skiplist"}
+_LARGE_ENCODINGS: Final = {"hash": b"hashtable", "set": b"hashtable", "zset": b"skiplist"}
 
 
 command(
@@ -34,23 +34,23 @@ command(
 
 
 @command("OBJECT ENCODING key", "RO; 2.2.3", "Return how Redis would encode the value")
-def _encoding(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def _object_encoding(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     value = keyspace.get(arguments[2])
     return None if value is None else _encoding_of(value)
 
 
 @command("OBJECT FREQ key", "RO; 4.0.0", "Return how often a key is used")
-def _frequency(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return None if keyspace.get(arguments[2]) is None else errors.NO_FREQUENCY
+def _object_freq(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    return None if keyspace.get(arguments[2]) is None else errors.FREQUENCY_NOT_TRACKED
 
 
 @command("OBJECT IDLETIME key", "RO; 2.2.3", "Return the seconds since a key was last used")
-def _idle_time(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return None if keyspace.get(arguments[2]) is None else errors.NO_IDLE_TIME
+def _object_idletime(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    return None if keyspace.get(arguments[2]) is None else errors.IDLE_TIME_NOT_TRACKED
 
 
 @command("OBJECT REFCOUNT key", "RO; 2.2.3", "Return how many keys share the value")
-def _reference_count(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def _object_refcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return None if keyspace.get(arguments[2]) is None else 1
 
 
@@ -68,14 +68,14 @@ def _encoding_of(value: Value) -> bytes:
         is_compact = len(value) <= _COMPACT_LIST_BYTES_MAX
         is_compact = is_compact and sum(map(len, strings)) <= _COMPACT_LIST_BYTES_MAX
         return b"listpack" if is_compact else b"quicklist"
-    if len(value) > INTEGERS_MAX:
-        return _SPREAD[kind]
+    if len(value) > INTSET_MEMBERS_MAX:
+        return _LARGE_ENCODINGS[kind]
     if kind == "set" and all(parse_integer(member) is not None for member in value.dump()):
         return b"intset"
     is_compact = len(value) <= _COMPACT_ELEMENTS_MAX
     is_compact = is_compact and max(map(len, strings)) <= _COMPACT_STRING_BYTES_MAX
     if not is_compact:
-        return _SPREAD[kind]
+        return _LARGE_ENCODINGS[kind]
     return b"listpackex" if isinstance(value, ExpiringHash) else b"listpack"
 
 
@@ -83,20 +83,20 @@ server_command("MEMORY", "4.0.0", "Report memory")
 
 
 @server_command("MEMORY MALLOC-STATS", "4.0.0", "Return statistics of the allocator")
-def _allocator(_keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply:
+def _memory_malloc_stats(_keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply:
     return b"Stats not supported for the current allocator"
 
 
 @server_command("MEMORY PURGE", "4.0.0", "Return free memory to the system")
-def _purge(_keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply:
+def _memory_purge(_keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply:
     return OK  # that is done as it becomes free
 
 
 @server_command(
     "MEMORY USAGE key [SAMPLES count]", "readonly; RO; 4.0.0", "Estimate the memory of a key"
 )
-def _usage(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    read_options(arguments, SAMPLES=at_least(0, errors.SYNTAX))
+def _memory_usage(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    read_options(arguments, SAMPLES=at_least_parser(0, errors.SYNTAX))
     key = arguments[2]
     value = keyspace.get(key)
     if value is None:

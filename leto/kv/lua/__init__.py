@@ -7,18 +7,33 @@ Reading order: `commands` (their declarations), `scripts` (EVAL and SCRIPT), `fu
 bit), `registration` (the functions of a library for FCALL), `runtime` (lupa, if it is installed).
 """
 
-from leto.kv.lua.interpreter import TOO_MANY_ALIKE, Exceeded, Ran
-from leto.kv.lua.registration import FLAGS, Registered, name_objection
+from leto.kv.lua.interpreter import TOO_MANY_COLLISIONS, LimitExceeded, ScriptResult
+from leto.kv.lua.registration import SCRIPT_FLAGS, FunctionInfo, check_name
 from leto.kv.lua.sandbox import Sandbox, compile_script, register_functions
 
 __all__ = [
     "FLAGS",
+    "SCRIPT_FLAGS",
     "TOO_MANY_ALIKE",
+    "TOO_MANY_COLLISIONS",
     "Exceeded",
+    "FunctionInfo",
+    "LimitExceeded",
     "Ran",
     "Registered",
     "Sandbox",
+    "ScriptResult",
+    "check_name",
     "compile_script",
     "name_objection",
     "register_functions",
 ]
+
+
+# Names from earlier releases.
+Exceeded = LimitExceeded
+FLAGS = SCRIPT_FLAGS
+Ran = ScriptResult
+Registered = FunctionInfo
+TOO_MANY_ALIKE = TOO_MANY_COLLISIONS
+name_objection = check_name

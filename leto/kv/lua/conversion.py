@@ -8,7 +8,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from leto.kv.lua.libraries import Tables, Value
+from leto.kv.lua.libraries import LuaContext, Value
 from leto.resp import (
     INTEGER_MIN,
     BigNumber,
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 SAMPLED_BYTES: Final = 32  # Lua looks at all characters of a shorter string
-_PLACES: Final = 65_536
+_HASH_BUCKET_COUNT: Final = 65_536
 DEPTH_MAX: Final = 100  # of tables in a reply
-_PLAIN: Final = frozenset({bytes, int})
+_SCALAR_TYPES: Final = frozenset({bytes, int})
 
 
-def measure(reply: Reply) -> tuple[int, int]:
+def measure_reply(reply: Reply) -> tuple[int, int]:
     """How many bytes the strings of a reply have, and how many values there are."""
     match reply:
         case bytes():
@@ -54,13 +54,13 @@ def measure(reply: Reply) -> tuple[int, int]:
             return 0, 1
     size_bytes, count = 0, 1
     for part in parts:
-        part_bytes, part_count = measure(part)
+        part_bytes, part_count = measure_reply(part)
         size_bytes += part_bytes
         count += part_count
     return size_bytes, count
 
 
-class AlikeStrings:
+class HashCollisionCounter:
     """Counts the strings of a script that Lua 5.1 takes for alike.
 
     Lua 5.1 finds a string by its length and by 32 of its characters, at most. To make a string, it looks at
@@ -83,56 +83,57 @@ class AlikeStrings:
         """
         size = len(text)
         # A few places are enough: a script has no memory for so many strings that it would matter.
-        place = crc32(text[:: -((size >> 5) + 1)], size) % _PLACES
+        place = crc32(text[:: -((size >> 5) + 1)], size) % _HASH_BUCKET_COUNT
         count = min(self._counts.get(place, 0), used_bytes // size)
         self._counts[place] = count + 1
         return count
 
 
-def to_lua(lua: Tables, reply: Reply, *, is_new: bool) -> Value:
+def to_lua(lua: LuaContext, reply: Reply, *, is_resp3: bool) -> Value:
     """What a script sees of a reply, in RESP2 or, if `is_new`, in RESP3."""
     match reply:
         case bytes() | int():
             return reply
-        case tuple() if _PLAIN.issuperset(map(type, reply)):
-            return lua.make(reply)
+        case tuple() if _SCALAR_TYPES.issuperset(map(type, reply)):
+            return lua.make_table(reply)
         case None | NullArray():
-            return None if is_new else False
+            return None if is_resp3 else False
         case Simple(text=text):
-            return lua.make({b"ok": text.encode("utf-8", "surrogateescape")})
+            return lua.make_table({b"ok": text.encode("utf-8", "surrogateescape")})
         case ErrorReply(message=message):
-            return lua.make({b"err": message.encode("utf-8", "surrogateescape")})
+            return lua.make_table({b"err": message.encode("utf-8", "surrogateescape")})
         case Double():
-            if is_new:
-                return lua.make({b"double": reply.number})
-            exact = None if lua.is_logged else reply.text  # a log has it in fewer digits
+            if is_resp3:
+                return lua.make_table({b"double": reply.number})
+            exact = None if lua.is_legacy_script else reply.text  # a log has it in fewer digits
             return exact or format_double(reply.number)
         case BigNumber(text=digits):
             return digits.encode()
         case Verbatim(text=text_):
             return text_
-        case MapReply(pairs=pairs, is_nested=True) if not is_new and not lua.is_logged:
-            return lua.make([to_lua(lua, pair, is_new=False) for pair in pairs])
-        case MapReply(pairs=pairs) if is_new:
+        case MapReply(pairs=pairs, is_nested=True) if not is_resp3 and not lua.is_legacy_script:
+            return lua.make_table([to_lua(lua, pair, is_resp3=False) for pair in pairs])
+        case MapReply(pairs=pairs) if is_resp3:
             members = {
-                to_lua(lua, key, is_new=True): to_lua(lua, one, is_new=True) for key, one in pairs
+                to_lua(lua, key, is_resp3=True): to_lua(lua, one, is_resp3=True)
+                for key, one in pairs
             }
-            return lua.make({b"map": lua.make(members)})
-        case SetReply(members=members_) if is_new:
-            members = {to_lua(lua, one, is_new=True): True for one in members_}
-            return lua.make({b"set": lua.make(members)})
-        case PairsReply(pairs=pairs) if is_new:
-            return lua.make([to_lua(lua, pair, is_new=True) for pair in pairs])
+            return lua.make_table({b"map": lua.make_table(members)})
+        case SetReply(members=members_) if is_resp3:
+            members = {to_lua(lua, one, is_resp3=True): True for one in members_}
+            return lua.make_table({b"set": lua.make_table(members)})
+        case PairsReply(pairs=pairs) if is_resp3:
+            return lua.make_table([to_lua(lua, pair, is_resp3=True) for pair in pairs])
         case MapReply(pairs=pairs) | PairsReply(pairs=pairs):
             parts: tuple[Reply, ...] = tuple([part for pair in pairs for part in pair])
-            return to_lua(lua, parts, is_new=is_new)
+            return to_lua(lua, parts, is_resp3=is_resp3)
         case SetReply(members=members_) | Push(members=members_):
-            return to_lua(lua, tuple(members_), is_new=is_new)
+            return to_lua(lua, tuple(members_), is_resp3=is_resp3)
         case tuple():
-            return lua.make([to_lua(lua, one, is_new=is_new) for one in reply])
+            return lua.make_table([to_lua(lua, one, is_resp3=is_resp3) for one in reply])
 
 
-def flat_bytes(members: tuple[Reply, ...]) -> int:
+def flat_array_bytes(members: tuple[Reply, ...]) -> int:
     """How many bytes the strings of an array have; -1 if it has more than strings, numbers and nulls."""
     size_bytes = 0
     for member in members:
@@ -143,7 +144,7 @@ def flat_bytes(members: tuple[Reply, ...]) -> int:
     return size_bytes
 
 
-def to_reply(lua: Tables, value: Value, depth: int = 0) -> Reply:
+def to_reply(lua: LuaContext, value: Value, depth: int = 0) -> Reply:
     """The reply that a script returns."""
     match value:
         case bytes():
@@ -154,21 +155,21 @@ def to_reply(lua: Tables, value: Value, depth: int = 0) -> Reply:
             return to_integer(value)
     if depth > DEPTH_MAX:
         return ErrorReply("ERR reached lua stack limit")
-    return _table_reply(lua, value, depth + 1) if lua.is_table(value) else None
+    return _table_to_reply(lua, value, depth + 1) if lua.is_table(value) else None
 
 
-def _table_reply(lua: Tables, table: Value, depth: int) -> Reply:
+def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
     fields = dict(lua.items(table))
     error, status, double = fields.get(b"err"), fields.get(b"ok"), fields.get(b"double")
     if isinstance(error, bytes):
-        return ErrorReply(text_of(error))
+        return ErrorReply(to_text(error))
     if isinstance(status, bytes):
-        return Simple(text_of(status))
+        return Simple(to_text(status))
     if isinstance(double, int | float):
         return Double(float(double))
-    if not lua.is_logged and b"big_number" in fields:
-        return BigNumber(text_of(fields[b"big_number"]))
-    if not lua.is_logged and lua.is_table(fields.get(b"verbatim_string")):
+    if not lua.is_legacy_script and b"big_number" in fields:
+        return BigNumber(to_text(fields[b"big_number"]))
+    if not lua.is_legacy_script and lua.is_table(fields.get(b"verbatim_string")):
         parts = dict(lua.items(fields[b"verbatim_string"]))
         text, form = parts.get(b"string"), parts.get(b"format")
         if isinstance(text, bytes) and isinstance(form, bytes):
@@ -182,7 +183,7 @@ def _table_reply(lua: Tables, table: Value, depth: int) -> Reply:
     return to_array(lua, [fields.get(place) for place in range(1, len(fields) + 1)], depth)
 
 
-def to_array(lua: Tables, members: list[Value], depth: int = 0) -> Reply:
+def to_array(lua: LuaContext, members: list[Value], depth: int = 0) -> Reply:
     """The reply of an array, which ends before the first nil."""
     if None in members:
         del members[members.index(None) :]
@@ -212,6 +213,6 @@ def to_request(arguments: tuple[Value, ...]) -> Request | ErrorReply:
     return tuple(request)
 
 
-def text_of(value: Value) -> str:
+def to_text(value: Value) -> str:
     """The text of a Lua string, or of what stands in its place."""
     return value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value)

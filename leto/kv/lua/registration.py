@@ -10,7 +10,7 @@ import attrs
 
 from leto.kv.lua.libraries import LibraryError, LuaTable, Value
 
-FLAGS: Final = (
+SCRIPT_FLAGS: Final = (
     *(b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"),
 )
 """What scripts and functions may say of themselves; only `no-writes` means something here."""
@@ -22,7 +22,7 @@ _BAD_NAME: Final = (
 
 
 @attrs.frozen
-class Registered:
+class FunctionInfo:
     """What is known of a library's function."""
 
     description: bytes | None
@@ -35,7 +35,7 @@ class _Lua(Protocol):
     def type_of(self, value: Value) -> str | None: ...
 
 
-def name_objection(name: bytes) -> str | None:
+def check_name(name: bytes) -> str | None:
     """Why a library or function cannot have that name."""
     is_fit = name.replace(b"_", b"a").isalnum()
     return None if is_fit else _BAD_NAME
@@ -45,92 +45,98 @@ class Registration:
     """The functions that a library registers while it is run."""
 
     def __init__(self, lua: _Lua) -> None:
-        self.functions: dict[bytes, Registered] = {}
+        self.functions: dict[bytes, FunctionInfo] = {}
         self._lua = lua
 
     def register(self, *arguments: Value) -> tuple[bytes, Value]:
         """Take one function: its name and body, or a table of named arguments; return name and body."""
         match arguments:
             case (table,):
-                name, body, function = self._named(table)
+                name, body, function = self._parse_named_arguments(table)
             case (first, body):
-                name = _text(first, "first argument to redis.register_function must be a string")
+                name = _require_string(
+                    first, "first argument to redis.register_function must be a string"
+                )
                 if self._lua.type_of(body) != "function":
-                    raise _refused("second argument to redis.register_function must be a function")
-                function = Registered(None, ())
+                    raise _registration_error(
+                        "second argument to redis.register_function must be a function"
+                    )
+                function = FunctionInfo(None, ())
             case _:
-                raise _refused("wrong number of arguments to redis.register_function")
-        objection = name_objection(name)
-        if objection is not None:
-            raise _refused(objection)
+                raise _registration_error("wrong number of arguments to redis.register_function")
+        rejection = check_name(name)
+        if rejection is not None:
+            raise _registration_error(rejection)
         if name in self.functions:
-            raise _refused("Function already exists in the library")
+            raise _registration_error("Function already exists in the library")
         self.functions[name] = function
         return name, body
 
-    def _named(self, table: Value) -> tuple[bytes, Value, Registered]:
+    def _parse_named_arguments(self, table: Value) -> tuple[bytes, Value, FunctionInfo]:
         if not self._lua.is_table(table):
-            raise _refused(
+            raise _registration_error(
                 "calling redis.register_function with a single argument is only applicable to Lua"
                 " table (representing named arguments)."
             )
-        fields = _fields(table)
+        fields = _table_fields(table)
         name = description = body = None
         flags: tuple[bytes, ...] = ()
         for field, value in sorted(fields.items()):  # of two mistakes each node names the same
             said = f"{field.decode('latin-1')} argument given to redis.register_function must be a"
             match field:
                 case b"function_name":
-                    name = _text(value, f"{said} string")
+                    name = _require_string(value, f"{said} string")
                 case b"description":
-                    description = _text(value, f"{said} string")
+                    description = _require_string(value, f"{said} string")
                 case b"callback":
                     if self._lua.type_of(value) != "function":
-                        raise _refused(f"{said} function")
+                        raise _registration_error(f"{said} function")
                     body = value
                 case b"flags":
-                    flags = self._flags(value)
+                    flags = self._parse_flags(value)
                 case _:
-                    raise _refused("unknown argument given to redis.register_function")
+                    raise _registration_error("unknown argument given to redis.register_function")
         if name is None:
-            raise _refused("redis.register_function must get a function name argument")
+            raise _registration_error("redis.register_function must get a function name argument")
         if body is None:
-            raise _refused("redis.register_function must get a callback argument")
-        return name, body, Registered(description, flags)
+            raise _registration_error("redis.register_function must get a callback argument")
+        return name, body, FunctionInfo(description, flags)
 
-    def _flags(self, value: Value) -> tuple[bytes, ...]:
+    def _parse_flags(self, value: Value) -> tuple[bytes, ...]:
         if not self._lua.is_table(value):
-            raise _refused(
+            raise _registration_error(
                 "flags argument to redis.register_function must be a table representing function"
                 " flags"
             )
         members = dict(value.items())  # type: ignore[union-attr]  # a table, as was asked
         given: list[bytes] = []
         while (flag := members.get(len(given) + 1)) is not None:
-            if not isinstance(flag, bytes) or flag.lower() not in FLAGS:
-                raise _refused("unknown flag given")
+            if not isinstance(flag, bytes) or flag.lower() not in SCRIPT_FLAGS:
+                raise _registration_error("unknown flag given")
             given.append(flag.lower())
-        return tuple([flag for flag in FLAGS if flag in given])
+        return tuple([flag for flag in SCRIPT_FLAGS if flag in given])
 
 
-def _fields(table: Value) -> Mapping[bytes, Value]:
+def _table_fields(table: Value) -> Mapping[bytes, Value]:
     fields: dict[bytes, Value] = {}
     pairs: LuaTable = table  # type: ignore[assignment]  # as was asked
     for key, value in pairs.items():
         if not isinstance(key, bytes):
-            raise _refused("named argument key given to redis.register_function is not a string")
+            raise _registration_error(
+                "named argument key given to redis.register_function is not a string"
+            )
         fields[key.lower()] = value
     return fields
 
 
-def _text(value: Value, objection: str) -> bytes:
+def _require_string(value: Value, rejection: str) -> bytes:
     """A string, or a number as one."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, int | float) and not isinstance(value, bool):
         return b"%.14g" % value
-    raise _refused(objection)
+    raise _registration_error(rejection)
 
 
-def _refused(reason: str) -> LibraryError:
+def _registration_error(reason: str) -> LibraryError:
     return LibraryError(f"ERR {reason}")

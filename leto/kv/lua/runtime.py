@@ -15,12 +15,12 @@ from leto.resp import ErrorReply
 HAS_LUA: Final = find_spec("lupa") is not None
 NO_LUA: Final = ErrorReply("ERR this node cannot run scripts, because lupa is not installed")
 
-_JIT: Final = "lupa.luajit21"
+_JIT_MODULE: Final = "lupa.luajit21"
 
 
-def lupa(*, is_jit: bool = False) -> ModuleType:
+def load_lupa(*, is_jit: bool = False) -> ModuleType:
     """The module of Lua 5.1 or of LuaJIT. Each has its own `LuaRuntime`, `lua_type` and errors."""
-    return import_module(_JIT if is_jit else "lupa.lua51")
+    return import_module(_JIT_MODULE if is_jit else "lupa.lua51")
 
 
 @cache
@@ -30,6 +30,6 @@ def has_jit() -> bool:
     With a limit, LuaJIT gets its memory from the C library. LuaJIT keeps 47 bits of an address, and
     processors other than x86-64 may use more.
     """
-    if find_spec(_JIT) is None:
+    if find_spec(_JIT_MODULE) is None:
         return False
-    return bool(lupa(is_jit=True).LuaRuntime().eval("jit.arch") == "x64")
+    return bool(load_lupa(is_jit=True).LuaRuntime().eval("jit.arch") == "x64")

@@ -11,36 +11,38 @@ from typing import Final, TypeVarTuple
 import attrs
 
 from leto.kv.lua import runtime
-from leto.kv.lua.conversion import text_of
+from leto.kv.lua.conversion import to_text
 from leto.kv.lua.interpreter import (
     TIME_MAX_US,
-    TOO_MANY_ALIKE,
+    TOO_MANY_COLLISIONS,
     TOO_MUCH_TIME,
     Clock,
-    Exceeded,
     Interpreter,
-    Ran,
-    fresh_lua,
+    LimitExceeded,
+    ScriptResult,
+    new_lua_runtime,
 )
-from leto.kv.lua.registration import Registered
+from leto.kv.lua.registration import FunctionInfo
 from leto.resp import ErrorReply
-from leto.steps import Long, Steps, whole
+from leto.steps import Incremental, Steps, run_to_end
 
 STEPS_AT_ONCE: Final = 1_000_000  # of scripts: some 10 ms
 
-SCRIPT: Final = b"@user_script"
-LIBRARY: Final = b"@user_function"
-_COMPILED: Final = b"\x1b"  # what Lua has compiled begins with it, and could harm the process
-_NOT_COMPILED: Final = {
-    SCRIPT: "Error compiling script (new function)",
-    LIBRARY: "Error compiling function",
+SCRIPT_CHUNK_NAME: Final = b"@user_script"
+LIBRARY_CHUNK_NAME: Final = b"@user_function"
+_BYTECODE_PREFIX: Final = (
+    b"\x1b"  # what Lua has compiled begins with it, and could harm the process
+)
+_COMPILE_ERRORS: Final = {
+    SCRIPT_CHUNK_NAME: "Error compiling script (new function)",
+    LIBRARY_CHUNK_NAME: "Error compiling function",
 }
 
 Arguments = TypeVarTuple("Arguments")
 
 
 @attrs.frozen
-class Compiled:
+class CompiledScript:
     """A script or library that Lua 5.1 has compiled."""
 
     source: bytes
@@ -58,51 +60,51 @@ class Sandbox:
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock
         self._read_steps = 0  # of scripts that only read, since one of them ended a turn
-        self._kept: Interpreter | None = None
+        self._idle_interpreter: Interpreter | None = None
         if runtime.HAS_LUA:
-            runtime.lupa()  # now, and not while a client waits for its first script
+            runtime.load_lupa()  # now, and not while a client waits for its first script
 
     def run(
         self,
-        run: Callable[[Interpreter, bytes, *Arguments], Ran | Long[Ran]],
-        compiled: Compiled,
+        run: Callable[[Interpreter, bytes, *Arguments], ScriptResult | Incremental[ScriptResult]],
+        compiled: CompiledScript,
         arguments: tuple[*Arguments],
         *,
-        is_logged: bool,
+        is_legacy_script: bool,
         is_jit: bool = False,
-    ) -> Ran | Long[Ran]:
+    ) -> ScriptResult | Incremental[ScriptResult]:
         """Let a script or function run.
 
         A log of command level 2 or less has the scripts themselves, and every node runs them. The nodes
         must agree even on how a script ends that needs too much, so there each has a new Lua. When
-        clusters of that level can no longer be upgraded, `is_logged` can be removed everywhere.
+        clusters of that level can no longer be upgraded, `is_legacy_script` can be removed everywhere.
         """
         if not runtime.HAS_LUA:
             return runtime.NO_LUA
-        if is_logged:
-            lua = Interpreter(is_logged=True)
-            ran = whole(run(lua, compiled.code, *arguments))
+        if is_legacy_script:
+            lua = Interpreter(is_legacy_script=True)
+            ran = run_to_end(run(lua, compiled.code, *arguments))
             lua.close()
             return ran
         if self._clock is not None and self._clock() > TIME_MAX_US:
             return TOO_MUCH_TIME
         if is_jit:
             if not runtime.has_jit():
-                return TOO_MANY_ALIKE
-            code = _code_of(compiled.source, compiled.name, is_jit=True)
+                return TOO_MANY_COLLISIONS
+            code = _compile_to_bytecode(compiled.source, compiled.name, is_jit=True)
             if isinstance(code, ErrorReply):  # LuaJIT refuses unknown escapes in strings
-                return TOO_MANY_ALIKE
+                return TOO_MANY_COLLISIONS
             lua = Interpreter(is_jit=True, clock=self._clock)
         else:
-            code, lua = compiled.code, self._kept or Interpreter(clock=self._clock)
-            self._kept = None  # a script that makes a pause needs it for longer
+            code, lua = compiled.code, self._idle_interpreter or Interpreter(clock=self._clock)
+            self._idle_interpreter = None  # a script that makes a pause needs it for longer
         reply = run(lua, code, *arguments)
-        if isinstance(reply, Long):
-            return Long(self._rest(lua, reply.steps))
-        self._keep(lua)
+        if isinstance(reply, Incremental):
+            return Incremental(self._finish_in_steps(lua, reply.steps))
+        self._reuse_or_close(lua)
         return reply
 
-    def ends_turn(self, steps: int) -> bool:
+    def should_end_turn(self, steps: int) -> bool:
         """Count the steps of a script that only reads; return whether other clients should be served now."""
         self._read_steps += steps
         if self._read_steps <= STEPS_AT_ONCE:
@@ -110,76 +112,76 @@ class Sandbox:
         self._read_steps = 0
         return True
 
-    def objection_to_library(self, source: bytes) -> ErrorReply | None:
+    def check_library(self, source: bytes) -> ErrorReply | None:
         """The error for a library that is too slow while it registers its functions.
 
         Only the leader asks this. `register_functions` has no clock, because all nodes must agree on its result.
         """
-        compiled = compile_script(source, LIBRARY)
+        compiled = compile_script(source, LIBRARY_CHUNK_NAME)
         if self._clock is None or isinstance(compiled, ErrorReply):
             return None
         lua = Interpreter(clock=self._clock)
-        ran = whole(lua.run_library(compiled.code))
+        ran = run_to_end(lua.run_library(compiled.code))
         lua.close()
-        return _timeout(TOO_MUCH_TIME.what) if ran is TOO_MUCH_TIME else None
+        return _load_timeout_error(TOO_MUCH_TIME.reason) if ran is TOO_MUCH_TIME else None
 
-    def _rest(self, lua: Interpreter, steps: Steps[Ran]) -> Steps[Ran]:
+    def _finish_in_steps(self, lua: Interpreter, steps: Steps[ScriptResult]) -> Steps[ScriptResult]:
         ran = yield from steps
-        self._keep(lua)
+        self._reuse_or_close(lua)
         return ran
 
-    def _keep(self, lua: Interpreter) -> None:
-        if lua.is_spoilt or lua.is_jit or self._kept is not None:
+    def _reuse_or_close(self, lua: Interpreter) -> None:
+        if lua.is_tainted or lua.is_jit or self._idle_interpreter is not None:
             lua.close()
         else:
-            self._kept = lua
+            self._idle_interpreter = lua
 
 
 @lru_cache(maxsize=500)
-def compile_script(source: bytes, name: bytes = SCRIPT) -> Compiled | ErrorReply:
+def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledScript | ErrorReply:
     """Return the source's compiled code, or what is wrong with it."""
     if not runtime.HAS_LUA:
         return runtime.NO_LUA
-    if source.startswith(_COMPILED):
-        return ErrorReply(f"ERR {_NOT_COMPILED[name]}: precompiled code is not loaded")
-    code = _code_of(source, name, is_jit=False)
-    return code if isinstance(code, ErrorReply) else Compiled(source, name, code)
+    if source.startswith(_BYTECODE_PREFIX):
+        return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: precompiled code is not loaded")
+    code = _compile_to_bytecode(source, name, is_jit=False)
+    return code if isinstance(code, ErrorReply) else CompiledScript(source, name, code)
 
 
-def _code_of(source: bytes, name: bytes, *, is_jit: bool) -> bytes | ErrorReply:
-    lupa, lua = runtime.lupa(is_jit=is_jit), fresh_lua(is_jit=is_jit)
+def _compile_to_bytecode(source: bytes, name: bytes, *, is_jit: bool) -> bytes | ErrorReply:
+    lupa, lua = runtime.load_lupa(is_jit=is_jit), new_lua_runtime(is_jit=is_jit)
     try:
         code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
     except lupa.LuaMemoryError:
         message = "not enough memory"
     except lupa.LuaError as error:
-        message = text_of(error.args[0])
+        message = to_text(error.args[0])
     else:
         return code
-    return ErrorReply(f"ERR {_NOT_COMPILED[name]}: {message}")
+    return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: {message}")
 
 
 @lru_cache(maxsize=500)
-def register_functions(source: bytes) -> Mapping[bytes, Registered] | ErrorReply:
+def register_functions(source: bytes) -> Mapping[bytes, FunctionInfo] | ErrorReply:
     """Return the functions that a library registers, by name, or why it cannot."""
-    compiled = compile_script(source, LIBRARY)
+    compiled = compile_script(source, LIBRARY_CHUNK_NAME)
     if isinstance(compiled, ErrorReply):
         return compiled
     lua = Interpreter()
-    ran = whole(lua.run_library(compiled.code))
+    ran = run_to_end(lua.run_library(compiled.code))
     functions = lua.registration.functions
     lua.close()
     match ran:
-        case Exceeded(what=what):
-            return _timeout(what)
+        case LimitExceeded(reason=what):
+            return _load_timeout_error(what)
         case ErrorReply(message=message):
-            return _not_registered(message)
+            return _registration_error(message)
     return functions or ErrorReply("ERR No functions registered")
 
 
-def _timeout(what: str) -> ErrorReply:
-    return _not_registered(f"FUNCTION LOAD timeout: the library needs {what}")
+def _load_timeout_error(what: str) -> ErrorReply:
+    return _registration_error(f"FUNCTION LOAD timeout: the library needs {what}")
 
 
-def _not_registered(reason: str) -> ErrorReply:
+def _registration_error(reason: str) -> ErrorReply:
     return ErrorReply(f"ERR Error registering functions: {reason}")

@@ -11,64 +11,64 @@ from leto.kv.storage.databases import Databases
 from leto.resp import Request
 
 
-class Sources:
+class SourceCache:
     """What one of the databases holds that no client can select."""
 
-    def __init__(self, databases: Databases, number: int) -> None:
+    def __init__(self, databases: Databases, db_index: int) -> None:
         self._databases = databases
-        self._number: Final = number
+        self._db_index: Final = db_index
 
     def get(self, name: bytes) -> bytes | None:
         """The source of that name."""
-        source = self._databases[self._number].get(name)
+        source = self._databases[self._db_index].get(name)
         return source if isinstance(source, bytes) else None
 
-    def all(self) -> dict[bytes, bytes]:
+    def get_all(self) -> dict[bytes, bytes]:
         """Each with its name."""
-        found = [(name, self.get(name)) for name in self._databases[self._number]]
+        found = [(name, self.get(name)) for name in self._databases[self._db_index]]
         return {name: source for name, source in found if source is not None}
 
-    def keep(self, name: bytes, source: bytes) -> None:
+    def store(self, name: bytes, source: bytes) -> None:
         """Keep one for good."""
-        self._do((b"SET", name, source))
+        self._execute_and_record((b"SET", name, source))
 
-    def keep_for(self, duration_ms: int, name: bytes, source: bytes) -> None:
+    def store_for(self, duration_ms: int, name: bytes, source: bytes) -> None:
         """Keep one for about so long from now, unless it is kept for longer."""
-        keyspace = self._databases[self._number]
-        if self.is_kept_for(duration_ms, name):
+        keyspace = self._databases[self._db_index]
+        if self.is_stored_for(duration_ms, name):
             return
         until_ms = b"%d" % (keyspace.stamp_ms + duration_ms)
         if self.get(name) is None:
-            self._do((b"SET", name, source, b"PXAT", until_ms))
+            self._execute_and_record((b"SET", name, source, b"PXAT", until_ms))
         else:
-            self._do((b"PEXPIREAT", name, until_ms))
+            self._execute_and_record((b"PEXPIREAT", name, until_ms))
 
-    def is_kept_for(self, duration_ms: int, name: bytes) -> bool:
-        """Whether `keep_for` would change nothing."""
-        keyspace = self._databases[self._number]
-        due_ms = keyspace.due_ms(name)
+    def is_stored_for(self, duration_ms: int, name: bytes) -> bool:
+        """Whether `store_for` would change nothing."""
+        keyspace = self._databases[self._db_index]
+        due_ms = keyspace.expires_at_ms(name)
         is_kept = due_ms is None or due_ms - keyspace.stamp_ms > duration_ms // 2
         return is_kept and self.get(name) is not None
 
-    def forget(self, name: bytes) -> bool:
+    def remove(self, name: bytes) -> bool:
         """Forget one. Whether it was there."""
         is_there = self.get(name) is not None
         if is_there:
-            self._do((b"DEL", name))
+            self._execute_and_record((b"DEL", name))
         return is_there
 
     def clear(self) -> None:
         """Forget all."""
-        self._do((b"FLUSHDB",))
+        self._execute_and_record((b"FLUSHDB",))
 
-    def _do(self, request: Request) -> None:
+    def _execute_and_record(self, request: Request) -> None:
         command = command_for(request)
         assert isinstance(command, Command), request
-        keyspace = self._databases[self._number]
-        if command.across is not None:
-            command.across(self._databases, self._number, request, keyspace.stamp_ms)
+        keyspace = self._databases[self._db_index]
+        if command.database_function is not None:
+            command.database_function(self._databases, self._db_index, request, keyspace.stamp_ms)
         else:
             assert command.function is not None, request
             command.function(keyspace, request, keyspace.stamp_ms)
         if self._databases.script_record is not None:
-            self._databases.script_record.add(self._number, request)
+            self._databases.script_record.add(self._db_index, request)

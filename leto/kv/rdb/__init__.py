@@ -10,19 +10,40 @@ Reading order:
 Nothing here needs a whole dump in memory: it comes, and goes, in pieces.
 """
 
-from leto.kv.rdb.input import Input, Malformed
-from leto.kv.rdb.reader import Item, Key, Library, Parts, Strings, Untaken, read_dump
+from leto.kv.rdb.input import MalformedRdb, RdbInput
+from leto.kv.rdb.reader import (
+    ChunkedCollection,
+    Item,
+    Key,
+    Library,
+    StringBatch,
+    Unsupported,
+    read_dump,
+)
 from leto.kv.rdb.writer import write_dump
 
 __all__ = [
+    "ChunkedCollection",
     "Input",
     "Item",
     "Key",
     "Library",
     "Malformed",
+    "MalformedRdb",
     "Parts",
+    "RdbInput",
+    "StringBatch",
     "Strings",
+    "Unsupported",
     "Untaken",
     "read_dump",
     "write_dump",
 ]
+
+
+# Names from earlier releases.
+Input = RdbInput
+Malformed = MalformedRdb
+Parts = ChunkedCollection
+Strings = StringBatch
+Untaken = Unsupported

@@ -23,12 +23,12 @@ _SHIFTS: Final = tuple([_DEGREE - e for e in (2055, 2053, 1881, 1723, 1579, 489,
 Found by a search for collisions of sums of x^n; a test divides it.
 """
 
-_PIECE_BYTES: Final = 128 * 1024  # about 3 ms; larger integers leave the processor's cache
+_CHUNK_BYTES: Final = 128 * 1024  # about 3 ms; larger integers leave the processor's cache
 
 _FOLDED_BITS_MIN: Final = _DEGREE + _SHIFTS[0]  # else a bit would have no place to go to
 
 
-def _table() -> tuple[int, ...]:
+def _build_table() -> tuple[int, ...]:
     remainders = []
     for byte in range(256):
         remainder = byte
@@ -38,13 +38,13 @@ def _table() -> tuple[int, ...]:
     return tuple(remainders)
 
 
-_REMAINDERS: Final = _table()
+_REMAINDERS: Final = _build_table()
 
 
 def crc64(data: bytes, checksum: int = 0) -> int:
     """Return the checksum of bytes that follow those with that checksum."""
     if 8 * len(data) >= _FOLDED_BITS_MIN:
-        data, checksum = _folded(data, checksum), 0
+        data, checksum = _fold(data, checksum), 0
     for byte in data:
         checksum = _REMAINDERS[(checksum ^ byte) & 255] ^ checksum >> 8
     return checksum
@@ -53,14 +53,14 @@ def crc64(data: bytes, checksum: int = 0) -> int:
 def crc64_in_steps(data: bytes) -> Steps[int]:
     """Return the checksum of a long message: it takes 20 ms for each MB."""
     checksum = 0
-    for at in range(0, len(data), _PIECE_BYTES):
+    for at in range(0, len(data), _CHUNK_BYTES):
         if at:
             yield
-        checksum = crc64(data[at : at + _PIECE_BYTES], checksum)
+        checksum = crc64(data[at : at + _CHUNK_BYTES], checksum)
     return checksum
 
 
-def _folded(data: bytes, checksum: int) -> bytes:
+def _fold(data: bytes, checksum: int) -> bytes:
     """Return a short message with the same checksum."""
     # The first bit of the message is the lowest of the integer, and the highest power.
     message = int.from_bytes(data, "little") ^ checksum

@@ -9,15 +9,15 @@ from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 
 from leto.kv.rdb.checksum import crc64
-from leto.kv.rdb.packed import listpack
-from leto.steps import finish
+from leto.kv.rdb.packed import decode_listpack
+from leto.steps import run_steps
 
-_SHORT: Final = 64  # lengths below are one byte
-_MEDIUM: Final = 128  # first bytes below say 14 bits
+_LENGTH_6_BIT_LIMIT: Final = 64  # lengths below are one byte
+_LENGTH_14_BIT_LIMIT: Final = 128  # first bytes below say 14 bits
 _LENGTH_32: Final = 0x80
 _LENGTH_64: Final = 0x81
 _COMPRESSED: Final = 0xC3
-_SPECIAL: Final = 0xC0  # from here on: not a length, but how a string is written
+_SPECIAL_ENCODING: Final = 0xC0  # from here on: not a length, but how a string is written
 
 _EXPANSION_MAX: Final = 264  # bytes that LZF makes of three
 _LITERALS_MAX: Final = 32
@@ -27,15 +27,15 @@ STRING_BYTES_MAX: Final = 512 * 1024 * 1024
 """Redis's proto-max-bulk-len: three bytes of a compressed string can stand for 264."""
 
 
-class Malformed(ValueError):
+class MalformedRdb(ValueError):
     """The bytes are not what Redis writes; the message says what was met, and where."""
 
 
-class StringTooBig(Malformed):
+class StringTooBig(MalformedRdb):
     """A compressed string is longer than it may be."""
 
 
-class Input:
+class RdbInput:
     """What is left of a dump.
 
     Args:
@@ -46,189 +46,193 @@ class Input:
 
     def __init__(
         self,
-        pieces: Iterable[bytes],
+        chunks: Iterable[bytes],
         *,
-        was_checked: bool = False,
-        as_before_level_4: bool = False,
+        is_checksum_verified: bool = False,
+        is_below_level_4: bool = False,
     ) -> None:
-        self.was_checked = was_checked
-        self.as_before_level_4 = as_before_level_4
+        self.is_checksum_verified = is_checksum_verified
+        self.is_below_level_4 = is_below_level_4
         self.string_bytes_max = STRING_BYTES_MAX  # of compressed ones; may be set by its reader
-        self.is_of_valkey = False  # of a version whose types have other numbers; set by its reader
-        self.about: dict[bytes, bytes] = {}  # what the server says of itself; written by the reader
-        self._pieces = iter(pieces)
-        self._data = b""
-        self._at = 0
-        self._forgotten_bytes = 0
+        self.is_valkey = False  # of a version whose types have other numbers; set by its reader
+        self.aux_fields: dict[
+            bytes, bytes
+        ] = {}  # what the server says of itself; written by the reader
+        self._chunks = iter(chunks)
+        self._buffer = b""
+        self._buffer_offset = 0
+        self._discarded_bytes = 0
         self._checksum = 0  # of these
 
     @property
-    def place(self) -> int:
+    def offset(self) -> int:
         """How many bytes have been read."""
-        return self._forgotten_bytes + self._at
+        return self._discarded_bytes + self._buffer_offset
 
     def checksum(self) -> int:
         """The CRC-64 of all that has been read."""
-        return crc64(self._data[: self._at], self._checksum)
+        return crc64(self._buffer[: self._buffer_offset], self._checksum)
 
-    def malformed(self, what: str) -> Malformed:
+    def malformed_error(self, what: str) -> MalformedRdb:
         """The error that names what was just read."""
-        return Malformed(f"{what} before byte {self.place}")
+        return MalformedRdb(f"{what} before byte {self.offset}")
 
-    def take(self, count: int) -> bytes:
+    def read_bytes(self, count: int) -> bytes:
         """Read so many bytes."""
-        after = self._at + count
-        if after > len(self._data):
-            self._fetch(count)
+        after = self._buffer_offset + count
+        if after > len(self._buffer):
+            self._refill(count)
             after = count
-        taken = self._data[self._at : after]
-        self._at = after
+        taken = self._buffer[self._buffer_offset : after]
+        self._buffer_offset = after
         return taken
 
-    def rest(self) -> bytes:
+    def read_buffered(self) -> bytes:
         """Read what has arrived and was not read."""
-        return self.take(len(self._data) - self._at)
+        return self.read_bytes(len(self._buffer) - self._buffer_offset)
 
-    def _fetch(self, count: int) -> None:
+    def _refill(self, count: int) -> None:
         """Forget what has been read, and have so many bytes or more."""
-        parts = [self._data[self._at :]]
+        parts = [self._buffer[self._buffer_offset :]]
         here = len(parts[0])
         while here < count:
-            piece = next(self._pieces, None)
+            piece = next(self._chunks, None)
             if piece is None:
-                end = self.place + here
-                raise Malformed(f"the dump ends too early, at byte {end}")
+                end = self.offset + here
+                raise MalformedRdb(f"the dump ends too early, at byte {end}")
             parts.append(piece)
             here += len(piece)
-        if not self.was_checked:
-            self._checksum = crc64(self._data[: self._at], self._checksum)
-        self._forgotten_bytes += self._at
-        self._data, self._at = b"".join(parts), 0
+        if not self.is_checksum_verified:
+            self._checksum = crc64(self._buffer[: self._buffer_offset], self._checksum)
+        self._discarded_bytes += self._buffer_offset
+        self._buffer, self._buffer_offset = b"".join(parts), 0
 
-    def byte(self) -> int:
+    def read_byte(self) -> int:
         """Read one byte."""
-        if self._at == len(self._data):
-            self._fetch(1)
-        byte = self._data[self._at]
-        self._at += 1
+        if self._buffer_offset == len(self._buffer):
+            self._refill(1)
+        byte = self._buffer[self._buffer_offset]
+        self._buffer_offset += 1
         return byte
 
-    def strings(self) -> list[bytes]:
+    def read_string_pairs(self) -> list[bytes]:
         """Read keys with string values, each pair behind a 0, as far as they are short and here.
 
-        Most dumps are little else, and a pair by `byte` and `string` takes three times as long.
+        Most dumps are little else, and a pair by `read_byte` and `read_string` takes three times as long.
         """
-        data, at, strings = self._data, self._at, list[bytes]()
+        data, at, strings = self._buffer, self._buffer_offset, list[bytes]()
         last = len(data) - 4  # where there may be lengths of two bytes, and what they end with
         while at < last and not data[at]:
             size = data[at + 1]
             begin = at + 2
-            if size >= _SHORT:
-                if size >= _MEDIUM:
+            if size >= _LENGTH_6_BIT_LIMIT:
+                if size >= _LENGTH_14_BIT_LIMIT:
                     break
-                size = (size & _SHORT - 1) << 8 | data[begin]
+                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[begin]
                 begin += 1
             middle = begin + size
             if middle >= last:
                 break
             size = data[middle]
             value_at = middle + 1
-            if size >= _SHORT:
-                if size >= _MEDIUM:
-                    value, after = _compressed_in(data, middle)
+            if size >= _LENGTH_6_BIT_LIMIT:
+                if size >= _LENGTH_14_BIT_LIMIT:
+                    value, after = _decompress_short_string_at(data, middle)
                     if value is None:
                         break
                     strings += (data[begin:middle], value)
                     at = after
                     continue
-                size = (size & _SHORT - 1) << 8 | data[value_at]
+                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[value_at]
                 value_at += 1
             after = value_at + size
             if after > len(data):
                 break
             strings += (data[begin:middle], data[value_at:after])
             at = after
-        self._at = at
+        self._buffer_offset = at
         return strings
 
-    def length(self) -> int:
+    def read_length(self) -> int:
         """Read a length, or another number that is written like one."""
-        first = self.byte()
-        if first >= _SPECIAL:
-            raise self.malformed("no length")
-        return self._length_from(first)
+        first = self.read_byte()
+        if first >= _SPECIAL_ENCODING:
+            raise self.malformed_error("no length")
+        return self._read_length_after(first)
 
-    def time_ms(self) -> int:
+    def read_time_ms(self) -> int:
         """Read a time in milliseconds since 1970."""
-        return int.from_bytes(self.take(8), "little", signed=True)
+        return int.from_bytes(self.read_bytes(8), "little", signed=True)
 
-    def _length_from(self, first: int) -> int:
-        if first < _SHORT:
+    def _read_length_after(self, first: int) -> int:
+        if first < _LENGTH_6_BIT_LIMIT:
             return first
-        if first < _MEDIUM:
-            return (first & _SHORT - 1) << 8 | self.byte()
+        if first < _LENGTH_14_BIT_LIMIT:
+            return (first & _LENGTH_6_BIT_LIMIT - 1) << 8 | self.read_byte()
         if first == _LENGTH_32:
-            return int.from_bytes(self.take(4))
+            return int.from_bytes(self.read_bytes(4))
         if first == _LENGTH_64:
-            return int.from_bytes(self.take(8))
-        raise self.malformed(f"a length of an unknown kind, {first:#x},")
+            return int.from_bytes(self.read_bytes(8))
+        raise self.malformed_error(f"a length of an unknown kind, {first:#x},")
 
-    def string(self) -> bytes:
+    def read_string(self) -> bytes:
         """Read a string, which may be written as a number, or compressed."""
-        return self._string_from(self.byte())
+        return self._read_string_after(self.read_byte())
 
-    def _string_from(self, first: int) -> bytes:
-        if first < _SPECIAL:
-            return self.take(first if first < _SHORT else self._length_from(first))
-        match first & _SHORT - 1:
+    def _read_string_after(self, first: int) -> bytes:
+        if first < _SPECIAL_ENCODING:
+            return self.read_bytes(
+                first if first < _LENGTH_6_BIT_LIMIT else self._read_length_after(first)
+            )
+        match first & _LENGTH_6_BIT_LIMIT - 1:
             case 0 | 1 | 2 as power:
-                return b"%d" % int.from_bytes(self.take(1 << power), "little", signed=True)
+                return b"%d" % int.from_bytes(self.read_bytes(1 << power), "little", signed=True)
             case 3:
-                return finish(self._decompressed())
+                return run_steps(self._read_compressed_string())
             case _:
-                raise self.malformed(f"a string of an unknown kind, {first:#x},")
+                raise self.malformed_error(f"a string of an unknown kind, {first:#x},")
 
-    def listpack(self) -> Iterator[list[bytes]]:
+    def read_listpack(self) -> Iterator[list[bytes]]:
         """Read the elements of a listpack, in pieces."""
-        string = yield from self.string_in_steps()
-        yield from listpack(string, as_before_level_4=self.as_before_level_4)
+        string = yield from self.read_string_in_steps()
+        yield from decode_listpack(string, is_below_level_4=self.is_below_level_4)
 
-    def string_in_steps(self) -> Generator[list[bytes], None, bytes]:
+    def read_string_in_steps(self) -> Generator[list[bytes], None, bytes]:
         """Read a string, and yield an empty piece now and then: a long one takes its time."""
-        first = self.byte()
+        first = self.read_byte()
         if first == _COMPRESSED:
-            return (yield from self._decompressed())
-        return self._string_from(first)
+            return (yield from self._read_compressed_string())
+        return self._read_string_after(first)
 
-    def plain_string(self) -> bytes | None:
-        """Read a string; None if it is compressed, and left for `string_in_steps`."""
-        first = self.byte()
+    def read_uncompressed_string(self) -> bytes | None:
+        """Read a string; None if it is compressed, and left for `read_string_in_steps`."""
+        first = self.read_byte()
         if first == _COMPRESSED:
-            self._at -= 1
+            self._buffer_offset -= 1
             return None
-        return self._string_from(first)
+        return self._read_string_after(first)
 
-    def _decompressed(self) -> Generator[list[bytes], None, bytes]:
-        size, whole_size = self.length(), self.length()
+    def _read_compressed_string(self) -> Generator[list[bytes], None, bytes]:
+        size, whole_size = self.read_length(), self.read_length()
         if whole_size > self.string_bytes_max:
-            raise StringTooBig(f"a string of {whole_size} bytes stands before byte {self.place}")
-        string = yield from decompressing(self.take(size), whole_size)
+            raise StringTooBig(f"a string of {whole_size} bytes stands before byte {self.offset}")
+        string = yield from decompress_in_steps(self.read_bytes(size), whole_size)
         if string is None:
-            raise self.malformed("a damaged compressed string")
+            raise self.malformed_error("a damaged compressed string")
         return string
 
 
-def _compressed_in(data: bytes, at: int) -> tuple[bytes | None, int]:
+def _decompress_short_string_at(data: bytes, at: int) -> tuple[bytes | None, int]:
     """The short compressed string that begins there, and where it ends; None if it is another."""
     lengths = data[at + 1 : at + 5]
     if data[at] != _COMPRESSED or len(lengths) < 4:
         return None, at
     size, whole_size = lengths[:2]
     begin = at + 3
-    if size < _SHORT <= whole_size < _MEDIUM:
-        whole_size = (whole_size & _SHORT - 1) << 8 | lengths[2]
+    if size < _LENGTH_6_BIT_LIMIT <= whole_size < _LENGTH_14_BIT_LIMIT:
+        whole_size = (whole_size & _LENGTH_6_BIT_LIMIT - 1) << 8 | lengths[2]
         begin += 1
-    elif size >= _SHORT or whole_size >= _SHORT:
+    elif size >= _LENGTH_6_BIT_LIMIT or whole_size >= _LENGTH_6_BIT_LIMIT:
         return None, at
     after = begin + size
     return (decompress(data[begin:after], whole_size) if after <= len(data) else None), after
@@ -236,10 +240,10 @@ def _compressed_in(data: bytes, at: int) -> tuple[bytes | None, int]:
 
 def decompress(data: bytes, size: int) -> bytes | None:
     """Return the string of that size of which LZF has made `data`; None if it is damaged."""
-    return finish(decompressing(data, size))
+    return run_steps(decompress_in_steps(data, size))
 
 
-def decompressing(data: bytes, size: int) -> Generator[list[bytes], None, bytes | None]:
+def decompress_in_steps(data: bytes, size: int) -> Generator[list[bytes], None, bytes | None]:
     """Decompress as `decompress` does, with a pause after each `_STEP_BYTES`."""
     if size > len(data) * _EXPANSION_MAX:
         return None

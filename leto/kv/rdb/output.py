@@ -6,9 +6,9 @@ Responsible for the plain forms alone: Redis reads them, too, where it would hav
 import struct
 from typing import Final
 
-_MEDIUM: Final = struct.Struct(">H")
-_LARGE: Final = struct.Struct(">BI")
-_HUGE: Final = struct.Struct(">BQ")
+_LENGTH_14_BIT: Final = struct.Struct(">H")
+_LENGTH_32_BIT: Final = struct.Struct(">BI")
+_LENGTH_64_BIT: Final = struct.Struct(">BQ")
 
 
 def encode_length(length: int) -> bytes:
@@ -16,10 +16,10 @@ def encode_length(length: int) -> bytes:
     if length < 1 << 6:
         return bytes([length])
     if length < 1 << 14:
-        return _MEDIUM.pack(1 << 14 | length)
+        return _LENGTH_14_BIT.pack(1 << 14 | length)
     if length < 1 << 32:
-        return _LARGE.pack(0x80, length)
-    return _HUGE.pack(0x81, length)
+        return _LENGTH_32_BIT.pack(0x80, length)
+    return _LENGTH_64_BIT.pack(0x81, length)
 
 
 def encode_string(string: bytes) -> bytes:

@@ -9,24 +9,24 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
-from leto.kv.rdb.input import Input
+from leto.kv.rdb.input import RdbInput
 from leto.kv.rdb.output import encode_length, encode_string
-from leto.kv.rdb.packed import Damaged, make_listpack
+from leto.kv.rdb.packed import CorruptEncoding, encode_listpack
 from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, StreamId, make_id
 from leto.kv.types.streams.value import (
     UNKNOWN,
     Consumer,
     Delivery,
     Stream,
-    consumer_part,
-    delivery_part,
-    entry_part,
-    group_part,
-    record_of,
-    state_part,
-    strings_of,
+    decode_entry_fields,
+    encode_consumer_part,
+    encode_delivery_part,
+    encode_entry,
+    encode_entry_part,
+    encode_group_part,
+    encode_state_part,
 )
-from leto.steps import pieces
+from leto.steps import iter_chunks
 
 _ID: Final = struct.Struct(">QQ")
 _TIME: Final = struct.Struct("<q")
@@ -34,65 +34,67 @@ _IS_DELETED: Final = 1  # of an entry's flags
 _HAS_SAME_FIELDS: Final = 2
 _NODE_ENTRIES: Final = 100  # Redis's
 _NODE_BYTES: Final = 4096
-_PIECE_RECORDS: Final = 500
-_PIECE_BYTES: Final = 1 << 20  # or a little more: a record is not cut
-_NUMBERS: Final = 1 << 64  # there are so many, and the last of them stands for `UNKNOWN`
+_CHUNK_RECORDS: Final = 500
+_CHUNK_BYTES: Final = 1 << 20  # or a little more: a record is not cut
+_UINT64_LIMIT: Final = 1 << 64  # there are so many, and the last of them stands for `UNKNOWN`
 
-_WITH_COUNTS: Final = 2  # the version since which a stream knows what was added and deleted
-_WITH_ACTIVE_TIMES: Final = 3
-_WITH_PRODUCERS: Final = 4
-_WITH_RELEASED: Final = 5
+_VERSION_WITH_COUNTS: Final = 2  # the version since which a stream knows what was added and deleted
+_VERSION_WITH_ACTIVE_TIMES: Final = 3
+_VERSION_WITH_PRODUCERS: Final = 4
+_VERSION_WITH_RELEASED: Final = 5
 
 _NO_CONSUMER: Final = b""  # has what XNACK has released, in dumps that older servers read
 
 
-def read_stream(source: Input, version: int) -> Iterator[list[bytes]]:
+def read_stream(source: RdbInput, version: int) -> Iterator[list[bytes]]:
     """Read a stream as the parts of its dump."""
     first_id = FIRST_ID
-    for _ in range(source.length()):
-        master_id = source.string()
+    for _ in range(source.read_length()):
+        master_id = source.read_string()
         if len(master_id) != ID_BYTES:
-            raise Damaged("a stream whose entries have no id")
-        for records in _read_entries(master_id, source.listpack()):
+            raise CorruptEncoding("a stream whose entries have no id")
+        for records in _read_entries(master_id, source.read_listpack()):
             if records and first_id == FIRST_ID:
                 first_id = records[0][:ID_BYTES]
-            yield [entry_part(record) for record in records]
-    added_count = source.length()
+            yield [encode_entry_part(record) for record in records]
+    added_count = source.read_length()
     last_id, max_deleted_id = _read_id(source), FIRST_ID
-    if version >= _WITH_COUNTS:
+    if version >= _VERSION_WITH_COUNTS:
         _read_id(source)  # the first one's, which we have seen
-        max_deleted_id, added_count = _read_id(source), source.length()
-    yield [state_part(last_id, max_deleted_id, added_count)]
-    for _ in range(source.length()):
-        name, read_id = source.string(), _read_id(source)
-        if version >= _WITH_COUNTS:
-            entries_read = source.length()
-            if entries_read == _NUMBERS + UNKNOWN:
+        max_deleted_id, added_count = _read_id(source), source.read_length()
+    yield [encode_state_part(last_id, max_deleted_id, added_count)]
+    for _ in range(source.read_length()):
+        name, read_id = source.read_string(), _read_id(source)
+        if version >= _VERSION_WITH_COUNTS:
+            entries_read = source.read_length()
+            if entries_read == _UINT64_LIMIT + UNKNOWN:
                 entries_read = UNKNOWN
         else:
-            entries_read = _count_read(read_id, first_id, last_id, added_count)
-        yield [group_part(name, read_id, entries_read)]
+            entries_read = _estimate_entries_read(read_id, first_id, last_id, added_count)
+        yield [encode_group_part(name, read_id, entries_read)]
         yield from _read_consumers(source, version)
-    if version >= _WITH_PRODUCERS:
+    if version >= _VERSION_WITH_PRODUCERS:
         yield from _skip_producers(source)
 
 
-def _skip_producers(source: Input) -> Iterator[list[bytes]]:
+def _skip_producers(source: RdbInput) -> Iterator[list[bytes]]:
     """Read by which ids XADD knows an entry that a producer sends twice: Leto does not keep these."""
-    source.length()  # for how long they are kept
-    source.length()  # and how many
-    for _ in range(source.length()):
-        source.string()  # the producer
-        for count in range(1, source.length() + 1):
-            source.string()
+    source.read_length()  # for how long they are kept
+    source.read_length()  # and how many
+    for _ in range(source.read_length()):
+        source.read_string()  # the producer
+        for count in range(1, source.read_length() + 1):
+            source.read_string()
             _read_id(source)
-            if count % _PIECE_RECORDS == 0:
+            if count % _CHUNK_RECORDS == 0:
                 yield []
-    source.length()  # how many entries had such an id
-    source.length()  # and how many came twice
+    source.read_length()  # how many entries had such an id
+    source.read_length()  # and how many came twice
 
 
-def _count_read(read_id: StreamId, first_id: StreamId, last_id: StreamId, count: int) -> int:
+def _estimate_entries_read(
+    read_id: StreamId, first_id: StreamId, last_id: StreamId, count: int
+) -> int:
     """How many of a stream's entries a group has read that did not count them."""
     if not count or read_id < first_id:
         return 0
@@ -101,8 +103,8 @@ def _count_read(read_id: StreamId, first_id: StreamId, last_id: StreamId, count:
     return 1 if read_id == first_id else UNKNOWN
 
 
-def _read_id(source: Input) -> StreamId:
-    return make_id(source.length(), source.length())
+def _read_id(source: RdbInput) -> StreamId:
+    return make_id(source.read_length(), source.read_length())
 
 
 def _read_entries(master_id: StreamId, strings: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
@@ -124,60 +126,60 @@ def _read_entries(master_id: StreamId, strings: Iterator[list[bytes]]) -> Iterat
                 fields = list(islice(rest, 2 * int(next(rest))))
             next(rest)  # how many strings the entry has
             if not flags & _IS_DELETED:
-                records.append(record_of(stream_id, tuple(fields)))
+                records.append(encode_entry(stream_id, tuple(fields)))
                 size_bytes += len(records[-1])
-            if len(records) >= _PIECE_RECORDS or size_bytes >= _PIECE_BYTES:
+            if len(records) >= _CHUNK_RECORDS or size_bytes >= _CHUNK_BYTES:
                 yield records
                 records, size_bytes = [], 0
     except (StopIteration, ValueError, struct.error, RuntimeError) as error:
-        raise Damaged("entries of a stream that make no sense") from error
+        raise CorruptEncoding("entries of a stream that make no sense") from error
     yield records
 
 
-def _read_consumers(source: Input, version: int) -> Iterator[list[bytes]]:
+def _read_consumers(source: RdbInput, version: int) -> Iterator[list[bytes]]:
     """The consumers of a group, then what they have not acknowledged."""
     deliveries: dict[StreamId, tuple[int, int]] = {}
-    for count in range(1, source.length() + 1):
-        stream_id = source.take(ID_BYTES)
-        deliveries[stream_id] = source.time_ms(), source.length()
-        if count % _PIECE_RECORDS == 0:
+    for count in range(1, source.read_length() + 1):
+        stream_id = source.read_bytes(ID_BYTES)
+        deliveries[stream_id] = source.read_time_ms(), source.read_length()
+        if count % _CHUNK_RECORDS == 0:
             yield []
     pending: dict[StreamId, bytes] = {}
-    for _ in range(source.length()):
-        name = source.string()
-        seen_ms = source.time_ms()
+    for _ in range(source.read_length()):
+        name = source.read_string()
+        seen_ms = source.read_time_ms()
         # Before it was kept, the consumer had got something whenever it asked, as far as is known.
-        active_ms = source.time_ms() if version >= _WITH_ACTIVE_TIMES else seen_ms
-        yield [consumer_part(name, seen_ms, active_ms)]
-        for count in range(1, source.length() + 1):
-            pending[source.take(ID_BYTES)] = name
-            if count % _PIECE_RECORDS == 0:
+        active_ms = source.read_time_ms() if version >= _VERSION_WITH_ACTIVE_TIMES else seen_ms
+        yield [encode_consumer_part(name, seen_ms, active_ms)]
+        for count in range(1, source.read_length() + 1):
+            pending[source.read_bytes(ID_BYTES)] = name
+            if count % _CHUNK_RECORDS == 0:
                 yield []
     released: dict[StreamId, int] = {}  # by XNACK, in that order
-    if version >= _WITH_RELEASED:
-        for count in range(1, source.length() + 1):
-            stream_id = source.take(ID_BYTES)
+    if version >= _VERSION_WITH_RELEASED:
+        for count in range(1, source.read_length() + 1):
+            stream_id = source.read_bytes(ID_BYTES)
             pending[stream_id], released[stream_id] = _NO_CONSUMER, count
-            if count % _PIECE_RECORDS == 0:
+            if count % _CHUNK_RECORDS == 0:
                 yield []
     if pending.keys() != deliveries.keys():
-        raise Damaged("entries that are pending for no consumer")
-    for piece in pieces(sorted(deliveries), _PIECE_RECORDS):
+        raise CorruptEncoding("entries that are pending for no consumer")
+    for piece in iter_chunks(sorted(deliveries), _CHUNK_RECORDS):
         parts: list[bytes] = []
         for stream_id in piece:
             time_ms, delivery_count = deliveries[stream_id]
             if time_ms < 0:
-                raise Damaged("a delivery before 1970")
+                raise CorruptEncoding("a delivery before 1970")
             delivery = Delivery(stream_id, time_ms, delivery_count, pending[stream_id])
             if stream_id in released:
-                delivery = Delivery.released(stream_id, released[stream_id], delivery_count)
-            parts.append(delivery_part(delivery.write()))
+                delivery = Delivery.make_released(stream_id, released[stream_id], delivery_count)
+            parts.append(encode_delivery_part(delivery.encode()))
         yield parts
 
 
 def write_stream(stream: Stream) -> Iterator[bytes]:
     """Write a stream as Redis 7.0 does."""
-    nodes = list(_nodes(stream.entries))
+    nodes = list(_split_into_listpack_nodes(stream.entries))
     yield encode_length(len(nodes))
     for records in nodes:
         yield encode_string(records[0][:ID_BYTES]) + encode_string(_write_entries(records))
@@ -187,16 +189,16 @@ def write_stream(stream: Stream) -> Iterator[bytes]:
     yield encode_length(stream.added_count) + encode_length(len(stream.groups))
     for name, group in stream.groups.items():
         yield encode_string(name) + _write_id(group.last_id)
-        yield encode_length(group.entries_read % _NUMBERS) + encode_length(len(group.pending))
+        yield encode_length(group.entries_read % _UINT64_LIMIT) + encode_length(len(group.pending))
         for record in group.pending:
-            delivery = Delivery.read(record)
-            time = _TIME.pack(delivery.shown_ms)
+            delivery = Delivery.decode(record)
+            time = _TIME.pack(delivery.reported_time_ms)
             yield b"%b%b%b" % (delivery.stream_id, time, encode_length(delivery.delivery_count))
         consumers = group.consumers
         released: list[StreamId] = []
         if group.released_count:
             consumers = {_NO_CONSUMER: Consumer(0), **consumers}
-            deliveries = map(Delivery.read, group.pending)
+            deliveries = map(Delivery.decode, group.pending)
             released = [delivery.stream_id for delivery in deliveries if delivery.is_released]
         yield encode_length(len(consumers))
         for consumer_name, consumer in consumers.items():
@@ -208,7 +210,7 @@ def write_stream(stream: Stream) -> Iterator[bytes]:
             yield from pending
 
 
-def _nodes(records: Iterable[bytes]) -> Iterator[list[bytes]]:
+def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]]:
     """The entries of each listpack: as many as Redis would put there."""
     node: list[bytes] = []
     size_bytes = 0
@@ -224,11 +226,11 @@ def _nodes(records: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 def _write_entries(records: list[bytes]) -> bytes:
     time_ms, number = _ID.unpack_from(records[0])
-    shared = strings_of(records[0])[::2]
+    shared = decode_entry_fields(records[0])[::2]
     elements: list[bytes | int] = [len(records), 0, len(shared), *shared, 0]
     for record in records:
         its_time_ms, its_number = _ID.unpack_from(record)
-        strings = strings_of(record)
+        strings = decode_entry_fields(record)
         is_like_first = strings[::2] == shared
         written: list[bytes | int] = [*strings[1::2]]
         if not is_like_first:
@@ -236,7 +238,7 @@ def _write_entries(records: list[bytes]) -> bytes:
         flags = _HAS_SAME_FIELDS if is_like_first else 0
         elements += (flags, its_time_ms - time_ms, its_number - number, *written)
         elements.append(3 + len(written))
-    return make_listpack(elements)
+    return encode_listpack(elements)
 
 
 def _write_id(stream_id: StreamId) -> bytes:

@@ -15,7 +15,7 @@ from leto.log_words import DATABASE
 from leto.resp import Request
 
 FORWARDED: Final = b"FORWARDED"
-LEAN: Final = b"LEAN"
+DENY_GROWTH: Final = b"LEAN"
 AS_USER: Final = b"AS"
 
 OUTCOME: Final = b"OUTCOME"
@@ -36,19 +36,19 @@ CHANGE_SETTINGS: Final = b"SETTINGS"
 RELAYED: Final = b"RELAYED"
 """`DATABASE 0 RELAYED (PUBLISH | SPUBLISH) channel message`: a message of another group's client; of level 5."""
 
-_ALL: Final = frozenset([DATABASE, FORWARDED, LEAN, AS_USER])
+_ENVELOPE_PREFIXES: Final = frozenset([DATABASE, FORWARDED, DENY_GROWTH, AS_USER])
 
 
-def command_in(request: Request) -> Request:
+def unwrap_envelope(request: Request) -> Request:
     """The command itself."""
-    while request[0] in _ALL:
+    while request[0] in _ENVELOPE_PREFIXES:
         request = request[2:]
     return request
 
 
 def user_in(request: Request) -> bytes | None:
     """Return the user that `AS` names, or None if the request has no `AS`."""
-    while request[0] in _ALL:
+    while request[0] in _ENVELOPE_PREFIXES:
         if request[0] == AS_USER:
             return request[1]
         request = request[2:]

@@ -21,7 +21,7 @@ from typing import TypeAlias
 
 from leto.kv import errors
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
-from leto.kv.requests.effects import key_of_session, performed_by
+from leto.kv.requests.effects import session_inner_request, session_routing_key
 from leto.kv.requests.envelope import AS_USER, user_in
 from leto.kv.users import DEFAULT_USER
 from leto.log_words import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL
@@ -32,10 +32,10 @@ from leto.resp import (
     ErrorReply,
     Reply,
     Request,
+    decode_reply,
     encode_reply,
     parse_double,
     parse_integer,
-    read_reply,
 )
 from leto.sessions import Reply as SessionReply
 from leto.sessions import SessionTable, Verdict
@@ -93,12 +93,12 @@ def session_reply(
             return help_or_error(arguments)
 
 
-def without_key(arguments: Request) -> Request:
+def strip_routing_key(arguments: Request) -> Request:
     """SESSION REGISTER or CLOSE without `FOR key`, which only chooses the group."""
-    return arguments[:-2] if key_of_session(arguments) is not None else arguments
+    return arguments[:-2] if session_routing_key(arguments) is not None else arguments
 
 
-def place_of(arguments: Request) -> tuple[int, int, int] | ErrorReply:
+def parse_session_position(arguments: Request) -> tuple[int, int, int] | ErrorReply:
     """The session of SESSION PERFORM, the command's number, and the one that it still waits for.
 
     An error if the command is none for sessions, or these are no such numbers.
@@ -107,22 +107,22 @@ def place_of(arguments: Request) -> tuple[int, int, int] | ErrorReply:
     if session_id is None or number is None or waiting_from is None:
         return errors.NOT_AN_INTEGER
     if not 1 <= waiting_from <= number:
-        return errors.SESSION_NUMBERS
-    performed = command_for(performed_by(arguments))
+        return errors.INVALID_SESSION_NUMBERS
+    performed = command_for(session_inner_request(arguments))
     if isinstance(performed, ErrorReply):
         return performed
     if performed.kind is not Kind.WRITE or performed.name in {"session", "forwarded"}:
-        return errors.not_for_sessions(performed.name)
+        return errors.not_a_session_write(performed.name)
     return session_id, number, waiting_from
 
 
 def _perform(table: SessionTable, arguments: Request, execute: Execute, user: bytes) -> Reply:
-    place = place_of(arguments)
+    place = parse_session_position(arguments)
     if isinstance(place, ErrorReply):
         return place
-    request = performed_by(arguments)
+    request = session_inner_request(arguments)
     said = table.perform(*place, lambda: encode_reply(execute(request), RESP3), user=user)
-    return _in_redis_words(said, *place[:2])
+    return _to_redis_reply(said, *place[:2])
 
 
 def _rounded(reply: Reply) -> Reply:
@@ -139,12 +139,12 @@ def _rounded(reply: Reply) -> Reply:
     return reply
 
 
-def outcome_in_session(
+def apply_effects_in_session(
     table: SessionTable, words: Sequence[bytes], do: Callable[[], None], reply: bytes
 ) -> Reply:
     """Do what a script of a session has done at the leader, unless that is done: see `outcomes`.
 
-    `words` are those of its `place_of`, followed by the user unless that is the default user.
+    `words` are those of its `parse_session_position`, followed by the user unless that is the default user.
     """
     session_id, number, waiting_from = map(int, words[:3])
     (user,) = words[3:] or (DEFAULT_USER,)
@@ -153,7 +153,7 @@ def outcome_in_session(
         do()
         return reply
 
-    return _in_redis_words(
+    return _to_redis_reply(
         table.perform(session_id, number, waiting_from, perform, user=user), session_id, number
     )
 
@@ -166,10 +166,10 @@ def _close(table: SessionTable, argument: bytes, user: bytes) -> Reply:
     return OK if verdict is Verdict.DONE else errors.no_session(session_id)
 
 
-def _in_redis_words(said: SessionReply, session_id: int, number: int) -> Reply:
+def _to_redis_reply(said: SessionReply, session_id: int, number: int) -> Reply:
     match said.verdict:
         case Verdict.DONE:
-            return read_reply(said.result)
+            return decode_reply(said.result)
         case Verdict.NO_SESSION:
             return errors.no_session(session_id)
         case Verdict.FORGOTTEN:

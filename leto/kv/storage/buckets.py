@@ -22,26 +22,26 @@ from itertools import chain, islice
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
-from leto.kv.storage.chance import Chance
-from leto.steps import ELEMENTS_PER_STEP, Steps, collect, pieces
+from leto.kv.storage.chance import Prng
+from leto.steps import ELEMENTS_PER_STEP, Steps, collect, iter_chunks
 
 BUCKET_SIZE: Final = 64  # on average
 _CHECKSUM_BITS: Final = 32
-_PLACES: Final = 4  # times that size: more than a bucket ever has, by chance
+_CAPACITY_FACTOR: Final = 4  # times that size: more than a bucket ever has, by chance
 _DRAWS_MAX: Final = 100  # each finds an element in one of four cases
-_FEW: Final = 4  # choosing a key takes as long as listing so many
+_RANDOM_PICK_COST: Final = 4  # choosing a key takes as long as listing so many
 
 Value = TypeVar("Value")
 
 
-class Buckets(Generic[Value]):
+class BucketedDict(Generic[Value]):
     """Values by key; None is not a value."""
 
-    __slots__ = ("_buckets", "_count", "_is_own", "_shift", "_split_count")
+    __slots__ = ("_buckets", "_count", "_is_unshared", "_shift", "_split_count")
 
     def __init__(self) -> None:
         self._buckets: list[dict[bytes, Value]] = [{}]
-        self._is_own = b"\1"  # by bucket: whether no copy has it, too
+        self._is_unshared = b"\1"  # by bucket: whether no copy has it, too
         self._count = 0
         self._shift = _CHECKSUM_BITS  # of a checksum: what is left tells buckets apart,
         self._split_count = 0  # but the first so many, which are split by one bit more
@@ -56,7 +56,7 @@ class Buckets(Generic[Value]):
 
     def __contains__(self, key: bytes) -> bool:
         """Tell if a key has a value."""
-        return key in self._buckets[self._number_of(key)]
+        return key in self._buckets[self._bucket_index_of_key(key)]
 
     def items(self) -> Iterator[tuple[bytes, Value]]:
         """List the keys with their values."""
@@ -64,58 +64,58 @@ class Buckets(Generic[Value]):
 
     def get(self, key: bytes) -> Value | None:
         """Return the value of a key."""
-        return self._buckets[self._number_of(key)].get(key)
+        return self._buckets[self._bucket_index_of_key(key)].get(key)
 
     def set(self, key: bytes, value: Value) -> Value | None:
         """Give a key a value; return the one before."""
-        bucket = self._own_bucket(self._number_of(key))
+        bucket = self._writable_bucket(self._bucket_index_of_key(key))
         old = bucket.get(key)
         bucket[key] = value
         if old is None:
             self._count += 1
             if self._count // BUCKET_SIZE > len(self._buckets):
-                self._split()
+                self._split_next_bucket()
         return old
 
     def pop(self, key: bytes) -> Value | None:
         """Take a key away; return its value."""
-        number = self._number_of(key)
+        number = self._bucket_index_of_key(key)
         if key not in self._buckets[number]:
             return None
-        value = self._own_bucket(number).pop(key)
+        value = self._writable_bucket(number).pop(key)
         self._count -= 1
         if self._count // BUCKET_SIZE < len(self._buckets) > 1:
-            self._join()
+            self._merge_last_split()
         return value
 
-    def choose(self, chance: Chance) -> bytes:
+    def random_key(self, chance: Prng) -> bytes:
         """Choose one of the keys, each as likely; there must be one."""
         if len(self._buckets) > 1:
             # As if each bucket had as many places, of which some are empty: then draw again.
             for _ in range(_DRAWS_MAX):
-                bucket = self._buckets[chance.below(len(self._buckets))]
-                place = chance.below(_PLACES * BUCKET_SIZE)
+                bucket = self._buckets[chance.randrange(len(self._buckets))]
+                place = chance.randrange(_CAPACITY_FACTOR * BUCKET_SIZE)
                 if place < len(bucket):
                     return next(islice(bucket, place, None))
-        return next(islice(self, chance.below(self._count), None))
+        return next(islice(self, chance.randrange(self._count), None))
 
-    def sample(self, count: int, chance: Chance) -> Steps[list[bytes]]:
+    def sample(self, count: int, chance: Prng) -> Steps[list[bytes]]:
         """Choose so many different keys, or all; with a negative count, a key may come again."""
         if count < 0:
             times = -count if self._count else 0
-            return (yield from collect(self.choose(chance) for _ in range(times)))
-        if count * _FEW < self._count:
+            return (yield from collect(self.random_key(chance) for _ in range(times)))
+        if count * _RANDOM_PICK_COST < self._count:
             chosen: dict[bytes, None] = {}
             while len(chosen) < count:
-                chosen[self.choose(chance)] = None
+                chosen[self.random_key(chance)] = None
                 if len(chosen) % ELEMENTS_PER_STEP == 0:
                     yield
             return list(chosen)
         keys = yield from collect(iter(self))
         if count < self._count:
-            for places in pieces(range(count)):
+            for places in iter_chunks(range(count)):
                 for place in places:
-                    other = place + chance.below(self._count - place)
+                    other = place + chance.randrange(self._count - place)
                     keys[place], keys[other] = keys[other], keys[place]
                 yield
             del keys[count:]
@@ -130,7 +130,7 @@ class Buckets(Generic[Value]):
         """
         found: list[tuple[bytes, Value]] = []
         while cursor < 1 << _CHECKSUM_BITS:
-            number = self._number_at(cursor)
+            number = self._bucket_index_of_checksum(cursor)
             found += self._buckets[number].items()
             if number < 2 * self._split_count:
                 cursor = number + 1 << self._shift - 1
@@ -140,12 +140,12 @@ class Buckets(Generic[Value]):
                 return cursor % (1 << _CHECKSUM_BITS), found
         return 0, found
 
-    def copy(self) -> "Buckets[Value]":
+    def copy(self) -> "BucketedDict[Value]":
         """Return an independent copy, with the elements in their order."""
-        copy: Buckets[Value] = Buckets()
+        copy: BucketedDict[Value] = BucketedDict()
         copy._buckets = self._buckets.copy()
         copy._count = self._count
-        copy._is_own = self._is_own = bytes(len(self._buckets))
+        copy._is_unshared = self._is_unshared = bytes(len(self._buckets))
         copy._shift, copy._split_count = self._shift, self._split_count
         return copy
 
@@ -156,22 +156,22 @@ class Buckets(Generic[Value]):
             self._count -= size
             count -= size
 
-    def _number_of(self, key: bytes) -> int:
-        return self._number_at(crc32(key)) if len(self._buckets) > 1 else 0
+    def _bucket_index_of_key(self, key: bytes) -> int:
+        return self._bucket_index_of_checksum(crc32(key)) if len(self._buckets) > 1 else 0
 
-    def _number_at(self, checksum: int) -> int:
+    def _bucket_index_of_checksum(self, checksum: int) -> int:
         number = checksum >> self._shift
         if number < self._split_count:
             return checksum >> self._shift - 1
         return number + self._split_count
 
-    def _own_bucket(self, number: int) -> dict[bytes, Value]:
+    def _writable_bucket(self, number: int) -> dict[bytes, Value]:
         """Return a bucket to be changed."""
-        if not self._is_own[number]:
-            self._replace(number, 1, [self._buckets[number].copy()])
+        if not self._is_unshared[number]:
+            self._replace_buckets(number, 1, [self._buckets[number].copy()])
         return self._buckets[number]
 
-    def _split(self) -> None:
+    def _split_next_bucket(self) -> None:
         next_bit = 1 << self._shift - 1
         first: dict[bytes, Value] = {}
         second: dict[bytes, Value] = {}
@@ -180,17 +180,17 @@ class Buckets(Generic[Value]):
                 second[key] = value
             else:
                 first[key] = value
-        self._replace(2 * self._split_count, 1, [first, second])
+        self._replace_buckets(2 * self._split_count, 1, [first, second])
 
-    def _join(self) -> None:
+    def _merge_last_split(self) -> None:
         """Undo the last split."""
         bits = (len(self._buckets) - 1).bit_length() - 1
         first = 2 * (len(self._buckets) - 1 - (1 << bits))
-        self._replace(first, 2, [self._buckets[first] | self._buckets[first + 1]])
+        self._replace_buckets(first, 2, [self._buckets[first] | self._buckets[first + 1]])
 
-    def _replace(self, first: int, count: int, new: list[dict[bytes, Value]]) -> None:
+    def _replace_buckets(self, first: int, count: int, new: list[dict[bytes, Value]]) -> None:
         self._buckets[first : first + count] = new
-        before, after = self._is_own[:first], self._is_own[first + count :]
-        self._is_own = b"%b%b%b" % (before, b"\1" * len(new), after)
+        before, after = self._is_unshared[:first], self._is_unshared[first + count :]
+        self._is_unshared = b"%b%b%b" % (before, b"\1" * len(new), after)
         bits = len(self._buckets).bit_length() - 1
         self._shift, self._split_count = _CHECKSUM_BITS - bits, len(self._buckets) - (1 << bits)

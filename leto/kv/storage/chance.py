@@ -15,7 +15,7 @@ _REPEATS_MAX: Final = 2**20  # of one command: about a second
 _MASK: Final = 2**64 - 1
 
 
-class Chance:
+class Prng:
     """A generator of 64 bits of state (splitmix64, by Sebastiano Vigna)."""
 
     __slots__ = ("state",)
@@ -23,7 +23,7 @@ class Chance:
     def __init__(self, state: int = 0) -> None:
         self.state = state
 
-    def below(self, count: int) -> int:
+    def randrange(self, count: int) -> int:
         """Draw a number from 0 to `count` - 1."""
         self.state = (self.state + 0x9E3779B97F4A7C15) & _MASK
         mixed = self.state

@@ -24,14 +24,14 @@ ELEMENT_OVERHEAD_BYTES: Final = 90  # of a bytes object and its places in a dict
 class Collection(ABC):
     """A value of many elements.
 
-    `generation`, `counted_bytes`, `counted_due_ms` and `version` are written by `Keyspace` alone.
+    `generation`, `counted_bytes`, `indexed_expiry_ms` and `version` are written by `Keyspace` alone.
     """
 
     __slots__ = (
         "counted_bytes",
-        "counted_due_ms",
         "generation",
-        "next_due_ms",
+        "indexed_expiry_ms",
+        "next_expiry_ms",
         "size_bytes",
         "undo",
         "version",
@@ -41,14 +41,16 @@ class Collection(ABC):
     code: ClassVar[int]  # in snapshots
     empty_bytes: ClassVar[int]  # what one occupies beside its elements; measured
     strings_per_element: ClassVar[int]  # of `dump`; `load` gets so many, or a multiple
-    stays_empty: ClassVar[bool] = False  # whether its key stays when the last element goes
+    persists_when_empty: ClassVar[bool] = False  # whether its key stays when the last element goes
 
     def __init__(self) -> None:
         self.size_bytes = self.empty_bytes  # an estimate of what it occupies
         self.generation = -1  # of the keyspace in which it may be changed in place
         self.counted_bytes = 0  # of `size_bytes`, those that the keyspace has counted
-        self.next_due_ms: int | None = None  # when the next element expires; None: no element does
-        self.counted_due_ms: int | None = None  # the `next_due_ms` that the keyspace knows
+        self.next_expiry_ms: int | None = (
+            None  # when the next element expires; None: no element does
+        )
+        self.indexed_expiry_ms: int | None = None  # the `next_expiry_ms` that the keyspace knows
         self.undo: UndoLog | None = None  # which has the value as it was, so that it may be changed
         self.version = 0  # of the keyspace's changes, the last one that concerned this value
 
@@ -74,30 +76,30 @@ class Collection(ABC):
         """Take in the next strings of a dump, whole elements of `strings_per_element` each."""
 
     @classmethod
-    def accepts(cls, _strings: Sequence[bytes]) -> bool:
+    def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
         """Tell if `load` can take in strings that a client may have made up (RESTORE)."""
         return False
 
     def load_checked(self, strings: Sequence[bytes]) -> bool:
         """Take in the next strings of such a dump; False if they cannot be part of this value.
 
-        `accepts` judges a whole dump, and this method a dump that comes in pieces.
+        `is_valid_dump` judges a whole dump, and this method a dump that comes in pieces.
         """
-        is_accepted = self.accepts(strings)
+        is_accepted = self.is_valid_dump(strings)
         if is_accepted:
             self.load(strings)
         return is_accepted
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether `load_checked` has taken in all that the value needs."""
         return len(self) > 0
 
-    def due_count(self, _unix_ms: int) -> int:
+    def count_expired(self, _unix_ms: int) -> int:
         """Count the elements that expire by this time."""
         return 0
 
-    def expire(self, _unix_ms: int) -> Steps[None]:
+    def remove_expired(self, _unix_ms: int) -> Steps[None]:
         """Remove the elements that expire by this time."""
         yield from ()
 
@@ -113,4 +115,4 @@ class Scannable(Collection):
 
     @abstractmethod
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
-        """List some elements, each with its name first, as `Buckets.scan` does."""
+        """List some elements, each with its name first, as `BucketedDict.scan` does."""

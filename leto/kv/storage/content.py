@@ -11,8 +11,8 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.kv.storage.databases import FrozenDatabases, let_go
-from leto.kv.storage.keyspace import SHARD_COUNT, Value
+from leto.kv.storage.databases import FrozenDatabases, release_databases
+from leto.kv.storage.keyspace import BUCKET_COUNT, Value
 from leto.kv.storage.snapshot import write_snapshot
 from leto.log_words import SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, encode_reply
@@ -22,14 +22,14 @@ from leto.steps import ELEMENTS_PER_STEP, Steps
 
 PART_COUNT: Final = 1_024
 DIGEST_BYTES: Final = 8
-_SHARDS_OF_PART: Final = SHARD_COUNT // PART_COUNT
+_BUCKETS_PER_PART: Final = BUCKET_COUNT // PART_COUNT
 
 KeyDigest: TypeAlias = tuple[int, bytes, bytes]
 """The number of a database, a key, and what its value and expiry are known by."""
 
 
 @attrs.define(eq=False)
-class Content:
+class FrozenState:
     """What a machine held; costs nothing until that changes."""
 
     _databases: FrozenDatabases
@@ -42,7 +42,7 @@ class Content:
         elements = 0  # since the last step
         for part in range(PART_COUNT):
             digest = blake2b(digest_size=DIGEST_BYTES)
-            for piece in self._pieces_of(part):
+            for piece in self._serialize_part(part):
                 digest.update(piece)
                 elements += 1
                 if elements >= ELEMENTS_PER_STEP:
@@ -50,56 +50,56 @@ class Content:
                     yield
             digests.append(digest.digest())
         rest = blake2b(digest_size=DIGEST_BYTES)
-        for piece in self._rest():
+        for piece in self._serialize_metadata():
             rest.update(piece)
             elements += 1
             if elements % ELEMENTS_PER_STEP == 0:
                 yield
         return b"".join((*digests, rest.digest()))
 
-    def keys_of(self, part: int) -> list[KeyDigest]:
+    def key_digests(self, part: int) -> list[KeyDigest]:
         """The keys of a part."""
         return [
-            (number, key, _digest_of(key, value, due_ms))
+            (number, key, _key_digest(key, value, due_ms))
             for number, keys in self._databases.items()
-            for key, value, due_ms in keys.entries_of(_shards_of(part))
+            for key, value, due_ms in keys.entries_in_buckets(_buckets_of_part(part))
         ]
 
     def snapshot(self, chunk_bytes: int) -> Iterator[bytes]:
         """The bytes from which a machine is restored to this content."""
         return write_snapshot(self._databases, self._sessions, chunk_bytes, self._command_level)
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Release the frozen data: the comparison is over."""
-        let_go(self._databases)
+        release_databases(self._databases)
 
-    def _pieces_of(self, part: int) -> Iterator[bytes]:
+    def _serialize_part(self, part: int) -> Iterator[bytes]:
         for number, keys in self._databases.items():
-            for key, value, due_ms in keys.entries_of(_shards_of(part)):
+            for key, value, due_ms in keys.entries_in_buckets(_buckets_of_part(part)):
                 yield b"%d " % number
-                yield from _written(key, value, due_ms)
+                yield from _serialize_key(key, value, due_ms)
 
-    def _rest(self) -> Iterator[bytes]:
+    def _serialize_metadata(self) -> Iterator[bytes]:
         for number, keys in self._databases.items():
-            state = (number, keys.state.change_count, keys.state.chance)
-            yield encode_reply((*state, keys.stamp_ms, keys.held_until_ms), RESP3)
+            state = (number, keys.state.change_count, keys.state.prng_state)
+            yield encode_reply((*state, keys.stamp_ms, keys.expiry_paused_until_ms), RESP3)
         yield b"%d" % self._command_level
         with_owners = self._command_level >= SESSION_OWNERS_LEVEL
         yield from write_sessions(self._sessions, with_owners=with_owners)
 
 
-def _shards_of(part: int) -> range:
-    return range(part * _SHARDS_OF_PART, (part + 1) * _SHARDS_OF_PART)
+def _buckets_of_part(part: int) -> range:
+    return range(part * _BUCKETS_PER_PART, (part + 1) * _BUCKETS_PER_PART)
 
 
-def _digest_of(key: bytes, value: Value, due_ms: int | None) -> bytes:
+def _key_digest(key: bytes, value: Value, due_ms: int | None) -> bytes:
     digest = blake2b(digest_size=DIGEST_BYTES)
-    for piece in _written(key, value, due_ms):
+    for piece in _serialize_key(key, value, due_ms):
         digest.update(piece)
     return digest.digest()
 
 
-def _written(key: bytes, value: Value, due_ms: int | None) -> Iterator[bytes]:
+def _serialize_key(key: bytes, value: Value, due_ms: int | None) -> Iterator[bytes]:
     """The bytes that say what a key holds, and nothing else."""
     if isinstance(value, bytes):
         yield b"%d %d %d %b%b" % (len(key), due_ms or 0, len(value), key, value)

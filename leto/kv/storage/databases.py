@@ -12,40 +12,42 @@ from typing import Final, TypeAlias
 
 from leto.kv.requests.envelope import in_database
 from leto.kv.storage.admission import Admission  # noqa: TC001 - mypyc needs the class
-from leto.kv.storage.keyspace import FrozenKeyspace, Keyspace, Noted, State
+from leto.kv.storage.keyspace import DirtyKeys, FrozenKeyspace, Keyspace, KeyspaceState
 from leto.kv.storage.undo import UndoLog
 from leto.resp import Request
 from leto.steps import Steps
 
 DATABASE_COUNT: Final = 16  # Redis's default
-SCRIPTS: Final = DATABASE_COUNT  # where the sources of scripts are, by their digest
-LIBRARIES: Final = SCRIPTS + 1  # and those of libraries of functions, by their name
-USERS: Final = LIBRARIES + 1  # where the users are, by name
-SETTINGS: Final = USERS + 1  # and what CONFIG SET has set for the whole cluster
-GROUPS: Final = SETTINGS + 1  # and which group owns which slots: see `leto.kv.groups.changes`
+SCRIPTS_DB: Final = DATABASE_COUNT  # where the sources of scripts are, by their digest
+LIBRARIES_DB: Final = SCRIPTS_DB + 1  # and those of libraries of functions, by their name
+USERS_DB: Final = LIBRARIES_DB + 1  # where the users are, by name
+SETTINGS_DB: Final = USERS_DB + 1  # and what CONFIG SET has set for the whole cluster
+SHARD_MAP_DB: Final = (
+    SETTINGS_DB + 1
+)  # and which group owns which slots: see `leto.kv.groups.changes`
 
-NO_ROOM: Final = "more room than its entry of the log has left"  # what a script may need
+ENTRY_FULL_REASON: Final = "more room than its entry of the log has left"  # what a script may need
 
-_DELETES: Final = frozenset({b"DEL", b"del", b"UNLINK", b"unlink"})
-_DELETED_AT_ONCE: Final = 1_000  # keys
+_DELETE_COMMANDS: Final = frozenset({b"DEL", b"del", b"UNLINK", b"unlink"})
+_DELETE_BATCH_KEYS: Final = 1_000  # keys
 
-_COUNTED_BITS: Final = 56  # of the 64 that a snapshot has for a version
+_CHANGE_COUNT_BITS: Final = 56  # of the 64 that a snapshot has for a version
 
 FrozenDatabases: TypeAlias = dict[int, FrozenKeyspace]
 """By number, in order: database 0, and the others that are not as new."""
 
 
-TellFlushed: TypeAlias = Callable[[str, int], None]
+FlushHook: TypeAlias = Callable[[str, int], None]
 """Hears of a command that deletes all keys, and how many there were."""
 
 
-def let_go(databases: FrozenDatabases) -> None:
+def release_databases(databases: FrozenDatabases) -> None:
     """Release frozen databases that are not needed any more."""
     for keys in databases.values():
-        keys.let_go()
+        keys.release()
 
 
-def bytes_of(request: Request) -> int:
+def request_size_bytes(request: Request) -> int:
     """How many bytes the words of a request have."""
     size_bytes = 0
     for word in request:  # compiled, this is several times as fast as `sum`
@@ -58,56 +60,61 @@ class ScriptRecord:
 
     def __init__(self) -> None:
         self.steps = 0  # of Lua and of what it has called; written by scripts
-        self.excess = ""  # what it has needed too much of: it should have changed nothing
+        self.exceeded_reason = ""  # what it has needed too much of: it should have changed nothing
         self.is_open = False  # a script runs
         self.may_pause = False  # others may be served before it ends
         self.is_jit = False  # the script runs in LuaJIT; written by `leto.kv.outcomes`
         self.admission: Admission | None = None  # if memory or a disk is full; written there, too
         self._requests: list[Request] = []
-        self._deleted: list[bytes] = []  # by the last commands, which become one
-        self._deleted_in = 0  # the number of their database
+        self._pending_deletes: list[bytes] = []  # by the last commands, which become one
+        self._pending_deletes_db_index = 0  # the number of their database
         self._bytes_left = 0
 
     def open(self, bytes_max: int, *, may_pause: bool = False) -> None:
         """A script begins, whose commands may have so many bytes."""
         self.may_pause = may_pause
-        self.steps, self.excess, self.is_open = 0, "", True
+        self.steps, self.exceeded_reason, self.is_open = 0, "", True
         self._requests, self._bytes_left = [], bytes_max
 
-    def has_room(self, request: Request) -> bool:
+    def has_space_for(self, request: Request) -> bool:
         """Whether a command fits in the entry. If not, the script has needed too much."""
-        if bytes_of(request) > self._bytes_left:
-            self.exceed(NO_ROOM)
-        return not self.excess
+        if request_size_bytes(request) > self._bytes_left:
+            self.set_exceeded(ENTRY_FULL_REASON)
+        return not self.exceeded_reason
 
     def add(self, number: int, request: Request) -> None:
         """Remember a command that has been done in that database."""
-        if request[0] in _DELETES:
-            if self._deleted_in != number or len(self._deleted) >= _DELETED_AT_ONCE:
-                self._add_deleted()
-                self._deleted_in = number
-            self._deleted += request[1:]
+        if request[0] in _DELETE_COMMANDS:
+            if (
+                self._pending_deletes_db_index != number
+                or len(self._pending_deletes) >= _DELETE_BATCH_KEYS
+            ):
+                self._flush_pending_deletes()
+                self._pending_deletes_db_index = number
+            self._pending_deletes += request[1:]
         else:
-            if self._deleted:
-                self._add_deleted()
+            if self._pending_deletes:
+                self._flush_pending_deletes()
             self._requests.append(in_database(number, request))
-        self._bytes_left -= bytes_of(request)
+        self._bytes_left -= request_size_bytes(request)
         if self._bytes_left < 0:
-            self.exceed(NO_ROOM)
+            self.set_exceeded(ENTRY_FULL_REASON)
 
-    def _add_deleted(self) -> None:
-        if self._deleted:
-            self._requests.append(in_database(self._deleted_in, (b"DEL", *self._deleted)))
-            self._deleted = []
+    def _flush_pending_deletes(self) -> None:
+        if self._pending_deletes:
+            self._requests.append(
+                in_database(self._pending_deletes_db_index, (b"DEL", *self._pending_deletes))
+            )
+            self._pending_deletes = []
 
-    def exceed(self, what: str) -> None:
+    def set_exceeded(self, what: str) -> None:
         """The script has needed too much."""
-        self.excess = what
+        self.exceeded_reason = what
 
     def close(self) -> list[Request]:
         """The script has ended: its commands."""
         self.is_open = False
-        self._add_deleted()
+        self._flush_pending_deletes()
         return self._requests
 
 
@@ -119,27 +126,32 @@ class Databases:
         self.first = Keyspace() if first is None else first
         self._keyspaces = {0: self.first}
         self._undo: UndoLog | None = None  # while what is done may have to be undone
-        self._noted: Noted | None = None
+        self._dirty_keys: DirtyKeys | None = None
         self._command_level = 1
         self.script_calls: dict[str, int] = defaultdict(int)  # of each command; written by scripts
         self.scripts_have_read = False  # since this was last asked; written by scripts
-        self.show_call: Callable[[int, Request], None] | None = None  # what scripts do, to monitors
+        self.on_script_call: Callable[[int, Request], None] | None = (
+            None  # what scripts do, to monitors
+        )
         self.script_record: ScriptRecord | None = None  # while this is a fork
-        self.tell_flushed: TellFlushed = lambda _command, _key_count: None
+        self.on_flush: FlushHook = lambda _command, _key_count: None
 
     def __getitem__(self, number: int) -> Keyspace:
         """Return the keyspace of a number; `GROUPS` is the last."""
         keyspace = self._keyspaces.get(number)
         if keyspace is None:
-            assert 0 <= number <= GROUPS, f"there is no database {number}"
+            assert 0 <= number <= SHARD_MAP_DB, f"there is no database {number}"
             keyspace = self._keyspaces[number] = Keyspace()
-            keyspace.restore_state(self.first.stamp_ms, _new_state(number))
+            keyspace.restore_state(self.first.stamp_ms, _initial_state(number))
             keyspace.command_level = self._command_level
             keyspace.entry_index = self.first.entry_index
             keyspace.undo = self._undo
             if number < DATABASE_COUNT:
-                keyspace.noted, keyspace.held_until_ms = self._noted, self.first.held_until_ms
-                keyspace.shows = self.first.shows
+                keyspace.dirty_keys, keyspace.expiry_paused_until_ms = (
+                    self._dirty_keys,
+                    self.first.expiry_paused_until_ms,
+                )
+                keyspace.key_filter = self.first.key_filter
         return keyspace
 
     def begin_entry(self, index: int) -> None:
@@ -154,7 +166,7 @@ class Databases:
             if number:
                 fork._keyspaces[number] = keys.fork()
         fork._command_level = self._command_level
-        fork.script_calls, fork.show_call = self.script_calls, self.show_call
+        fork.script_calls, fork.on_script_call = self.script_calls, self.on_script_call
         fork.script_record = ScriptRecord()
         return fork
 
@@ -169,7 +181,7 @@ class Databases:
         for keyspace in self._keyspaces.values():
             keyspace.command_level = level
 
-    def used(self, number: int) -> Keyspace | None:
+    def get_if_used(self, number: int) -> Keyspace | None:
         """The keyspace of a database; None if the database was never used."""
         return self._keyspaces.get(number)
 
@@ -177,31 +189,33 @@ class Databases:
         """List those that clients have ever used."""
         return (keys for number, keys in self._keyspaces.items() if number < DATABASE_COUNT)
 
-    def numbered(self) -> Iterator[tuple[int, Keyspace]]:
+    def items(self) -> Iterator[tuple[int, Keyspace]]:
         """List the same with their numbers, in order."""
         return (pair for pair in sorted(self._keyspaces.items()) if pair[0] < DATABASE_COUNT)
 
     @property
-    def next_due_ms(self) -> int | None:
+    def next_expiry_ms(self) -> int | None:
         """When the next key of any expires, None if none will."""
         if len(self._keyspaces) == 1:
-            return self.first.next_due_ms
-        times = [keyspace.next_due_ms for keyspace in self._keyspaces.values()]
+            return self.first.next_expiry_ms
+        times = [keyspace.next_expiry_ms for keyspace in self._keyspaces.values()]
         return min((time for time in times if time is not None), default=None)
 
     @property
-    def has_unfreed(self) -> bool:
+    def has_unfreed_values(self) -> bool:
         """Whether values that no key has any more still take memory."""
         return any(keyspace.unfreed_count for keyspace in self._keyspaces.values())
 
-    def free(self) -> None:
+    def free_some(self) -> None:
         """Free some of them: clients' values as well as scripts."""
         for keyspace in self._keyspaces.values():
-            keyspace.free()
+            keyspace.free_some()
 
-    def due_element_count(self, unix_ms: int) -> int:
+    def count_expired_elements(self, unix_ms: int) -> int:
         """Count the elements of collections that expire by that time."""
-        return sum([keyspace.due_element_count(unix_ms) for keyspace in self._keyspaces.values()])
+        return sum(
+            [keyspace.count_expired_elements(unix_ms) for keyspace in self._keyspaces.values()]
+        )
 
     def expire_elements(self, unix_ms: int) -> Steps[None]:
         """Remove these elements, before time passes."""
@@ -213,61 +227,61 @@ class Databases:
         for keyspace in self._keyspaces.values():
             keyspace.advance_time(stamp_ms)
 
-    def forget_overdue(self) -> Steps[None]:
+    def sweep_all_expired(self) -> Steps[None]:
         """Sweep all that has expired: before time goes back, which else takes as long at once."""
         for keyspace in self._keyspaces.values():
-            yield from keyspace.forget_overdue()
+            yield from keyspace.sweep_all_expired()
 
     def set_time(self, unix_ms: int) -> None:
         """Let it be another time everywhere, perhaps an earlier one."""
         for keyspace in self._keyspaces.values():
             keyspace.set_time(unix_ms)
 
-    def hold_expiry(self, until_ms: int) -> None:
+    def pause_expiry(self, until_ms: int) -> None:
         """Let none of clients' keys expire before that time."""
         for keyspace in self:
-            keyspace.hold_expiry(until_ms)
+            keyspace.pause_expiry(until_ms)
 
     @contextmanager
-    def seen_at(self, stamp_ms: int) -> Iterator[None]:
+    def viewed_at(self, stamp_ms: int) -> Iterator[None]:
         """Show readers what will be there at that time; nothing changes."""
         with ExitStack() as stack:
             for keyspace in self:
-                stack.enter_context(keyspace.seen_at(stamp_ms))
+                stack.enter_context(keyspace.viewed_at(stamp_ms))
             yield
 
     def swap(self, number: int, other: int) -> None:
         """Let each of two databases be the other (SWAPDB)."""
         first, second = self[number], self[other]
         self._keyspaces[number], self._keyspaces[other] = second, first
-        first.awaited_keys, second.awaited_keys = second.awaited_keys, first.awaited_keys
+        first.blocking_keys, second.blocking_keys = second.blocking_keys, first.blocking_keys
         for keyspace in (first, second):
-            keyspace.changed_keys = keyspace.awaited_keys.copy()
-        if self._noted is not None:
-            self._noted[None] = None
+            keyspace.ready_keys = keyspace.blocking_keys.copy()
+        if self._dirty_keys is not None:
+            self._dirty_keys[None] = None
         self.first = self._keyspaces[0]
         if self._undo is not None:
             self._undo.add(partial(self.swap, number, other))
 
-    def take_changed(self) -> list[tuple[int, bytes]]:
+    def pop_ready_keys(self) -> list[tuple[int, bytes]]:
         """Say once which awaited keys have changed, with the numbers of their databases."""
         changed: list[tuple[int, bytes]] = []
         for number, keyspace in self._keyspaces.items():
-            if keyspace.changed_keys:
-                changed += [(number, key) for key in keyspace.changed_keys]
-                keyspace.changed_keys = {}
+            if keyspace.ready_keys:
+                changed += [(number, key) for key in keyspace.ready_keys]
+                keyspace.ready_keys = {}
         return changed
 
-    def note_changes(self, noted: Noted | None) -> None:
+    def track_dirty_keys(self, dirty_keys: DirtyKeys | None) -> None:
         """Note every key that changes, until this is called with None."""
-        self._noted = noted
+        self._dirty_keys = dirty_keys
         for keyspace in self:
-            keyspace.noted = noted
+            keyspace.dirty_keys = dirty_keys
 
-    def show_only(self, shows: Callable[[bytes], bool] | None) -> None:
+    def set_key_filter(self, key_filter: Callable[[bytes], bool] | None) -> None:
         """Hide the keys of clients for which `shows` is false; None: hide no keys."""
         for keyspace in self:
-            keyspace.shows = shows
+            keyspace.key_filter = key_filter
 
     def clear(self) -> None:
         """Forget every key of clients. Time stays."""
@@ -278,14 +292,14 @@ class Databases:
     def undoable(self) -> Iterator[UndoLog]:
         """Remember how to undo what is changed in this context."""
         log = UndoLog()
-        self._remember_in(log)
+        self._set_undo_log(log)
         try:
             yield log
         finally:
-            self._remember_in(None)
-            log.forget()
+            self._set_undo_log(None)
+            log.discard()
 
-    def _remember_in(self, log: UndoLog | None) -> None:
+    def _set_undo_log(self, log: UndoLog | None) -> None:
         self._undo = log
         for keyspace in self:
             keyspace.undo = log
@@ -294,7 +308,7 @@ class Databases:
         """Be as new, but for the memory, which comes back a little later."""
         for number, keyspace in self._keyspaces.items():
             keyspace.clear()
-            keyspace.restore_state(keyspace.stamp_ms, _new_state(number))
+            keyspace.restore_state(keyspace.stamp_ms, _initial_state(number))
 
     def freeze(self) -> FrozenDatabases:
         """Take a view of all that later changes do not reach."""
@@ -302,14 +316,14 @@ class Databases:
         return {
             number: keys
             for number, keys in frozen.items()
-            if number == 0 or keys.key_count or keys.state != _new_state(number)
+            if number == 0 or keys.key_count or keys.state != _initial_state(number)
         }
 
 
-def _new_state(number: int) -> State:
+def _initial_state(number: int) -> KeyspaceState:
     """The state of a database that was never used.
 
     No two count the same versions of collections: after SWAPDB a value must not be taken for
     the one in whose place it is.
     """
-    return State(change_count=number << _COUNTED_BITS)
+    return KeyspaceState(change_count=number << _CHANGE_COUNT_BITS)

@@ -43,18 +43,18 @@ from typing import Final
 import attrs
 
 from leto.kv.storage.collection import Collection
-from leto.kv.storage.databases import GROUPS, Databases, FrozenDatabases
-from leto.kv.storage.keyspace import FrozenKeyspace, State
-from leto.kv.types.by_code import COLLECTIONS
+from leto.kv.storage.databases import SHARD_MAP_DB, Databases, FrozenDatabases
+from leto.kv.storage.keyspace import FrozenKeyspace, KeyspaceState
+from leto.kv.types.by_code import COLLECTION_TYPES
 from leto.log_words import SESSION_OWNERS_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.sessions import SessionTable
 from leto.sessions.snapshot import SessionsReader, write_sessions
 from leto.sessions.table import FrozenSessions
 
-_WITHOUT_SESSIONS: Final = b"leto-kv\x01"
-_WITH_SESSIONS: Final = b"leto-kv\x02"
-_WITH_COLLECTIONS: Final = b"leto-kv\x03"
+_MAGIC_WITHOUT_SESSIONS: Final = b"leto-kv\x01"
+_MAGIC_WITH_SESSIONS: Final = b"leto-kv\x02"
+_MAGIC_WITH_COLLECTIONS: Final = b"leto-kv\x03"
 _WITH_OWNERS: Final = b"leto-kv\x04"
 _HEADER: Final = struct.Struct(">8sQQ")
 _DATABASE: Final = struct.Struct(">BQQQ")
@@ -80,7 +80,7 @@ def write_snapshot(
     """
     parts: list[bytes] = []
     size_bytes = 0
-    for part in _cut(_write_parts(databases, sessions, command_level), chunk_bytes):
+    for part in _split_large_parts(_write_parts(databases, sessions, command_level), chunk_bytes):
         parts.append(part)
         size_bytes += len(part)
         if size_bytes >= chunk_bytes or len(parts) >= _PARTS_MAX:
@@ -95,15 +95,15 @@ def _write_parts(
     databases: FrozenDatabases, sessions: FrozenSessions, command_level: int
 ) -> Iterator[bytes]:
     first = databases[0]
-    has_only_strings = command_level == 1 and len(databases) == 1 and first.state == State()
+    has_only_strings = command_level == 1 and len(databases) == 1 and first.state == KeyspaceState()
     if not has_only_strings:
-        magic = _WITH_OWNERS if command_level >= SESSION_OWNERS_LEVEL else _WITH_COLLECTIONS
-        number = first.held_until_ms << _LEVEL_BITS | command_level
+        magic = _WITH_OWNERS if command_level >= SESSION_OWNERS_LEVEL else _MAGIC_WITH_COLLECTIONS
+        number = first.expiry_paused_until_ms << _LEVEL_BITS | command_level
     else:
-        magic = _WITH_SESSIONS if sessions.registered else _WITHOUT_SESSIONS
+        magic = _MAGIC_WITH_SESSIONS if sessions.registered else _MAGIC_WITHOUT_SESSIONS
         number = first.key_count
     yield _HEADER.pack(magic, first.stamp_ms, number)
-    if magic != _WITHOUT_SESSIONS:
+    if magic != _MAGIC_WITHOUT_SESSIONS:
         yield from write_sessions(sessions, with_owners=magic == _WITH_OWNERS)
     if has_only_strings:
         for key, value, due_ms in first.entries():
@@ -113,7 +113,7 @@ def _write_parts(
         return
     for number, keys in databases.items():
         state = keys.state
-        yield _DATABASE.pack(number, keys.key_count, state.change_count, state.chance)
+        yield _DATABASE.pack(number, keys.key_count, state.change_count, state.prng_state)
         yield from _write_entries(keys)
 
 
@@ -129,7 +129,7 @@ def _write_entries(keys: FrozenKeyspace) -> Iterator[bytes]:
             yield _LENGTH.pack(len(string)) + string
 
 
-def _cut(parts: Iterator[bytes], part_bytes_max: int) -> Iterator[bytes]:
+def _split_large_parts(parts: Iterator[bytes], part_bytes_max: int) -> Iterator[bytes]:
     for part in parts:
         if len(part) <= part_bytes_max:
             yield part
@@ -139,14 +139,14 @@ def _cut(parts: Iterator[bytes], part_bytes_max: int) -> Iterator[bytes]:
 
 
 @attrs.define
-class _Collection:
+class _PartialCollection:
     """A collection of which not all strings have been read."""
 
     value: Collection
     key: bytes
-    due_ms: int
+    expires_at_ms: int
     version: int
-    missing: int  # strings
+    remaining_strings: int  # strings
 
 
 class SnapshotReader:
@@ -155,16 +155,18 @@ class SnapshotReader:
     def __init__(self, databases: Databases, table: SessionTable) -> None:
         self.command_level = 1
         self._databases = databases
-        self._table = table
-        self._sessions: SessionsReader | None = None  # while these are being read
+        self._session_table = table
+        self._sessions_reader: SessionsReader | None = None  # while these are being read
         self._keyspace = databases.first  # which the next entries belong to
         self._stamp_ms = 0
-        self._missing: int | None = None  # entries of this database; None before the header
+        self._remaining_entries: int | None = (
+            None  # entries of this database; None before the header
+        )
         self._has_collections = False  # and with them several databases
-        self._collection: _Collection | None = None  # while its strings are being read
+        self._collection: _PartialCollection | None = None  # while its strings are being read
         self._chunks: list[bytes] = []  # from the first byte not understood yet
         self._chunks_bytes = 0
-        self._wanted_bytes = _HEADER.size  # with fewer there is nothing to read
+        self._needed_bytes = _HEADER.size  # with fewer there is nothing to read
 
     def read(self, chunk: bytes) -> None:
         """Take in what this chunk completes.
@@ -174,11 +176,11 @@ class SnapshotReader:
         """
         self._chunks.append(chunk)
         self._chunks_bytes += len(chunk)
-        if self._chunks_bytes < self._wanted_bytes:
+        if self._chunks_bytes < self._needed_bytes:
             return
         data = b"".join(self._chunks)
         at, after = -1, 0
-        while after != at and len(data) - after >= self._wanted_bytes:
+        while after != at and len(data) - after >= self._needed_bytes:
             at, after = after, self._read_part(data, after)
         self._chunks = [data[after:]]
         self._chunks_bytes = len(data) - after
@@ -189,24 +191,26 @@ class SnapshotReader:
         Raises:
             SnapshotUnreadable: it was not.
         """
-        if self._missing is None:
+        if self._remaining_entries is None:
             raise SnapshotUnreadable("the snapshot ends within its header")
-        if self._sessions is not None:
+        if self._sessions_reader is not None:
             raise SnapshotUnreadable("the snapshot ends within its sessions")
-        if self._missing:
-            raise SnapshotUnreadable(f"the snapshot ends {self._missing} entries too early")
+        if self._remaining_entries:
+            raise SnapshotUnreadable(
+                f"the snapshot ends {self._remaining_entries} entries too early"
+            )
         if self._collection is not None or self._chunks_bytes:
             raise SnapshotUnreadable("the snapshot ends within an entry")
 
     def _read_part(self, data: bytes, at: int) -> int:
         """Take in one part, or many of the same kind; return where the rest begins."""
-        if self._missing is None:
+        if self._remaining_entries is None:
             return self._read_header(data)
-        if self._sessions is not None:
-            return self._read_sessions(self._sessions, data, at)
+        if self._sessions_reader is not None:
+            return self._read_sessions(self._sessions_reader, data, at)
         if self._collection is not None:
             return self._read_elements(self._collection, data, at)
-        if self._missing:
+        if self._remaining_entries:
             is_string = not self._has_collections or not data[at]
             return self._read_strings(data, at) if is_string else self._read_collection(data, at)
         if self._has_collections:
@@ -214,59 +218,66 @@ class SnapshotReader:
         raise SnapshotUnreadable(f"{len(data) - at} bytes follow the snapshot's last entry")
 
     def _read_header(self, data: bytes) -> int:
-        magic, self._stamp_ms, self._missing = _HEADER.unpack_from(data)
-        if magic not in {_WITHOUT_SESSIONS, _WITH_SESSIONS, _WITH_COLLECTIONS, _WITH_OWNERS}:
+        magic, self._stamp_ms, self._remaining_entries = _HEADER.unpack_from(data)
+        if magic not in {
+            _MAGIC_WITHOUT_SESSIONS,
+            _MAGIC_WITH_SESSIONS,
+            _MAGIC_WITH_COLLECTIONS,
+            _WITH_OWNERS,
+        }:
             raise SnapshotUnreadable(f"not a snapshot that this version reads: {magic!r}")
-        self._keyspace.restore_state(self._stamp_ms, State())
-        if magic != _WITHOUT_SESSIONS:
-            self._sessions = SessionsReader(self._table, with_owners=magic == _WITH_OWNERS)
-        if magic in {_WITH_COLLECTIONS, _WITH_OWNERS}:
+        self._keyspace.restore_state(self._stamp_ms, KeyspaceState())
+        if magic != _MAGIC_WITHOUT_SESSIONS:
+            self._sessions_reader = SessionsReader(
+                self._session_table, with_owners=magic == _WITH_OWNERS
+            )
+        if magic in {_MAGIC_WITH_COLLECTIONS, _WITH_OWNERS}:
             self._has_collections = True
-            self.command_level = self._missing & (1 << _LEVEL_BITS) - 1
-            self._databases.hold_expiry(self._missing >> _LEVEL_BITS)
-            self._missing = 0  # their headers count the keys
-        self._wanted_bytes = 1
+            self.command_level = self._remaining_entries & (1 << _LEVEL_BITS) - 1
+            self._databases.pause_expiry(self._remaining_entries >> _LEVEL_BITS)
+            self._remaining_entries = 0  # their headers count the keys
+        self._needed_bytes = 1
         return _HEADER.size
 
     def _read_sessions(self, reader: SessionsReader, data: bytes, at: int) -> int:
         at = reader.read(data, at)
-        self._wanted_bytes = reader.wanted_bytes
+        self._needed_bytes = reader.wanted_bytes
         if reader.is_done:
-            self._sessions = None
-            self._wanted_bytes = 1
+            self._sessions_reader = None
+            self._needed_bytes = 1
         return at
 
     def _read_database(self, data: bytes, at: int) -> int:
-        self._wanted_bytes = _DATABASE.size
+        self._needed_bytes = _DATABASE.size
         if len(data) - at < _DATABASE.size:
             return at
-        number, self._missing, change_count, chance = _DATABASE.unpack_from(data, at)
-        if number > GROUPS:
+        number, self._remaining_entries, change_count, chance = _DATABASE.unpack_from(data, at)
+        if number > SHARD_MAP_DB:
             raise SnapshotUnreadable(f"there is no database {number}")
         self._keyspace = self._databases[number]
-        self._keyspace.restore_state(self._stamp_ms, State(change_count, chance))
-        self._wanted_bytes = 1
+        self._keyspace.restore_state(self._stamp_ms, KeyspaceState(change_count, chance))
+        self._needed_bytes = 1
         return at + _DATABASE.size
 
     def _read_strings(self, data: bytes, at: int) -> int:
         """Take in keys with string values, as far as there are any."""
-        assert self._missing is not None, "entries follow the header"
+        assert self._remaining_entries is not None, "entries follow the header"
         unpack, end, code_bytes = _ENTRY.unpack_from, len(data), int(self._has_collections)
         header_bytes = code_bytes + _ENTRY.size
         keys: list[bytes] = []
         values: list[bytes] = []
         due: list[tuple[int, bytes]] = []
-        self._wanted_bytes = 1
-        for _ in range(self._missing):
+        self._needed_bytes = 1
+        for _ in range(self._remaining_entries):
             key_at = at + header_bytes
             if key_at > end or (code_bytes and data[at]):
-                self._wanted_bytes = header_bytes
+                self._needed_bytes = header_bytes
                 break
             key_bytes, value_bytes, due_ms = unpack(data, at + code_bytes)
             value_at = key_at + key_bytes
             after = value_at + value_bytes
             if after > end:
-                self._wanted_bytes = after - at
+                self._needed_bytes = after - at
                 break
             keys.append(data[key_at:value_at])
             values.append(data[value_at:after])
@@ -274,56 +285,56 @@ class SnapshotReader:
                 due.append((due_ms, keys[-1]))
             at = after
         self._keyspace.restore_strings(keys, values, due)
-        self._missing -= len(keys)
+        self._remaining_entries -= len(keys)
         return at
 
     def _read_collection(self, data: bytes, at: int) -> int:
         """Take in a key with the collection that its elements are to fill."""
-        self._wanted_bytes = _CODE.size + _COLLECTION.size
-        if len(data) - at < self._wanted_bytes:
+        self._needed_bytes = _CODE.size + _COLLECTION.size
+        if len(data) - at < self._needed_bytes:
             return at
         header: tuple[int, int, int, int] = _COLLECTION.unpack_from(data, at + _CODE.size)
         key_bytes, due_ms, version, count = header
-        key_at = at + self._wanted_bytes
-        self._wanted_bytes += key_bytes
-        if len(data) - at < self._wanted_bytes:
+        key_at = at + self._needed_bytes
+        self._needed_bytes += key_bytes
+        if len(data) - at < self._needed_bytes:
             return at
-        kind = COLLECTIONS.get(data[at])
+        kind = COLLECTION_TYPES.get(data[at])
         if kind is None:
             raise SnapshotUnreadable(f"not a type that this version knows: {data[at]}")
-        self._collection = _Collection(
+        self._collection = _PartialCollection(
             kind(), data[key_at : key_at + key_bytes], due_ms, version, count
         )
-        self._wanted_bytes = _LENGTH.size
+        self._needed_bytes = _LENGTH.size
         return key_at + key_bytes
 
-    def _read_elements(self, reading: _Collection, data: bytes, at: int) -> int:
+    def _read_elements(self, reading: _PartialCollection, data: bytes, at: int) -> int:
         """Take in as many strings of a collection as are whole; keep it when it has all."""
         strings: list[bytes] = []
         ends = [at]
-        while len(strings) < reading.missing:
-            self._wanted_bytes = _LENGTH.size
-            if len(data) - at < self._wanted_bytes:
+        while len(strings) < reading.remaining_strings:
+            self._needed_bytes = _LENGTH.size
+            if len(data) - at < self._needed_bytes:
                 break
             (size,) = _LENGTH.unpack_from(data, at)
-            self._wanted_bytes += size
-            if len(data) - at < self._wanted_bytes:
+            self._needed_bytes += size
+            if len(data) - at < self._needed_bytes:
                 break
-            strings.append(data[at + _LENGTH.size : at + self._wanted_bytes])
-            at += self._wanted_bytes
+            strings.append(data[at + _LENGTH.size : at + self._needed_bytes])
+            at += self._needed_bytes
             ends.append(at)
         value = reading.value
         whole = len(strings) - len(strings) % value.strings_per_element
         value.load(strings[:whole])
-        reading.missing -= whole
+        reading.remaining_strings -= whole
         if whole < len(strings):
-            self._wanted_bytes += at - ends[whole]  # an element is taken in as a whole
-        if not reading.missing:
+            self._needed_bytes += at - ends[whole]  # an element is taken in as a whole
+        if not reading.remaining_strings:
             self._keyspace.restore_collection(reading.key, value, reading.version)
-            if reading.due_ms:
-                self._keyspace.expire_at(reading.key, reading.due_ms)
-            assert self._missing is not None, "entries follow the header"
-            self._missing -= 1
+            if reading.expires_at_ms:
+                self._keyspace.expire_at(reading.key, reading.expires_at_ms)
+            assert self._remaining_entries is not None, "entries follow the header"
+            self._remaining_entries -= 1
             self._collection = None
-            self._wanted_bytes = 1
+            self._needed_bytes = 1
         return ends[whole]

@@ -15,7 +15,7 @@ class UndoLog:
         if self._is_open:
             self._steps.append(step)
 
-    def forget(self) -> None:
+    def discard(self) -> None:
         """What was done stays."""
         self._is_open = False
         self._steps.clear()

@@ -17,8 +17,8 @@ from leto.kv import errors
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.errors import CommandError, required
-from leto.kv.storage.keyspace import BYTES_AT_A_LOOK, Keyspace
-from leto.kv.types.strings import VALUE_BYTES_MAX, write_over
+from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace
+from leto.kv.types.strings import VALUE_BYTES_MAX, overwrite_range
 from leto.resp import Reply, Request, parse_integer
 
 command = CommandGroup("bitmap")
@@ -30,18 +30,18 @@ def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     offset = required(_read_offset(offset_text), errors.BIT_OFFSET)
     if bit_text not in {b"0", b"1"}:
         return errors.NOT_A_BIT
-    value = keyspace.string(key) or b""
+    value = keyspace.get_string(key) or b""
     at, mask = offset // 8, 0x80 >> offset % 8
     byte = value[at] if at < len(value) else 0
     changed = byte | mask if bit_text == b"1" else byte & ~mask
-    keyspace.replace(key, write_over(value, at, bytes((changed,))))
+    keyspace.replace(key, overwrite_range(value, at, bytes((changed,))))
     return int(byte & mask > 0)
 
 
 @command("GETBIT key offset", "readonly fast; 2.2.0", "Return a bit")
 def getbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     offset = required(_read_offset(arguments[2]), errors.BIT_OFFSET)
-    value = keyspace.string(arguments[1]) or b""
+    value = keyspace.get_string(arguments[1]) or b""
     at = offset // 8
     return value[at] >> 7 - offset % 8 & 1 if at < len(value) else 0
 
@@ -76,7 +76,7 @@ def _read_range(words: Sequence[bytes], size_bytes: int) -> _Range:
     return start * unit_bits, stop * unit_bits
 
 
-def _bits(value: bytes, bits: _Range) -> int:
+def _extract_bits(value: bytes, bits: _Range) -> int:
     """Return a range of bits as an integer."""
     start, stop = bits
     number = int.from_bytes(value[start // 8 : (stop + 7) // 8], "big")
@@ -89,16 +89,16 @@ def bitcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if len(words) not in {0, 2, 3}:
         return errors.SYNTAX
     _read_range(words, 0)  # what is wrong with it is found whatever the key holds
-    value = keyspace.string(arguments[1])
+    value = keyspace.get_string(arguments[1])
     if value is None:
         return 0
-    keyspace.look_at(len(value) // BYTES_AT_A_LOOK)
+    keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
     if not words:
         return int.from_bytes(value, "big").bit_count()
     first, last = int(words[0]), int(words[1])
     if last < first < 0:
         return 0  # also where both are before the first byte
-    return _bits(value, _read_range(words, len(value))).bit_count()
+    return _extract_bits(value, _read_range(words, len(value))).bit_count()
 
 
 @command("BITPOS key bit [start [end [BYTE | BIT]]]", "readonly; 2.8.7", "Find a set or clear bit")
@@ -110,12 +110,12 @@ def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if len(words) > 3:  # noqa: PLR2004 - start, end and unit
         return errors.SYNTAX
     _read_range(words, 0)  # what is wrong with it is found whatever the key holds
-    value = keyspace.string(key)
+    value = keyspace.get_string(key)
     if value is None:
         return -1 if bit else 0
     start, stop = _read_range(words, len(value))
-    keyspace.look_at(len(value) // BYTES_AT_A_LOOK)
-    found = _bits(value, (start, stop))
+    keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
+    found = _extract_bits(value, (start, stop))
     if not bit:
         found ^= (1 << stop - start) - 1
     if found:
@@ -127,7 +127,7 @@ def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 _OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {b"AND": and_, b"OR": or_, b"XOR": xor}
 
 
-def _in_one(numbers: Sequence[int]) -> int:
+def _bits_in_exactly_one(numbers: Sequence[int]) -> int:
     """The bits that exactly one of the numbers has."""
     in_any = in_several = 0
     for number in numbers:
@@ -137,12 +137,12 @@ def _in_one(numbers: Sequence[int]) -> int:
 
 
 # Of the first value, and of the others together; since `NEWEST_OPTIONS_LEVEL`.
-_OF_FIRST: Final[dict[bytes, Callable[[int, int], int]]] = {
+_FIRST_VERSUS_REST_OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {
     b"DIFF": lambda first, others: first & ~others,
     b"DIFF1": lambda first, others: others & ~first,
     b"ANDOR": and_,
 }
-NEWEST_OPERATIONS: Final = (*_OF_FIRST, b"ONE")
+NEWEST_OPERATIONS: Final = (*_FIRST_VERSUS_REST_OPERATIONS, b"ONE")
 
 
 @command(
@@ -158,26 +158,26 @@ def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
         return errors.SYNTAX
     if name == b"NOT" and len(keys) > 1:
         return errors.BITOP_NOT
-    if name in _OF_FIRST and len(keys) == 1:
-        return errors.bitop_of_one(name.decode())
-    values = [keyspace.string(key) or b"" for key in keys]
+    if name in _FIRST_VERSUS_REST_OPERATIONS and len(keys) == 1:
+        return errors.bitop_needs_two_keys(name.decode())
+    values = [keyspace.get_string(key) or b"" for key in keys]
     length = max(map(len, values))
-    keyspace.look_at(len(values) * length // BYTES_AT_A_LOOK)
+    keyspace.charge_work(len(values) * length // BYTES_PER_WORK_UNIT)
     if not length:
         keyspace.remove(destination)
         return 0
     numbers = [int.from_bytes(value.ljust(length, b"\0"), "big") for value in values]
-    keyspace.put(destination, _combined(name, numbers, length).to_bytes(length, "big"))
+    keyspace.put(destination, _apply_bitop(name, numbers, length).to_bytes(length, "big"))
     return length
 
 
-def _combined(name: bytes, numbers: list[int], length: int) -> int:
+def _apply_bitop(name: bytes, numbers: list[int], length: int) -> int:
     if name == b"NOT":
         return numbers[0] ^ (1 << 8 * length) - 1
     if name == b"ONE":
-        return _in_one(numbers)
-    if name in _OF_FIRST:
-        return _OF_FIRST[name](numbers[0], reduce(or_, numbers[1:]))
+        return _bits_in_exactly_one(numbers)
+    if name in _FIRST_VERSUS_REST_OPERATIONS:
+        return _FIRST_VERSUS_REST_OPERATIONS[name](numbers[0], reduce(or_, numbers[1:]))
     return reduce(_OPERATIONS[name], numbers)
 
 
@@ -185,7 +185,7 @@ def _combined(name: bytes, numbers: list[int], length: int) -> int:
 
 
 @attrs.frozen
-class _Field:
+class _Bitfield:
     """An integer of so many bits, from an offset on."""
 
     is_signed: bool
@@ -195,7 +195,7 @@ class _Field:
     def read(self, data: bytes | bytearray) -> int:
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
         part = bytes(data[start:stop]).ljust(stop - start, b"\0")
-        return self.wrap(_bits(part, (self.offset % 8, self.offset % 8 + self.bits)))
+        return self.wrap(_extract_bits(part, (self.offset % 8, self.offset % 8 + self.bits)))
 
     def write(self, data: bytearray, number: int) -> None:
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
@@ -218,15 +218,15 @@ class _Field:
 
 
 @attrs.frozen
-class _Step:
+class _BitfieldOperation:
     """What BITFIELD is to do with one field."""
 
     name: bytes  # GET, SET or INCRBY
-    field: _Field
+    field: _Bitfield
     number: int
     overflow: bytes  # WRAP, SAT or FAIL
 
-    def perform(self, data: bytearray) -> int | None:
+    def apply(self, data: bytearray) -> int | None:
         """Change the field; return its old value for SET, else the new one. None: it failed."""
         old = self.field.read(data)
         if self.name == b"GET":
@@ -248,14 +248,14 @@ class _Step:
     writes_with="SET INCRBY",
 )
 def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    steps = _read_steps(arguments[2:])
+    steps = _read_bitfield_operations(arguments[2:])
     key = arguments[1]
-    value = keyspace.string(key) or b""
+    value = keyspace.get_string(key) or b""
     ends = [step.field.offset + step.field.bits for step in steps if step.name != b"GET"]
     if not ends:
         return tuple([step.field.read(value) for step in steps])
     data = bytearray(value.ljust((max(ends) + 7) // 8, b"\0"))
-    replies = tuple([step.perform(data) for step in steps])
+    replies = tuple([step.apply(data) for step in steps])
     keyspace.replace(key, bytes(data))
     return replies
 
@@ -264,14 +264,14 @@ def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "BITFIELD_RO key [GET encoding offset] ...", "readonly fast; 6.0.0", "Read integers in values"
 )
 def bitfield_ro(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    steps = _read_steps(arguments[2:])
+    steps = _read_bitfield_operations(arguments[2:])
     if any(step.name != b"GET" for step in steps):
         return errors.BITFIELD_RO
     return bitfield(keyspace, arguments, stamp_ms)
 
 
-def _read_steps(arguments: Request) -> list[_Step]:
-    steps: list[_Step] = []
+def _read_bitfield_operations(arguments: Request) -> list[_BitfieldOperation]:
+    steps: list[_BitfieldOperation] = []
     overflow = b"WRAP"
     words = iter(arguments)
     for word in words:
@@ -281,11 +281,13 @@ def _read_steps(arguments: Request) -> list[_Step]:
             if overflow not in {b"WRAP", b"SAT", b"FAIL"}:
                 raise CommandError(errors.OVERFLOW_TYPE)
             continue
-        steps.append(_read_step(name, words, overflow))
+        steps.append(_read_bitfield_operation(name, words, overflow))
     return steps
 
 
-def _read_step(name: bytes, words: Iterator[bytes], overflow: bytes) -> _Step:
+def _read_bitfield_operation(
+    name: bytes, words: Iterator[bytes], overflow: bytes
+) -> _BitfieldOperation:
     has_number = name in {b"SET", b"INCRBY"}
     type_text, offset_text = next(words, None), next(words, None)
     number_text = next(words, None) if has_number else b"0"
@@ -301,4 +303,4 @@ def _read_step(name: bytes, words: Iterator[bytes], overflow: bytes) -> _Step:
     unit = bits if offset_text[:1] == b"#" else 1
     offset = required(_read_offset(offset_text.removeprefix(b"#"), unit), errors.BIT_OFFSET)
     number = read_integer(number_text)
-    return _Step(name, _Field(is_signed, bits, offset), number, overflow)
+    return _BitfieldOperation(name, _Bitfield(is_signed, bits, offset), number, overflow)

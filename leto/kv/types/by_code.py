@@ -10,6 +10,6 @@ from leto.kv.types.sets import Set
 from leto.kv.types.sorted_sets.commands import SortedSet
 from leto.kv.types.streams.value import Stream
 
-COLLECTIONS: Final[dict[int, type[Collection]]] = {
+COLLECTION_TYPES: Final[dict[int, type[Collection]]] = {
     kind.code: kind for kind in (Hash, List, Set, SortedSet, Stream, ExpiringHash)
 }

@@ -18,24 +18,24 @@ from leto.kv.commands.times import (
     TIME_OPTIONS,
     UNIX_MILLIS,
     UNIX_SECONDS,
-    TimeForm,
+    TimeFormat,
 )
 from leto.kv.errors import CommandError
-from leto.kv.keys.commands import CONDITIONS
+from leto.kv.keys.commands import EXPIRE_CONDITIONS
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.expiring_hashes import DUE_MS_MAX, ExpiringHash
+from leto.kv.types.expiring_hashes import FIELD_EXPIRY_MS_MAX, ExpiringHash
 from leto.kv.types.hashes import Hash
 from leto.resp import ErrorReply, Reply, Request
-from leto.steps import ELEMENTS_PER_STEP, Long, Steps, in_steps
+from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, run_or_defer
 
 command = CommandGroup("hash", level=4)
 
-_C_INTEGER_MAX: Final = 2**31 - 1
+_INT32_MAX: Final = 2**31 - 1
 _NO_FIELD: Final = -2
 _NO_EXPIRY: Final = -1
 
 
-class _Fields:
+class _HashEditor:
     """The fields of a hash, while a command changes them and when they expire."""
 
     def __init__(self, keyspace: Keyspace, key: bytes, hash_: Hash) -> None:
@@ -50,8 +50,8 @@ class _Fields:
     def get(self, field: bytes) -> bytes | None:
         return self._hash.fields.get(field)
 
-    def due_ms(self, field: bytes) -> int | None:
-        return self._hash.due_ms(field) if isinstance(self._hash, ExpiringHash) else None
+    def expires_at_ms(self, field: bytes) -> int | None:
+        return self._hash.expires_at_ms(field) if isinstance(self._hash, ExpiringHash) else None
 
     def set(self, field: bytes, value: bytes, *, keeps_expiry: bool) -> None:
         if keeps_expiry:
@@ -70,20 +70,20 @@ class _Fields:
 
     def expire_at(self, field: bytes, due_ms: int) -> bool:
         """Let a field expire then; False if that has passed, so that the field is gone."""
-        if max(due_ms, self._keyspace.held_until_ms) <= self._keyspace.stamp_ms:
+        if max(due_ms, self._keyspace.expiry_paused_until_ms) <= self._keyspace.stamp_ms:
             self.remove(field)
             return False
         if not isinstance(self._hash, ExpiringHash):
-            plain, self._hash = self._hash, self._keyspace.new(ExpiringHash)
-            self._hash.take_over(plain)
+            plain, self._hash = self._hash, self._keyspace.new_collection(ExpiringHash)
+            self._hash.copy_fields_from(plain)
         self._hash.expire_at(field, due_ms)
         self._is_changed = True
         return True
 
-    def close(self) -> None:
+    def save(self) -> None:
         """Keep what has changed."""
         if self._is_changed:
-            self._keyspace.close(self._key, self._hash)
+            self._keyspace.save_collection(self._key, self._hash)
 
 
 @attrs.define
@@ -94,7 +94,7 @@ class _Options:
     condition: bytes = b""
     has_two_conditions: bool = False
     expiry: bytes = b""  # the option that said when, or KEEPTTL, or PERSIST
-    due_ms: int | None = None
+    expires_at_ms: int | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -103,9 +103,9 @@ class _Syntax:
 
     command: str
     conditions: tuple[bytes, ...] = ()
-    keeping: bytes = b""  # the option beside EX and its like
-    words_per_field: int = 1
-    no_count: ErrorReply = errors.INVALID_FIELD_COUNT
+    non_time_expiry_option: bytes = b""  # the option beside EX and its like
+    args_per_field: int = 1
+    invalid_count_error: ErrorReply = errors.INVALID_FIELD_COUNT
 
     def read(self, words: Request, stamp_ms: int) -> _Options:
         """Read what stands behind the key."""
@@ -116,7 +116,9 @@ class _Syntax:
                 size = self._read_fields(options, words[at + 1 :])
             elif word in self.conditions:
                 size = self._read_condition(options, word)
-            elif self.keeping and (word in TIME_OPTIONS or word == self.keeping):
+            elif self.non_time_expiry_option and (
+                word in TIME_OPTIONS or word == self.non_time_expiry_option
+            ):
                 size = self._read_expiry(options, word, words[at + 1 :], stamp_ms)
             else:
                 raise CommandError(errors.unknown_argument(words[at]))
@@ -131,16 +133,20 @@ class _Syntax:
         if options.fields is not None:
             raise CommandError(errors.FIELDS_TWICE)
         if len(behind) < 2:  # noqa: PLR2004 - the count and a field
-            raise CommandError(errors.WRONG_ARGUMENT_COUNT if self.keeping else errors.FEW_FIELDS)
-        count = read_count(behind[0], 1, self.no_count, _C_INTEGER_MAX)
-        end = 1 + count * self.words_per_field
+            raise CommandError(
+                errors.WRONG_ARGUMENT_COUNT
+                if self.non_time_expiry_option
+                else errors.TOO_FEW_FIELDS
+            )
+        count = read_count(behind[0], 1, self.invalid_count_error, _INT32_MAX)
+        end = 1 + count * self.args_per_field
         if end > len(behind):
             raise CommandError(errors.WRONG_ARGUMENT_COUNT)
         options.fields = behind[1:end]
         return 1 + end
 
     def _read_condition(self, options: _Options, word: bytes) -> int:
-        if options.condition and self.keeping:
+        if options.condition and self.non_time_expiry_option:
             raise CommandError(errors.FNX_WITH_FXX)
         options.has_two_conditions |= options.condition not in {b"", word}
         options.condition = word
@@ -148,21 +154,23 @@ class _Syntax:
 
     def _read_expiry(self, options: _Options, word: bytes, behind: Request, stamp_ms: int) -> int:
         if options.expiry:
-            raise CommandError(errors.only_one_expiry(self.keeping))
+            raise CommandError(errors.only_one_expiry(self.non_time_expiry_option))
         options.expiry = word
-        if word == self.keeping:
+        if word == self.non_time_expiry_option:
             return 1
         if not behind:
             raise CommandError(errors.MISSING_EXPIRE_TIME)
-        options.due_ms = _read_due(behind[0], TIME_OPTIONS[word], stamp_ms, self.command)
+        options.expires_at_ms = _read_expiry_ms(
+            behind[0], TIME_OPTIONS[word], stamp_ms, self.command
+        )
         return 2
 
 
-def _read_due(text: bytes, form: TimeForm, stamp_ms: int, name: str) -> int:
+def _read_expiry_ms(text: bytes, form: TimeFormat, stamp_ms: int, name: str) -> int:
     """Compute when fields expire."""
     time = read_at_least(text, 0, errors.NEGATIVE_EXPIRE_TIME)
-    due_ms = form.unix_ms(time, stamp_ms)
-    if due_ms > DUE_MS_MAX:
+    due_ms = form.to_unix_ms(time, stamp_ms)
+    if due_ms > FIELD_EXPIRY_MS_MAX:
         raise CommandError(errors.invalid_expire_time(name))
     return due_ms
 
@@ -171,45 +179,45 @@ def _read_due(text: bytes, form: TimeForm, stamp_ms: int, name: str) -> int:
     "HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the time to live of fields",
-).given(SECONDS)
+).with_argument(SECONDS)
 @command(
     "HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the time to live of fields in ms",
-).given(MILLIS)
+).with_argument(MILLIS)
 @command(
     "HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the expiry of fields as a Unix time",
-).given(UNIX_SECONDS)
+).with_argument(UNIX_SECONDS)
 @command(
     "HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
     "Set the expiry of fields as a Unix time in ms",
-).given(UNIX_MILLIS)
+).with_argument(UNIX_MILLIS)
 def hexpire(
-    form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int
-) -> Reply | Long[Reply]:
+    form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int
+) -> Reply | Incremental[Reply]:
     _, key, time, *words = arguments
-    hash_ = keyspace.open(key, Hash)
-    due_ms = _read_due(time, form, stamp_ms, arguments[0].decode().lower())
+    hash_ = keyspace.get_for_update(key, Hash)
+    due_ms = _read_expiry_ms(time, form, stamp_ms, arguments[0].decode().lower())
     options = _HEXPIRE.read(tuple(words), stamp_ms)
-    condition = CONDITIONS.get(options.condition)
-    fields = _Fields(keyspace, key, hash_)
+    condition = EXPIRE_CONDITIONS.get(options.condition)
+    fields = _HashEditor(keyspace, key, hash_)
 
     def expire(field: bytes) -> int:
         if field not in fields:
             return _NO_FIELD
-        if condition is not None and not condition(fields.due_ms(field), due_ms):
+        if condition is not None and not condition(fields.expires_at_ms(field), due_ms):
             return 0
         return 1 if fields.expire_at(field, due_ms) else 2
 
-    return _for_each(options.fields or (), expire, fields)
+    return _apply_to_fields(options.fields or (), expire, fields)
 
 
-def _for_each(
-    names: Request, change: Callable[[bytes], Reply], fields: _Fields
-) -> Reply | Long[Reply]:
+def _apply_to_fields(
+    names: Request, change: Callable[[bytes], Reply], fields: _HashEditor
+) -> Reply | Incremental[Reply]:
     """Do something to each of these fields; the replies are one."""
 
     def change_all() -> Steps[Reply]:
@@ -218,10 +226,10 @@ def _for_each(
             replies.append(change(name))
             if number % ELEMENTS_PER_STEP == 0:
                 yield
-        fields.close()
+        fields.save()
         return tuple(replies)
 
-    return in_steps(change_all(), len(names))
+    return run_or_defer(change_all(), len(names))
 
 
 def _read_field_names(words: Request) -> Request:
@@ -240,8 +248,8 @@ def _read_field_names(words: Request) -> Request:
     "write fast; update; 7.4.0",
     "Let fields stay for good",
 )
-def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
+def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     names = _read_field_names(arguments[2:])
 
     def persist(field: bytes) -> int:
@@ -249,7 +257,7 @@ def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | 
             return _NO_FIELD
         return 1 if fields.persist(field) else _NO_EXPIRY
 
-    return _for_each(names, persist, fields)
+    return _apply_to_fields(names, persist, fields)
 
 
 @command(
@@ -257,8 +265,8 @@ def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | 
     "write fast; RW access delete; 8.0.0",
     "Return the values of fields and delete the fields",
 )
-def hgetdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
+def hgetdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     names = _read_field_names(arguments[2:])
 
     def take(field: bytes) -> bytes | None:
@@ -266,15 +274,20 @@ def hgetdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | L
         fields.remove(field)
         return value
 
-    return _for_each(names, take, fields)
+    return _apply_to_fields(names, take, fields)
 
 
 _HEXPIRE: Final = _Syntax(
-    command="hexpire", conditions=(*CONDITIONS,), no_count=errors.NO_FIELD_COUNT
+    command="hexpire",
+    conditions=(*EXPIRE_CONDITIONS,),
+    invalid_count_error=errors.NUMFIELDS_NOT_POSITIVE,
 )
-_HGETEX: Final = _Syntax(command="hgetex", keeping=b"PERSIST")
+_HGETEX: Final = _Syntax(command="hgetex", non_time_expiry_option=b"PERSIST")
 _HSETEX: Final = _Syntax(
-    command="hsetex", keeping=b"KEEPTTL", conditions=(b"FNX", b"FXX"), words_per_field=2
+    command="hsetex",
+    non_time_expiry_option=b"KEEPTTL",
+    conditions=(b"FNX", b"FXX"),
+    args_per_field=2,
 )
 
 
@@ -283,19 +296,19 @@ _HSETEX: Final = _Syntax(
     "write fast; RW access update; 8.0.0",
     "Return the values of fields and change their expiry",
 )
-def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
-    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
+def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     options = _HGETEX.read(arguments[2:], stamp_ms)
 
     def touch(field: bytes) -> bytes | None:
         value = fields.get(field)
-        if value is not None and options.due_ms is not None:
-            fields.expire_at(field, options.due_ms)
+        if value is not None and options.expires_at_ms is not None:
+            fields.expire_at(field, options.expires_at_ms)
         elif value is not None and options.expiry:
             fields.persist(field)
         return value
 
-    return _for_each(options.fields or (), touch, fields)
+    return _apply_to_fields(options.fields or (), touch, fields)
 
 
 @command(
@@ -303,9 +316,9 @@ def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Lon
     "write denyoom fast; update; 8.0.0",
     "Set fields and their expiry",
 )
-def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Long[Reply]:
+def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     options = _HSETEX.read(arguments[2:], stamp_ms)
-    fields = _Fields(keyspace, arguments[1], keyspace.open(arguments[1], Hash))
+    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     names, values = (options.fields or ())[::2], (options.fields or ())[1::2]
     if options.condition and any(
         (name in fields) is (options.condition == b"FNX") for name in names
@@ -315,46 +328,50 @@ def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Lon
     def set_all() -> Steps[Reply]:
         for number, (name, value) in enumerate(zip(names, values, strict=True), 1):
             fields.set(name, value, keeps_expiry=options.expiry == b"KEEPTTL")
-            if options.due_ms is not None:
-                fields.expire_at(name, options.due_ms)
+            if options.expires_at_ms is not None:
+                fields.expire_at(name, options.expires_at_ms)
             if number % ELEMENTS_PER_STEP == 0:
                 yield
-        fields.close()
+        fields.save()
         return 1
 
-    return in_steps(set_all(), len(names))
+    return run_or_defer(set_all(), len(names))
 
 
 @command(
     "HTTL key FIELDS numfields field ...",
     "readonly fast; 7.4.0",
     "Return the seconds that fields have to live",
-).given(SECONDS)
+).with_argument(SECONDS)
 @command(
     "HPTTL key FIELDS numfields field ...",
     "readonly fast; 7.4.0",
     "Return the milliseconds that fields have to live",
-).given(MILLIS)
+).with_argument(MILLIS)
 @command(
     "HEXPIRETIME key FIELDS numfields field ...",
     "readonly fast; 7.4.0",
     "Return the Unix time at which fields expire",
-).given(UNIX_SECONDS)
+).with_argument(UNIX_SECONDS)
 @command(
     "HPEXPIRETIME key FIELDS numfields field ...",
     "readonly fast; 7.4.0",
     "Return the Unix time in ms at which fields expire",
-).given(UNIX_MILLIS)
+).with_argument(UNIX_MILLIS)
 def httl(
-    form: TimeForm, keyspace: Keyspace, arguments: Request, stamp_ms: int
-) -> Reply | Long[Reply]:
-    fields = _Fields(keyspace, arguments[1], keyspace.find(arguments[1], Hash) or Hash())
+    form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int
+) -> Reply | Incremental[Reply]:
+    fields = _HashEditor(
+        keyspace, arguments[1], keyspace.get_collection(arguments[1], Hash) or Hash()
+    )
     names = _read_field_names(arguments[2:])
 
     def time_of(field: bytes) -> int:
         if field not in fields:
             return _NO_FIELD
-        due_ms = fields.due_ms(field)
-        return _NO_EXPIRY if due_ms is None else form.reported(due_ms, stamp_ms, form.unit_ms - 1)
+        due_ms = fields.expires_at_ms(field)
+        return (
+            _NO_EXPIRY if due_ms is None else form.from_unix_ms(due_ms, stamp_ms, form.unit_ms - 1)
+        )
 
-    return keyspace.listed(map(time_of, names), len(names), tuple)
+    return keyspace.build_reply(map(time_of, names), len(names), tuple)

@@ -20,13 +20,13 @@ _SMALLEST_BITS: Final = 16_445
 _PRECISION_BITS: Final = 64
 # So is what is greater. Not written as a shift: mypyc 2.4 would compute that, and fail.
 INFINITE: Final = LongDouble(int("1" + "0" * (_SMALLEST_BITS + 16_384), base=2))
-GREATEST: Final = LongDouble(INFINITE - INFINITE // 2**64)
+LONG_DOUBLE_MAX: Final = LongDouble(INFINITE - INFINITE // 2**64)
 """The greatest finite number."""
 
 _TEXT_BYTES_MAX: Final = 5 * 1024 - 1
 _POWER_MAX: Final = 10_000  # of ten: with any digits, what is beyond is infinite or zero
 _POWER_DIGITS_MAX: Final = 9
-_PLACES: Final = 17  # behind the point, when written
+_DECIMAL_DIGITS: Final = 17  # behind the point, when written
 
 
 def parse_long_double(text: bytes) -> LongDouble | None:
@@ -61,19 +61,19 @@ def add_long_doubles(number: LongDouble, increment: LongDouble) -> bytes | None:
 
 def format_long_double(number: int) -> bytes:
     """Write a finite number as Redis does."""
-    scaled = _divide(number * 10**_PLACES, _SMALLEST_BITS)
-    digits = str(Decimal(abs(scaled))).zfill(_PLACES + 1)
-    written = f"{digits[:-_PLACES]}.{digits[-_PLACES:]}".rstrip("0").rstrip(".")
+    scaled = _shift_right_rounded(number * 10**_DECIMAL_DIGITS, _SMALLEST_BITS)
+    digits = str(Decimal(abs(scaled))).zfill(_DECIMAL_DIGITS + 1)
+    written = f"{digits[:-_DECIMAL_DIGITS]}.{digits[-_DECIMAL_DIGITS:]}".rstrip("0").rstrip(".")
     return (f"-{written}" if scaled < 0 else written).encode()
 
 
 def round_long_double(number: int) -> LongDouble:
     """Return the long double that is nearest."""
     surplus_bits = max(0, number.bit_length() - _PRECISION_BITS)
-    return LongDouble(_divide(number, surplus_bits) << surplus_bits)
+    return LongDouble(_shift_right_rounded(number, surplus_bits) << surplus_bits)
 
 
-def _divide(number: int, bits: int) -> int:
+def _shift_right_rounded(number: int, bits: int) -> int:
     """Divide by a power of two; of two integers that are as near, return the even one."""
     if not bits:
         return number

@@ -12,8 +12,8 @@ from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.keys.scan import scan_elements
-from leto.kv.storage.buckets import Buckets
-from leto.kv.storage.chance import Chance, read_sample_size
+from leto.kv.storage.buckets import BucketedDict
+from leto.kv.storage.chance import Prng, read_sample_size
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.floats import INFINITE, add_long_doubles, parse_long_double
@@ -28,7 +28,7 @@ from leto.resp import (
     Simple,
     parse_integer,
 )
-from leto.steps import Long, parts_of
+from leto.steps import Incremental, iter_result_chunks
 
 command = CommandGroup("hash")
 
@@ -45,7 +45,7 @@ class Hash(Scannable):
 
     def __init__(self) -> None:
         super().__init__()
-        self.fields: Buckets[bytes] = Buckets()  # to be read; written by the methods here
+        self.fields: BucketedDict[bytes] = BucketedDict()  # to be read; written by the methods here
 
     def __len__(self) -> int:
         """How many fields there are."""
@@ -89,7 +89,7 @@ class Hash(Scannable):
             self.set(field, value)
 
     @classmethod
-    def accepts(cls, strings: Sequence[bytes]) -> bool:
+    def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
         """Any fields with values are a hash."""
         return len(strings) % 2 == 0
 
@@ -117,10 +117,10 @@ def _set_all(keyspace: Keyspace, arguments: Request, command: str) -> int:
     if len(arguments) % 2:
         raise CommandError(errors.wrong_arity(command))
     key = arguments[1]
-    hash_ = keyspace.open(key, Hash)
+    hash_ = keyspace.get_for_update(key, Hash)
     pairs = zip(arguments[2::2], arguments[3::2], strict=True)
     added = sum([hash_.set(field, value) for field, value in pairs])
-    keyspace.close(key, hash_)
+    keyspace.save_collection(key, hash_)
     return added
 
 
@@ -129,11 +129,11 @@ def _set_all(keyspace: Keyspace, arguments: Request, command: str) -> int:
 )
 def hsetnx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, field, value = arguments
-    hash_ = keyspace.open(key, Hash)
+    hash_ = keyspace.get_for_update(key, Hash)
     if field in hash_.fields:
         return 0
     hash_.set(field, value)
-    keyspace.close(key, hash_)
+    keyspace.save_collection(key, hash_)
     return 1
 
 
@@ -141,13 +141,13 @@ def hsetnx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 def hincrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, field, text = arguments
     increment = read_integer(text)
-    hash_ = keyspace.open(key, Hash)
+    hash_ = keyspace.get_for_update(key, Hash)
     value = hash_.fields.get(field)
     old = required(0 if value is None else parse_integer(value), errors.FIELD_NOT_AN_INTEGER)
     if not INTEGER_MIN <= old + increment <= INTEGER_MAX:
         return errors.OVERFLOW
     hash_.replace(field, b"%d" % (old + increment))
-    keyspace.close(key, hash_)
+    keyspace.save_collection(key, hash_)
     return old + increment
 
 
@@ -159,73 +159,73 @@ def hincrbyfloat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Repl
     increment = required(parse_long_double(text), errors.NOT_A_FLOAT)
     if increment == INFINITE:
         return errors.INFINITE
-    hash_ = keyspace.open(key, Hash)
+    hash_ = keyspace.get_for_update(key, Hash)
     value = hash_.fields.get(field)
     old = required(parse_long_double(b"0" if value is None else value), errors.FIELD_NOT_A_FLOAT)
     total = required(add_long_doubles(old, increment), errors.INFINITE_SUM)
     hash_.replace(field, total)
-    keyspace.close(key, hash_)
+    keyspace.save_collection(key, hash_)
     return total
 
 
 @command("HDEL key field ...", "write fast; delete; 2.0.0", "Delete fields of a hash")
 def hdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
-    hash_ = keyspace.open(key, Hash)
+    hash_ = keyspace.get_for_update(key, Hash)
     removed = sum([hash_.remove(field) for field in arguments[2:]])
     if removed:
-        keyspace.close(key, hash_)
+        keyspace.save_collection(key, hash_)
     return removed
 
 
-def _read(keyspace: Keyspace, key: bytes) -> Buckets[bytes]:
-    hash_ = keyspace.find(key, Hash)
-    return Buckets() if hash_ is None else hash_.fields
+def _get_fields(keyspace: Keyspace, key: bytes) -> BucketedDict[bytes]:
+    hash_ = keyspace.get_collection(key, Hash)
+    return BucketedDict() if hash_ is None else hash_.fields
 
 
 @command("HGET key field", "readonly fast; 2.0.0", "Return the value of a field")
 def hget(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    hash_ = keyspace.find(arguments[1], Hash)
+    hash_ = keyspace.get_collection(arguments[1], Hash)
     return hash_.fields.get(arguments[2]) if isinstance(hash_, Hash) else hash_
 
 
 @command("HMGET key field ...", "readonly fast; 2.0.0", "Return the values of several fields")
 def hmget(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    fields = _read(keyspace, arguments[1])
+    fields = _get_fields(keyspace, arguments[1])
     return tuple([fields.get(field) for field in arguments[2:]])
 
 
 @command("HEXISTS key field", "readonly fast; RO; 2.0.0", "Tell if a field exists")
 def hexists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return int(arguments[2] in _read(keyspace, arguments[1]))
+    return int(arguments[2] in _get_fields(keyspace, arguments[1]))
 
 
 @command("HLEN key", "readonly fast; RO; 2.0.0", "Count the fields of a hash")
 def hlen(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(_read(keyspace, arguments[1]))
+    return len(_get_fields(keyspace, arguments[1]))
 
 
 @command("HSTRLEN key field", "readonly fast; RO; 3.2.0", "Return the length of a field's value")
 def hstrlen(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(_read(keyspace, arguments[1]).get(arguments[2]) or b"")
+    return len(_get_fields(keyspace, arguments[1]).get(arguments[2]) or b"")
 
 
 @command("HKEYS key", "readonly; 2.0.0", "Return all fields of a hash")
-def hkeys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    fields = _read(keyspace, arguments[1])
-    return keyspace.listed(fields, len(fields), tuple)
+def hkeys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    fields = _get_fields(keyspace, arguments[1])
+    return keyspace.build_reply(fields, len(fields), tuple)
 
 
 @command("HVALS key", "readonly; 2.0.0", "Return all values of a hash")
-def hvals(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    fields = _read(keyspace, arguments[1])
-    return keyspace.listed((value for _, value in fields.items()), len(fields), tuple)
+def hvals(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    fields = _get_fields(keyspace, arguments[1])
+    return keyspace.build_reply((value for _, value in fields.items()), len(fields), tuple)
 
 
 @command("HGETALL key", "readonly; 2.0.0", "Return all fields and values of a hash")
-def hgetall(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    fields = _read(keyspace, arguments[1])
-    return keyspace.listed(fields.items(), len(fields), MapReply)
+def hgetall(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    fields = _get_fields(keyspace, arguments[1])
+    return keyspace.build_reply(fields.items(), len(fields), MapReply)
 
 
 @command(
@@ -239,19 +239,19 @@ def hscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command(
     "HRANDFIELD key [count [WITHVALUES]]", "readonly; 6.2.0", "Return random fields of a hash"
-).draws
-def hrandfield(keyspace: Keyspace, arguments: Request, chance: Chance) -> Reply | Long[Reply]:
+).with_prng
+def hrandfield(keyspace: Keyspace, arguments: Request, chance: Prng) -> Reply | Incremental[Reply]:
     _, key, *options = arguments
     count = read_sample_size(options[0]) if options else 1
     has_values = [word.upper() for word in options[1:]] == [b"WITHVALUES"]
     if options[1:] and not has_values:
         return errors.SYNTAX
-    fields = _read(keyspace, key)
+    fields = _get_fields(keyspace, key)
 
-    chosen = parts_of(fields.sample(count, chance))
+    chosen = iter_result_chunks(fields.sample(count, chance))
     if not options:
         return next(chain.from_iterable(chosen), None)
     if has_values:
         pairs = ([(field, fields.get(field)) for field in some] for some in chosen)
-        return keyspace.in_parts(pairs, abs(count), PairsReply)
-    return keyspace.in_parts(chosen, abs(count), tuple)
+        return keyspace.build_reply_from_parts(pairs, abs(count), PairsReply)
+    return keyspace.build_reply_from_parts(chosen, abs(count), tuple)

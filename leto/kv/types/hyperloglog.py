@@ -26,7 +26,7 @@ from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
 from leto.resp import OK, Reply, Request
-from leto.steps import Long, Steps, begin
+from leto.steps import Incremental, Steps, start_steps
 
 command = CommandGroup("hyperloglog")
 
@@ -36,8 +36,8 @@ _RANK_MAX: Final = 64 - _INDEX_BITS + 1
 
 _MAGIC: Final = b"HYLL"
 _HEADER_BYTES: Final = 16
-_DENSE: Final = _MAGIC + bytes(11) + b"\x80"
-_SPARSE: Final = _MAGIC + b"\1" + bytes(10) + b"\x80"
+_DENSE_HEADER: Final = _MAGIC + bytes(11) + b"\x80"
+_SPARSE_HEADER: Final = _MAGIC + b"\1" + bytes(10) + b"\x80"
 _DENSE_BYTES: Final = _HEADER_BYTES + _REGISTERS * 6 // 8
 _SPARSE_BYTES_MAX: Final = 1_000  # Redis's 3,000 would take a millisecond to change
 _SPARSE_RANK_MAX: Final = 32
@@ -52,13 +52,13 @@ _Ranks: TypeAlias = dict[int, int]
 )
 def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
-    value = keyspace.string(key)
-    seen = [_rank(element) for element in arguments[2:]]
+    value = keyspace.get_string(key)
+    seen = [_register_and_rank(element) for element in arguments[2:]]
     if _is_dense(value):
-        changed = _raise_dense(value, seen)
+        changed = _update_dense(value, seen)
     else:
-        ranks = _read_sparse(value)
-        changed = _raise_sparse(ranks, seen) or (_write({}) if value is None else None)
+        ranks = _decode_sparse(value)
+        changed = _update_sparse(ranks, seen) or (_encode({}) if value is None else None)
     if changed is None:
         return 0
     keyspace.replace(key, changed)
@@ -66,14 +66,14 @@ def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 @command("PFCOUNT key ...", "readonly; RW access; 2.8.9", "Estimate how many elements were added")
-def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     if len(arguments) > _MERGED_PER_STEP:
         keyspace = keyspace.view()
 
     def count() -> Steps[Reply]:
         return _estimate((yield from _merge(keyspace, arguments[1:])))
 
-    return begin(count())
+    return start_steps(count())
 
 
 @command(
@@ -81,28 +81,28 @@ def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | L
     "write denyoom; access insert, RO access; 2.8.9",
     "Merge HyperLogLogs into one key",
 )
-def pfmerge(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def pfmerge(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     def merge() -> Steps[Reply]:
         registers = yield from _merge(keyspace, arguments[1:])
         ranks = {index: rank for index, rank in enumerate(registers) if rank}
-        keyspace.replace(arguments[1], _write(ranks))
+        keyspace.replace(arguments[1], _encode(ranks))
         return OK
 
-    return begin(merge())
+    return start_steps(merge())
 
 
 def _merge(keyspace: Keyspace, keys: Request) -> Steps[bytearray]:
     merged = bytearray(_REGISTERS)
-    keyspace.look_at(_REGISTERS * len(keys))
+    keyspace.charge_work(_REGISTERS * len(keys))
     for number, key in enumerate(keys):
         if number and number % _MERGED_PER_STEP == 0:
             yield
-        registers = _read(keyspace.string(key))
-        merged = _higher(merged, registers) if len(keys) > 1 else registers
+        registers = _decode_registers(keyspace.get_string(key))
+        merged = _max_registers(merged, registers) if len(keys) > 1 else registers
     return merged
 
 
-def _higher(some: bytearray, others: bytearray) -> bytearray:
+def _max_registers(some: bytearray, others: bytearray) -> bytearray:
     """Take the higher one of each two registers: all at once, as digits of large numbers."""
     first, second = int.from_bytes(some, "little"), int.from_bytes(others, "little")
     is_first = (first | _TOP_BITS) - second & _TOP_BITS  # no digit borrows from the next
@@ -112,7 +112,7 @@ def _higher(some: bytearray, others: bytearray) -> bytearray:
 
 _TOP_BITS: Final = int.from_bytes(b"\x80" * _REGISTERS, "little")
 # What a byte adds to a register if it is shifted right by so much, or left.
-_SHIFTED: Final = {
+_SHIFT_TABLES: Final = {
     shift: bytes([(byte >> shift if shift >= 0 else byte << -shift) & 63 for byte in range(256)])
     for shift in (0, 2, 4, 6, -2, -4)
 }
@@ -122,37 +122,37 @@ _SHIFTED: Final = {
 
 
 def _is_dense(value: bytes | None) -> TypeGuard[bytes]:
-    return value is not None and value[:5] == _DENSE[:5] and len(value) == _DENSE_BYTES
+    return value is not None and value[:5] == _DENSE_HEADER[:5] and len(value) == _DENSE_BYTES
 
 
-def _read(value: bytes | None) -> bytearray:
+def _decode_registers(value: bytes | None) -> bytearray:
     """Return the registers, a byte each."""
     if _is_dense(value):
         # Three bytes have four registers.
         a, b, c = [value[_HEADER_BYTES + at :: 3] for at in range(3)]
         dense = bytearray(_REGISTERS)
-        dense[0::4] = a.translate(_SHIFTED[0])
-        dense[1::4] = _joined(a.translate(_SHIFTED[6]), b.translate(_SHIFTED[-2]))
-        dense[2::4] = _joined(b.translate(_SHIFTED[4]), c.translate(_SHIFTED[-4]))
-        dense[3::4] = c.translate(_SHIFTED[2])
+        dense[0::4] = a.translate(_SHIFT_TABLES[0])
+        dense[1::4] = _bitwise_or(a.translate(_SHIFT_TABLES[6]), b.translate(_SHIFT_TABLES[-2]))
+        dense[2::4] = _bitwise_or(b.translate(_SHIFT_TABLES[4]), c.translate(_SHIFT_TABLES[-4]))
+        dense[3::4] = c.translate(_SHIFT_TABLES[2])
         return dense
-    ranks = _read_sparse(value)
+    ranks = _decode_sparse(value)
     registers = bytearray(_REGISTERS)
     for index, rank in ranks.items():
         registers[index] = rank
     return registers
 
 
-def _joined(low: bytes, high: bytes) -> bytes:
+def _bitwise_or(low: bytes, high: bytes) -> bytes:
     joined = int.from_bytes(low, "little") | int.from_bytes(high, "little")
     return joined.to_bytes(len(low), "little")
 
 
-def _read_sparse(value: bytes | None) -> _Ranks:
+def _decode_sparse(value: bytes | None) -> _Ranks:
     if value is None:
         return {}
-    if value[:5] != _SPARSE[:5] or len(value) < _HEADER_BYTES:
-        raise CommandError(errors.NO_HYPERLOGLOG)
+    if value[:5] != _SPARSE_HEADER[:5] or len(value) < _HEADER_BYTES:
+        raise CommandError(errors.NOT_A_HYPERLOGLOG)
     ranks: _Ranks = {}
     index = 0
     runs = iter(value[_HEADER_BYTES:])
@@ -172,19 +172,19 @@ def _read_sparse(value: bytes | None) -> _Ranks:
     return ranks
 
 
-def _write(ranks: _Ranks) -> bytes:
+def _encode(ranks: _Ranks) -> bytes:
     """Return the string for these registers: a dense one if the other would be long."""
     if 2 * len(ranks) < _SPARSE_BYTES_MAX and max(ranks.values(), default=0) <= _SPARSE_RANK_MAX:
-        sparse = _SPARSE + b"".join(_write_runs(ranks))
+        sparse = _SPARSE_HEADER + b"".join(_encode_sparse_runs(ranks))
         if len(sparse) <= _SPARSE_BYTES_MAX:
             return sparse
     registers = [ranks.get(index, 0) for index in range(_REGISTERS)]
     groups = zip(*[iter(registers)] * 4, strict=True)
     words = [a | b << 6 | c << 12 | d << 18 for a, b, c, d in groups]
-    return _DENSE + b"".join([word.to_bytes(3, "little") for word in words])
+    return _DENSE_HEADER + b"".join([word.to_bytes(3, "little") for word in words])
 
 
-def _write_runs(ranks: _Ranks) -> Iterator[bytes]:
+def _encode_sparse_runs(ranks: _Ranks) -> Iterator[bytes]:
     at = 0
     for index in (*sorted(ranks), _REGISTERS):
         zeros = index - at - 1  # and one more, as in each run
@@ -195,17 +195,17 @@ def _write_runs(ranks: _Ranks) -> Iterator[bytes]:
         at = index + 1
 
 
-def _raise_sparse(ranks: _Ranks, seen: list[tuple[int, int]]) -> bytes | None:
+def _update_sparse(ranks: _Ranks, seen: list[tuple[int, int]]) -> bytes | None:
     """Return the string for registers that have seen more; None if all were as high."""
     is_higher = False
     for index, rank in seen:
         if rank > ranks.get(index, 0):
             ranks[index] = rank
             is_higher = True
-    return _write(ranks) if is_higher else None
+    return _encode(ranks) if is_higher else None
 
 
-def _raise_dense(value: bytes, seen: list[tuple[int, int]]) -> bytes | None:
+def _update_dense(value: bytes, seen: list[tuple[int, int]]) -> bytes | None:
     """Raise registers inside a dense string: decoding all would take a hundred times as long."""
     data: bytearray | None = None
     for index, rank in seen:
@@ -213,7 +213,7 @@ def _raise_dense(value: bytes, seen: list[tuple[int, int]]) -> bytes | None:
         at += _HEADER_BYTES
         pair = int.from_bytes((data or value)[at : at + 2], "little")
         if pair >> shift & 63 < rank:
-            data = data or bytearray(_DENSE + value[_HEADER_BYTES:])
+            data = data or bytearray(_DENSE_HEADER + value[_HEADER_BYTES:])
             raised = pair & ~(63 << shift) | rank << shift
             data[at : at + 2] = raised.to_bytes(2, "little")[: len(data) - at]
     return None if data is None else bytes(data)
@@ -227,14 +227,14 @@ _FACTOR: Final = 0xC6A4A7935BD1E995
 _ALPHA: Final = 0.5 / math.log(2)
 
 
-def _rank(element: bytes) -> tuple[int, int]:
+def _register_and_rank(element: bytes) -> tuple[int, int]:
     """Return which register an element belongs to, and its rank there."""
-    hashed = _hash(element)
+    hashed = _murmur_hash_64a(element)
     rest = hashed >> _INDEX_BITS | 1 << _RANK_MAX - 1
     return hashed % _REGISTERS, (rest & -rest).bit_length()
 
 
-def _hash(text: bytes) -> int:
+def _murmur_hash_64a(text: bytes) -> int:
     """MurmurHash64A, by Austin Appleby."""
     hashed = _SEED ^ len(text) * _FACTOR & _MASK
     whole = len(text) // 8

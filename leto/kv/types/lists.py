@@ -13,7 +13,7 @@ from typing import ClassVar, Final, Self
 
 from leto.kv import errors
 from leto.kv.commands.options import (
-    count_from,
+    count_parser,
     read_count,
     read_integer,
     read_multi_pop,
@@ -23,9 +23,9 @@ from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.storage.runs import Runs
+from leto.kv.storage.runs import ChunkedList
 from leto.resp import INTEGER_MIN, NULL_ARRAY, OK, Reply, Request, Simple
-from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, collect, in_steps, pieces
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, collect, iter_chunks, run_or_defer
 
 command = CommandGroup("list")
 
@@ -45,7 +45,7 @@ class List(Collection):
 
     def __init__(self) -> None:
         super().__init__()
-        self.elements = Runs()  # to be read; written by the methods here
+        self.elements = ChunkedList()  # to be read; written by the methods here
 
     def __len__(self) -> int:
         """How many elements there are."""
@@ -83,7 +83,7 @@ class List(Collection):
         self.size_bytes += sum(map(len, strings)) + len(strings) * _OVERHEAD_BYTES
 
     @classmethod
-    def accepts(cls, _strings: Sequence[bytes]) -> bool:
+    def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
         """Any strings are elements."""
         return True
 
@@ -121,33 +121,33 @@ def rpushx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 def _push(keyspace: Keyspace, arguments: Request, *, left: bool) -> Reply:
     key = arguments[1]
-    list_ = keyspace.open(key, List)
+    list_ = keyspace.get_for_update(key, List)
     if left:
         for element in arguments[2:]:
             list_.insert(0, element)
     else:
         list_.load(arguments[2:])
-    keyspace.close(key, list_)
+    keyspace.save_collection(key, list_)
     return len(list_)
 
 
 @command(
     "LPOP key [count]", "write fast; access delete; 1.0.0", "Remove and return the first elements"
 )
-def lpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def lpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _pop(keyspace, arguments, "lpop", left=True)
 
 
 @command(
     "RPOP key [count]", "write fast; access delete; 1.0.0", "Remove and return the last elements"
 )
-def rpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def rpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _pop(keyspace, arguments, "rpop", left=False)
 
 
 def _pop(
     keyspace: Keyspace, arguments: Request, command: str, *, left: bool
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     match arguments[1:]:
         case (key,):
             popped = pop_elements(keyspace, key, 1, left=left)
@@ -157,7 +157,7 @@ def _pop(
             if count > ELEMENTS_AT_ONCE:
                 many = _pop_many(keyspace, key, count, left=left)
                 if many is not None:
-                    return Long(many)
+                    return Incremental(many)
             popped = pop_elements(keyspace, key, count, left=left)
             return NULL_ARRAY if popped is None else popped
         case _:
@@ -168,28 +168,28 @@ def pop_elements(
     keyspace: Keyspace, key: bytes, count: int, *, left: bool
 ) -> tuple[bytes, ...] | None:
     """Take so many elements from an end, or all if there are fewer; None if there is no list."""
-    found = keyspace.find(key, List)
+    found = keyspace.get_collection(key, List)
     if found is None or not count:
         return None if found is None else ()
-    list_ = keyspace.open(key, List)
+    list_ = keyspace.get_for_update(key, List)
     index = 0 if left else -1
     popped = tuple([list_.remove(index) for _ in range(min(count, len(list_)))])
-    keyspace.close(key, list_)
+    keyspace.save_collection(key, list_)
     return popped
 
 
 def _pop_many(keyspace: Keyspace, key: bytes, count: int, *, left: bool) -> Steps[Reply] | None:
     """Return the steps that pop very many elements; None if `pop_elements` is fast enough."""
-    found = keyspace.find(key, List)
+    found = keyspace.get_collection(key, List)
     if found is None or min(count, len(found)) <= ELEMENTS_AT_ONCE:
         return None
 
     def answer() -> "Steps[Reply]":
-        list_ = keyspace.open(key, List)
+        list_ = keyspace.get_for_update(key, List)
         popped = yield from collect(
             list_.remove(0 if left else -1) for _ in range(min(count, len(list_)))
         )
-        keyspace.close(key, list_)
+        keyspace.save_collection(key, list_)
         answered = tuple(popped)
         yield  # to list a million elements takes a while, and so does it to forget the list
         return answered
@@ -197,7 +197,7 @@ def _pop_many(keyspace: Keyspace, key: bytes, count: int, *, left: bool) -> Step
     return answer()
 
 
-_SIDES: Final = {b"LEFT": True, b"RIGHT": False}
+_IS_LEFT_BY_SIDE: Final = {b"LEFT": True, b"RIGHT": False}
 
 
 @command(
@@ -207,7 +207,7 @@ _SIDES: Final = {b"LEFT": True, b"RIGHT": False}
 )
 def lmove(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, source, destination, *sides = arguments
-    from_left, to_left = [_SIDES.get(side.upper()) for side in sides]
+    from_left, to_left = [_IS_LEFT_BY_SIDE.get(side.upper()) for side in sides]
     if from_left is None or to_left is None:
         return errors.SYNTAX
     return move_element(keyspace, source, destination, from_left=from_left, to_left=to_left)
@@ -227,14 +227,14 @@ def move_element(
     keyspace: Keyspace, source: bytes, destination: bytes, *, from_left: bool, to_left: bool
 ) -> bytes | None:
     """Move an element from an end of a list to one of another, or of the same."""
-    giver = keyspace.open(source, List)
+    giver = keyspace.get_for_update(source, List)
     if not giver:
         return None
-    taker = keyspace.open(destination, List)
+    taker = keyspace.get_for_update(destination, List)
     element = giver.remove(0 if from_left else -1)
     taker.insert(0 if to_left else len(taker), element)
-    keyspace.close(source, giver)
-    keyspace.close(destination, taker)
+    keyspace.save_collection(source, giver)
+    keyspace.save_collection(destination, taker)
     return element
 
 
@@ -243,20 +243,20 @@ def move_element(
     "write; access delete; 7.0.0",
     "Remove and return elements of the first list that has any",
 )
-def lmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def lmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     keys, end, count = read_multi_pop(arguments, (b"LEFT", b"RIGHT"))
-    left = _SIDES[end]
+    left = _IS_LEFT_BY_SIDE[end]
     for key in keys:
         many = _pop_many(keyspace, key, count, left=left)
         if many is not None:
-            return Long(_with_key(key, many))
+            return Incremental(_prefix_with_key(key, many))
         popped = pop_elements(keyspace, key, count, left=left)
         if popped is not None:
             return key, popped
     return NULL_ARRAY
 
 
-def _with_key(key: bytes, popping: Steps[Reply]) -> Steps[Reply]:
+def _prefix_with_key(key: bytes, popping: Steps[Reply]) -> Steps[Reply]:
     return key, (yield from popping)
 
 
@@ -265,12 +265,12 @@ def _with_key(key: bytes, popping: Steps[Reply]) -> Steps[Reply]:
 
 @command("LLEN key", "readonly fast; RO; 1.0.0", "Count the elements of a list")
 def llen(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(keyspace.find(arguments[1], List) or ())
+    return len(keyspace.get_collection(arguments[1], List) or ())
 
 
 @command("LINDEX key index", "readonly; 1.0.0", "Return the element at an index")
 def lindex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    list_ = keyspace.find(arguments[1], List)
+    list_ = keyspace.get_collection(arguments[1], List)
     if list_ is None:
         return None
     index = read_integer(arguments[2])
@@ -282,28 +282,28 @@ def lindex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 )
 def lset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, index_text, element = arguments
-    list_ = keyspace.open(key, List)
+    list_ = keyspace.get_for_update(key, List)
     if not list_:
         return errors.NO_SUCH_KEY
     index = read_integer(index_text)
     if not -len(list_) <= index < len(list_):
         return errors.INDEX_OUT_OF_RANGE
     list_.replace(index, element)
-    keyspace.close(key, list_)
+    keyspace.save_collection(key, list_)
     return OK
 
 
 @command("LRANGE key start stop", "readonly; 1.0.0", "Return a range of elements")
-def lrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def lrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     first, last = read_integer(arguments[2]), read_integer(arguments[3])
-    list_ = keyspace.find(arguments[1], List)
+    list_ = keyspace.get_collection(arguments[1], List)
     if list_ is None:
         return ()
-    start, stop = _bounds(first, last, len(list_))
-    return keyspace.listed(list_.elements.part(start, stop), stop - start, tuple)
+    start, stop = _normalize_range(first, last, len(list_))
+    return keyspace.build_reply(list_.elements.iter_range(start, stop), stop - start, tuple)
 
 
-def _bounds(first: int, last: int, length: int) -> tuple[int, int]:
+def _normalize_range(first: int, last: int, length: int) -> tuple[int, int]:
     """Turn what a client calls a range into two indices, the second behind the last element."""
     start, stop = (max(0, at + length) if at < 0 else at for at in (first, last + 1))
     if last == -1:
@@ -315,16 +315,19 @@ _POPPED_MAX: Final = 1_000  # by LTRIM, one by one: 0.2 ms
 
 
 @command("LTRIM key start stop", "write; delete; 1.0.0", "Keep only a range of elements")
-def ltrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def ltrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     key, first, last = arguments[1], read_integer(arguments[2]), read_integer(arguments[3])
-    found = keyspace.find(key, List)
+    found = keyspace.get_collection(key, List)
     if found is None:
         return OK
-    start, stop = _bounds(first, last, len(found))
+    start, stop = _normalize_range(first, last, len(found))
     surplus = len(found) - stop
     if start + surplus > _POPPED_MAX:
-        return in_steps(
-            _keep(keyspace, key, pieces(found.elements.part(start, stop)), OK), stop - start
+        return run_or_defer(
+            _replace_elements(
+                keyspace, key, iter_chunks(found.elements.iter_range(start, stop)), OK
+            ),
+            stop - start,
         )
     if start + surplus:
         pop_elements(keyspace, key, start, left=True)
@@ -332,22 +335,22 @@ def ltrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Lon
     return OK
 
 
-def _keep(
+def _replace_elements(
     keyspace: Keyspace, key: bytes, parts: Iterable[list[bytes]], reply: Reply
 ) -> Steps[Reply]:
     """Let only these elements be in a list."""
-    kept = keyspace.new(List)
+    kept = keyspace.new_collection(List)
     for elements in parts:
         kept.load(elements)
         yield
-    keyspace.close(key, kept)
+    keyspace.save_collection(key, kept)
     return reply
 
 
 # By value.
 
 
-def _find(
+def _find_indices(
     list_: List,
     element: bytes,
     count: int,
@@ -382,55 +385,59 @@ def _find(
     "write denyoom; insert; 2.2.0",
     "Insert an element before or after another",
 )
-def linsert(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def linsert(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     _, key, place, pivot, element = arguments
     if place.upper() not in {b"BEFORE", b"AFTER"}:
         return errors.SYNTAX
-    found = keyspace.find(key, List)
+    found = keyspace.get_collection(key, List)
     if found is None:
         return 0
-    keyspace.look_at(len(found))
+    keyspace.charge_work(len(found))
 
     def answer() -> "Steps[Reply]":
-        indices = yield from _find(found, pivot, 1)
+        indices = yield from _find_indices(found, pivot, 1)
         if not indices:
             return -1
-        list_ = keyspace.open(key, List)
+        list_ = keyspace.get_for_update(key, List)
         list_.insert(indices[0] + (place.upper() == b"AFTER"), element)
-        keyspace.close(key, list_)
+        keyspace.save_collection(key, list_)
         return len(list_)
 
-    return in_steps(answer(), len(found))
+    return run_or_defer(answer(), len(found))
 
 
 @command("LREM key count element", "write; delete; 1.0.0", "Remove elements by their value")
-def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     _, key, count_text, element = arguments
     count = read_integer(count_text)
-    found = keyspace.find(key, List)
+    found = keyspace.get_collection(key, List)
     if found is None:
         return 0
-    keyspace.look_at(len(found))
+    keyspace.charge_work(len(found))
     removed_max = min(abs(count), len(found)) or len(found)
 
     def answer() -> "Steps[Reply]":
-        indices = yield from _find(found, element, removed_max, backwards=count < 0)
+        indices = yield from _find_indices(found, element, removed_max, backwards=count < 0)
         if not indices:
             return 0
         if len(indices) > 1:
-            return (yield from _keep(keyspace, key, _without(found, indices), len(indices)))
-        list_ = keyspace.open(key, List)
+            return (
+                yield from _replace_elements(
+                    keyspace, key, _chunks_without_indices(found, indices), len(indices)
+                )
+            )
+        list_ = keyspace.get_for_update(key, List)
         list_.remove(indices[0])
-        keyspace.close(key, list_)
+        keyspace.save_collection(key, list_)
         return 1
 
-    return in_steps(answer(), len(found))
+    return run_or_defer(answer(), len(found))
 
 
-def _without(list_: List, indices: list[int]) -> Iterator[list[bytes]]:
+def _chunks_without_indices(list_: List, indices: list[int]) -> Iterator[list[bytes]]:
     """List the elements with other indices, piece by piece."""
     removed = dict.fromkeys(indices)
-    for numbered in pieces(enumerate(list_.elements)):
+    for numbered in iter_chunks(enumerate(list_.elements)):
         yield [element for index, element in numbered if index not in removed]
 
 
@@ -448,20 +455,20 @@ def _read_rank(text: bytes) -> int:
     "readonly; 6.0.6",
     "Return an element's index",
 )
-def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     options = read_options(
         arguments,
         RANK=_read_rank,
-        COUNT=count_from(0, errors.NEGATIVE_COUNT),
-        MAXLEN=count_from(0, errors.NEGATIVE_MAXLEN),
+        COUNT=count_parser(0, errors.NEGATIVE_COUNT),
+        MAXLEN=count_parser(0, errors.NEGATIVE_MAXLEN),
     )
-    list_ = keyspace.find(arguments[1], List)
+    list_ = keyspace.get_collection(arguments[1], List)
     if list_ is None:
         return () if "COUNT" in options else None
-    rank, compared_max = options.number("RANK", 1), options.number("MAXLEN", 0)  # 0: all
+    rank, compared_max = options.get_int("RANK", 1), options.get_int("MAXLEN", 0)  # 0: all
     skipped = min(abs(rank) - 1, len(list_))
-    count = min(options.number("COUNT", 0 if "COUNT" in options else 1), len(list_)) or len(list_)
-    indices = _find(
+    count = min(options.get_int("COUNT", 0 if "COUNT" in options else 1), len(list_)) or len(list_)
+    indices = _find_indices(
         list_,
         arguments[2],
         skipped + count,
@@ -476,4 +483,4 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long
         return found[0] if found else None
 
     looks = min(len(list_), compared_max or len(list_))
-    return keyspace.result_of(answer(), looks * ELEMENTS_AT_ONCE // _SCANNED_PER_STEP)
+    return keyspace.run_steps(answer(), looks * ELEMENTS_AT_ONCE // _SCANNED_PER_STEP)

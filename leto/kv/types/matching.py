@@ -10,38 +10,38 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.table import CommandGroup
-from leto.kv.digests import HAS_DIGESTS, NO_DIGESTS, xxh3_64_hexdigest
+from leto.kv.digests import HAS_XXHASH, XXHASH_MISSING, xxh3_64_hexdigest
 from leto.kv.errors import CommandError
-from leto.kv.storage.keyspace import BYTES_AT_A_LOOK, Keyspace
+from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace
 from leto.resp import Reply, Request
 
 command = CommandGroup("string", level=4)
 
-MATCHING: Final = (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")
+VALUE_CONDITIONS: Final = (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")
 
 _DIGEST: Final = re.compile(rb"[0-9A-Fa-f]{16}")
-_BY_DIGEST: Final = (b"IFDEQ", b"IFDNE")
-_UNEQUAL: Final = (b"IFNE", b"IFDNE")
+_DIGEST_CONDITIONS: Final = (b"IFDEQ", b"IFDNE")
+_NEGATED_CONDITIONS: Final = (b"IFNE", b"IFDNE")
 
 
 @attrs.frozen
-class Match:
+class ValueCondition:
     """What the old value is to be, or not to be."""
 
     option: bytes  # one of `MATCHING`
-    text: bytes  # a value or a digest
+    operand: bytes  # a value or a digest
 
     def is_met_by(self, value: bytes | None) -> bool:
         """Tell if a key with this value meets the condition; without a value, only an unequal one."""
         if value is None:
-            return self.option in _UNEQUAL
-        if self.option not in _BY_DIGEST:
-            return (value == self.text) is (self.option == b"IFEQ")
-        if not _DIGEST.fullmatch(self.text):
+            return self.option in _NEGATED_CONDITIONS
+        if self.option not in _DIGEST_CONDITIONS:
+            return (value == self.operand) is (self.option == b"IFEQ")
+        if not _DIGEST.fullmatch(self.operand):
             raise CommandError(errors.NOT_A_DIGEST)
-        if not HAS_DIGESTS:
-            raise CommandError(NO_DIGESTS)
-        return (digest_of(value) == self.text.lower()) is (self.option == b"IFDEQ")
+        if not HAS_XXHASH:
+            raise CommandError(XXHASH_MISSING)
+        return (digest_of(value) == self.operand.lower()) is (self.option == b"IFDEQ")
 
 
 def digest_of(value: bytes) -> bytes:
@@ -51,11 +51,11 @@ def digest_of(value: bytes) -> bytes:
 
 @command("DIGEST key", "readonly fast; 8.4.0", "Return the XXH3 digest of a value")
 def digest(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = keyspace.string(arguments[1])
+    value = keyspace.get_string(arguments[1])
     if value is None:
         return None
-    keyspace.look_at(len(value) // BYTES_AT_A_LOOK)
-    return digest_of(value) if HAS_DIGESTS else NO_DIGESTS
+    keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
+    return digest_of(value) if HAS_XXHASH else XXHASH_MISSING
 
 
 @command(
@@ -73,9 +73,9 @@ def delex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if value is None:
         return 0
     if not isinstance(value, bytes):
-        return errors.CONDITION_ON_OTHERS
-    match = Match(words[0].upper(), words[1])
-    if match.option not in MATCHING:
+        return errors.CONDITION_ON_NON_STRING
+    match = ValueCondition(words[0].upper(), words[1])
+    if match.option not in VALUE_CONDITIONS:
         return errors.NO_SUCH_CONDITION
     is_met = match.is_met_by(value)
     return int(is_met and keyspace.remove(key))

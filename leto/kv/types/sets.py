@@ -8,33 +8,33 @@ from itertools import chain
 from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
-from leto.kv.commands.options import count_from, read_count, read_options
+from leto.kv.commands.options import count_parser, read_count, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.keys.scan import scan_elements
-from leto.kv.storage.buckets import Buckets
-from leto.kv.storage.chance import Chance, read_sample_size
+from leto.kv.storage.buckets import BucketedDict
+from leto.kv.storage.chance import Prng, read_sample_size
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
 from leto.resp import Reply, Request, SetReply, Simple
 from leto.steps import (
     ELEMENTS_AT_ONCE,
     ELEMENTS_PER_STEP,
-    Long,
+    Incremental,
     Steps,
-    finish,
-    parts_of,
-    small_pieces,
-    unseen,
+    iter_result_chunks,
+    iter_small_chunks,
+    run_steps,
+    untrack_gc,
 )
 
 command = CommandGroup("set")
 
-INTEGERS_MAX: Final = 512
+INTSET_MEMBERS_MAX: Final = 512
 """Up to so many members that are all integers, Redis keeps a set sorted (`set-max-intset-entries`)."""
 
 _INTEGER_BYTES_MAX: Final = 20
 
-Members: TypeAlias = Buckets[bytes]
+Members: TypeAlias = BucketedDict[bytes]
 """Each member is its own value."""
 
 
@@ -50,7 +50,7 @@ class Set(Scannable):
 
     def __init__(self) -> None:
         super().__init__()
-        self.members: Members = Buckets()  # to be read; written by the methods here
+        self.members: Members = BucketedDict()  # to be read; written by the methods here
 
     def __len__(self) -> int:
         """How many members there are."""
@@ -89,7 +89,7 @@ class Set(Scannable):
                 self.size_bytes += len(member) + ELEMENT_OVERHEAD_BYTES
 
     @classmethod
-    def accepts(cls, _strings: Sequence[bytes]) -> bool:
+    def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
         """Any strings are members."""
         return True
 
@@ -102,26 +102,28 @@ class Set(Scannable):
         next_cursor, found = self.members.scan(cursor, count)
         members = tuple([member for member, _ in found])
         are_all = not (cursor or next_cursor)
-        return next_cursor, [(member,) for member in (_in_order(members) if are_all else members)]
+        return next_cursor, [
+            (member,) for member in (_sort_like_intset(members) if are_all else members)
+        ]
 
 
 @command("SADD key member ...", "write denyoom fast; insert; 1.0.0", "Add members to a set")
 def sadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
-    set_ = keyspace.open(key, Set)
+    set_ = keyspace.get_for_update(key, Set)
     added = sum([set_.add(member) for member in arguments[2:]])
     if added:
-        keyspace.close(key, set_)
+        keyspace.save_collection(key, set_)
     return added
 
 
 @command("SREM key member ...", "write fast; delete; 1.0.0", "Remove members of a set")
 def srem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
-    set_ = keyspace.open(key, Set)
+    set_ = keyspace.get_for_update(key, Set)
     removed = sum([set_.remove(member) for member in arguments[2:]])
     if removed:
-        keyspace.close(key, set_)
+        keyspace.save_collection(key, set_)
     return removed
 
 
@@ -132,10 +134,10 @@ def srem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 )
 def smove(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, other_key, member = arguments
-    members = _read(keyspace, key)
+    members = _get_members(keyspace, key)
     if not members:
         return 0  # whatever the other key holds
-    _read(keyspace, other_key)  # an error if the other key does not hold a set
+    _get_members(keyspace, other_key)  # an error if the other key does not hold a set
     if member not in members:
         return 0
     if key != other_key:
@@ -145,59 +147,59 @@ def smove(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 @command("SPOP key [count]", "write fast; access delete; 1.0.0", "Remove and return random members")
-def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     _, key, *options = arguments
     if len(options) > 1:
         return errors.SYNTAX
     count = read_count(options[0], 0, errors.NOT_POSITIVE) if options else 1
-    found = keyspace.find(key, Set)
+    found = keyspace.get_collection(key, Set)
 
     def answer() -> "Steps[Reply]":
-        set_ = keyspace.open(key, Set)
-        chosen = yield from set_.members.sample(count, keyspace.next_chance())
+        set_ = keyspace.get_for_update(key, Set)
+        chosen = yield from set_.members.sample(count, keyspace.next_prng())
         if len(chosen) == len(set_):
             keyspace.remove(key)  # frees many members a few at a time
         elif chosen:
-            for members in small_pieces(chosen):
+            for members in iter_small_chunks(chosen):
                 for member in members:
                     set_.remove(member)
                 yield
-            keyspace.close(key, set_)
+            keyspace.save_collection(key, set_)
         if not options:
             return chosen[0] if chosen else None
         answered = SetReply(tuple(chosen))
         yield  # to list a million members takes a while, and so does it to forget the list
         return answered
 
-    return keyspace.result_of(answer(), min(count, 0 if found is None else len(found)))
+    return keyspace.run_steps(answer(), min(count, 0 if found is None else len(found)))
 
 
-def _read(keyspace: Keyspace, key: bytes) -> Members:
-    set_ = keyspace.find(key, Set)
-    return Buckets() if set_ is None else set_.members
+def _get_members(keyspace: Keyspace, key: bytes) -> Members:
+    set_ = keyspace.get_collection(key, Set)
+    return BucketedDict() if set_ is None else set_.members
 
 
 @command("SISMEMBER key member", "readonly fast; RO; 1.0.0", "Tell if a set has a member")
 def sismember(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return int(arguments[2] in _read(keyspace, arguments[1]))
+    return int(arguments[2] in _get_members(keyspace, arguments[1]))
 
 
 @command(
     "SMISMEMBER key member ...", "readonly fast; 6.2.0", "Tell which of several members a set has"
 )
 def smismember(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    members = _read(keyspace, arguments[1])
+    members = _get_members(keyspace, arguments[1])
     return tuple([int(member in members) for member in arguments[2:]])
 
 
 @command("SCARD key", "readonly fast; RO; 1.0.0", "Count the members of a set")
 def scard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(_read(keyspace, arguments[1]))
+    return len(_get_members(keyspace, arguments[1]))
 
 
-def _in_order(members: tuple[bytes, ...]) -> tuple[bytes, ...]:
+def _sort_like_intset(members: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """What a client is told: a few integers come sorted, as Redis keeps them."""
-    if not 1 < len(members) <= INTEGERS_MAX or not members[0].removeprefix(b"-").isdigit():
+    if not 1 < len(members) <= INTSET_MEMBERS_MAX or not members[0].removeprefix(b"-").isdigit():
         return members
     if max(map(len, members)) > _INTEGER_BYTES_MAX:
         return members
@@ -209,19 +211,19 @@ def _in_order(members: tuple[bytes, ...]) -> tuple[bytes, ...]:
     return integers if sum(map(len, integers)) == sum(map(len, members)) else members
 
 
-def _answered(members: tuple[bytes, ...]) -> SetReply:
-    return SetReply(_in_order(members))
+def _ordered_members_reply(members: tuple[bytes, ...]) -> SetReply:
+    return SetReply(_sort_like_intset(members))
 
 
-def _reply_of(count: int) -> Callable[[tuple[bytes, ...]], SetReply]:
+def _reply_builder_for(count: int) -> Callable[[tuple[bytes, ...]], SetReply]:
     """What makes the reply from so many members; a long one is made in parts, which have no order."""
-    return _answered if count <= ELEMENTS_AT_ONCE else SetReply
+    return _ordered_members_reply if count <= ELEMENTS_AT_ONCE else SetReply
 
 
 @command("SMEMBERS key", "readonly; 1.0.0", "Return all members of a set")
-def smembers(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    members = _read(keyspace, arguments[1])
-    return keyspace.listed(members, len(members), _reply_of(len(members)))
+def smembers(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    members = _get_members(keyspace, arguments[1])
+    return keyspace.build_reply(members, len(members), _reply_builder_for(len(members)))
 
 
 @command("SSCAN key cursor [MATCH pattern] [COUNT count]", "readonly; 2.8.0", "Iterate over a set")
@@ -229,17 +231,17 @@ def sscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return scan_elements(keyspace, arguments, Set)
 
 
-@command("SRANDMEMBER key [count]", "readonly; 1.0.0", "Return random members").draws
-def srandmember(keyspace: Keyspace, arguments: Request, chance: Chance) -> Reply | Long[Reply]:
+@command("SRANDMEMBER key [count]", "readonly; 1.0.0", "Return random members").with_prng
+def srandmember(keyspace: Keyspace, arguments: Request, chance: Prng) -> Reply | Incremental[Reply]:
     _, key, *options = arguments
     if len(options) > 1:
         return errors.SYNTAX
     count = read_sample_size(options[0]) if options else 1
-    members = _read(keyspace, key)
+    members = _get_members(keyspace, key)
 
-    chosen = parts_of(members.sample(count, chance))
+    chosen = iter_result_chunks(members.sample(count, chance))
     if options:
-        return keyspace.in_parts(chosen, abs(count), tuple)
+        return keyspace.build_reply_from_parts(chosen, abs(count), tuple)
     return next(chain.from_iterable(chosen), None)
 
 
@@ -252,7 +254,7 @@ _Combine: TypeAlias = Callable[[Sequence[Members]], Iterator[list[bytes]]]
 def _intersection(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     """List the members that are in every set."""
     smallest, *others = sorted(sets, key=len)
-    for members in small_pieces(smallest):
+    for members in iter_small_chunks(smallest):
         for other in others:
             members = [member for member in members if member in other]  # noqa: PLW2901 - fewer
         yield members
@@ -263,113 +265,117 @@ def _union(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     if sum(map(len, sets)) <= ELEMENTS_AT_ONCE:
         yield list(dict.fromkeys(chain.from_iterable(sets)))
         return
-    found: Members = Buckets()  # a dict of a million takes a while each time that it grows
-    for members in small_pieces(chain.from_iterable(sets)):
+    found: Members = BucketedDict()  # a dict of a million takes a while each time that it grows
+    for members in iter_small_chunks(chain.from_iterable(sets)):
         yield [member for member in members if found.set(member, member) is None]
     while len(found):
         found.shrink(ELEMENTS_PER_STEP)
         yield []
 
 
-def _every(sets: Sequence[Members]) -> Iterator[list[bytes]]:
+def _union_with_duplicates(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     """List the members of each set, some more than once: the set that stores them keeps each once."""
-    return small_pieces(chain.from_iterable(sets))
+    return iter_small_chunks(chain.from_iterable(sets))
 
 
 def _difference(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     """List the first set's members that are in no other."""
     first, *others = sets
-    for members in small_pieces(first):
+    for members in iter_small_chunks(first):
         for other in others:
             members = [member for member in members if member not in other]  # noqa: PLW2901 - fewer
         yield members
 
 
-def _read_all(keyspace: Keyspace, keys: Request) -> tuple[list[Members], int]:
+def _get_sets(keyspace: Keyspace, keys: Request) -> tuple[list[Members], int]:
     """Return the sets, and how many members they have together."""
-    return finish(_read_in_steps(keyspace, keys))
+    return run_steps(_get_sets_in_steps(keyspace, keys))
 
 
-def _read_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Members], int]]:
+def _get_sets_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Members], int]]:
     sets: list[Members] = []
     for number, key in enumerate(keys, 1):
-        sets.append(_read(keyspace, key))
+        sets.append(_get_members(keyspace, key))
         if number % ELEMENTS_AT_ONCE == 0:
             yield
     return sets, sum(map(len, sets))
 
 
-def _list_many(keyspace: Keyspace, keys: Request, combine: _Combine) -> Steps[Reply]:
+def _combine_many_sets(keyspace: Keyspace, keys: Request, combine: _Combine) -> Steps[Reply]:
     """List what very many sets make; `keyspace` does not change meanwhile."""
-    sets, _ = yield from _read_in_steps(keyspace, keys)
-    found: list[bytes] = unseen([])
+    sets, _ = yield from _get_sets_in_steps(keyspace, keys)
+    found: list[bytes] = untrack_gc([])
     for members in combine(sets):
         found += members
         yield
     return SetReply(tuple(found))
 
 
-@command("SINTER key ...", "readonly; 1.0.0", "Return the intersection of sets").given(
+@command("SINTER key ...", "readonly; 1.0.0", "Return the intersection of sets").with_argument(
     _intersection
 )
-@command("SUNION key ...", "readonly; 1.0.0", "Return the union of sets").given(_union)
-@command("SDIFF key ...", "readonly; 1.0.0", "Return the difference of sets").given(_difference)
-def list_combined(
+@command("SUNION key ...", "readonly; 1.0.0", "Return the union of sets").with_argument(_union)
+@command("SDIFF key ...", "readonly; 1.0.0", "Return the difference of sets").with_argument(
+    _difference
+)
+def reply_with_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     if len(arguments) > ELEMENTS_AT_ONCE:
-        return Long(_list_many(keyspace.view(), arguments[1:], combine))
-    sets, count = _read_all(keyspace, arguments[1:])
-    return keyspace.in_parts(combine(sets), count, _reply_of(count))
+        return Incremental(_combine_many_sets(keyspace.view(), arguments[1:], combine))
+    sets, count = _get_sets(keyspace, arguments[1:])
+    return keyspace.build_reply_from_parts(combine(sets), count, _reply_builder_for(count))
 
 
 @command(
     "SINTERSTORE destination key ...",
     "write denyoom; update, RO access; 1.0.0",
     "Store the intersection of sets",
-).given(_intersection)
+).with_argument(_intersection)
 @command(
     "SUNIONSTORE destination key ...", "write denyoom; 1.0.0", "Store the union of sets"
-).given(_every)
+).with_argument(_union_with_duplicates)
 @command(
     "SDIFFSTORE destination key ...", "write denyoom; 1.0.0", "Store the difference of sets"
-).given(_difference)
+).with_argument(_difference)
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     """Give the first key what the others' sets make."""
     _, key, *keys = arguments
 
     def store_many() -> "Steps[Reply]":
-        sets, _ = yield from _read_in_steps(keyspace, tuple(keys))
+        sets, _ = yield from _get_sets_in_steps(keyspace, tuple(keys))
         return (yield from store(sets))
 
     def store(sets: list[Members]) -> "Steps[Reply]":
-        stored = keyspace.new(Set)
+        stored = keyspace.new_collection(Set)
         for members in combine(sets):
             stored.load(members)
             yield
         keyspace.remove(key)
         if stored:
-            keyspace.close(key, stored)
+            keyspace.save_collection(key, stored)
         return len(stored)
 
     if len(keys) > ELEMENTS_AT_ONCE:
-        return Long(store_many())
-    sets, count = _read_all(keyspace, tuple(keys))
-    return keyspace.result_of(store(sets), count)
+        return Incremental(store_many())
+    sets, count = _get_sets(keyspace, tuple(keys))
+    return keyspace.run_steps(store(sets), count)
 
 
 @command(
     "SINTERCARD numkeys key ... [LIMIT limit]", "readonly; 7.0.0", "Count members common to sets"
 )
-def sintercard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    key_count = read_count(arguments[1], 1, errors.NO_KEY_COUNT)
+def sintercard(
+    keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Incremental[Reply]:
+    key_count = read_count(arguments[1], 1, errors.KEY_COUNT_NOT_POSITIVE)
     if key_count > len(arguments) - 2:
         return errors.TOO_MANY_KEYS
-    options = read_options(arguments, LIMIT=count_from(0, errors.NEGATIVE_LIMIT))
-    limit = options.number("LIMIT", 0)
-    sets, count = _read_all(keyspace, arguments[2 : 2 + key_count])
+    options = read_options(arguments, LIMIT=count_parser(0, errors.NEGATIVE_LIMIT))
+    limit = options.get_int("LIMIT", 0)
+    sets, count = _get_sets(keyspace, arguments[2 : 2 + key_count])
 
     def answer() -> "Steps[Reply]":
         found = 0
@@ -378,4 +384,4 @@ def sintercard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply 
             yield
         return min(found, limit or found)
 
-    return keyspace.result_of(answer(), count)
+    return keyspace.run_steps(answer(), count)

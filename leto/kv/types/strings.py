@@ -12,11 +12,11 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.options import read_at_least, read_count, read_integer
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
-from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeForm
+from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeFormat
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.floats import add_long_doubles, parse_long_double
-from leto.kv.types.matching import MATCHING, Match
+from leto.kv.types.matching import VALUE_CONDITIONS, ValueCondition
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, parse_integer
 
 command = CommandGroup("string", level=1)
@@ -27,7 +27,7 @@ VALUE_BYTES_MAX: Final = 512 * 1024 * 1024
 
 @command("GET key", "readonly fast; 1.0.0", "Return the value of a key")
 def get(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return keyspace.string(arguments[1])
+    return keyspace.get_string(arguments[1])
 
 
 @command(
@@ -41,12 +41,12 @@ def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
         return OK
     _, key, value, *words = arguments
     options = _read_options(words, _SET_OPTIONS)
-    due_ms = options.read_due(stamp_ms, "set")
+    due_ms = options.read_expiry_ms(stamp_ms, "set")
     old = keyspace.get(key)
     is_string = old is None or isinstance(old, bytes)
     if not is_string and (options.get or options.match is not None):
         return errors.WRONG_TYPE
-    if options.needs_newest and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
+    if options.needs_newest_level and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
         return errors.SYNTAX
     said = old if options.get and isinstance(old, bytes) else None
     if options.condition == (b"XX" if old is None else b"NX"):
@@ -64,7 +64,7 @@ def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     return said if options.get else OK
 
 
-_SET_OPTIONS: Final = (b"NX", b"XX", *MATCHING, b"GET", b"KEEPTTL", *TIME_OPTIONS)
+_SET_OPTIONS: Final = (b"NX", b"XX", *VALUE_CONDITIONS, b"GET", b"KEEPTTL", *TIME_OPTIONS)
 _MSETEX_OPTIONS: Final = (b"NX", b"XX", b"KEEPTTL", *TIME_OPTIONS)
 _KEYS_MAX: Final = 2**30 - 1  # in one MSETEX; Redis's
 _GETEX_OPTIONS: Final = (b"PERSIST", *TIME_OPTIONS)
@@ -75,21 +75,21 @@ class _Options:
     """What stands behind SET's value and GETEX's key, as far as it has been read."""
 
     condition: bytes | None = None  # NX or XX
-    match: Match | None = None  # what the old value has to be
+    match: ValueCondition | None = None  # what the old value has to be
     get: bool = False
     expiry: bytes | None = None  # the option that said when, or KEEPTTL, or PERSIST
     expiry_time: bytes = b""
 
     @property
-    def needs_newest(self) -> bool:
+    def needs_newest_level(self) -> bool:
         """Whether there are options that only the newest servers know, or take together."""
         match = self.match
         return match is not None and (match.option != b"IFEQ" or self.condition is not None)
 
-    def read_due(self, stamp_ms: int, command: str) -> int | None:
+    def read_expiry_ms(self, stamp_ms: int, command: str) -> int | None:
         """Compute when the key expires; None if no option says it."""
         form = TIME_OPTIONS.get(self.expiry or b"")
-        return None if form is None else read_due(self.expiry_time, form, stamp_ms, command)
+        return None if form is None else read_expiry_ms(self.expiry_time, form, stamp_ms, command)
 
 
 def _read_options(words: Sequence[bytes], known: Sequence[bytes]) -> _Options:
@@ -100,7 +100,7 @@ def _read_options(words: Sequence[bytes], known: Sequence[bytes]) -> _Options:
         option = word.upper()
         if option not in known:
             raise CommandError(errors.SYNTAX)
-        has_argument = option in MATCHING or option in TIME_OPTIONS
+        has_argument = option in VALUE_CONDITIONS or option in TIME_OPTIONS
         argument = next(rest, None) if has_argument else b""
         if argument is None:
             raise CommandError(errors.SYNTAX)
@@ -112,7 +112,7 @@ def _read_options(words: Sequence[bytes], known: Sequence[bytes]) -> _Options:
             case b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE" if options.condition is None:
                 if options.match is not None and options.match.option != option:
                     raise CommandError(errors.SYNTAX)
-                options.match = Match(option, argument)
+                options.match = ValueCondition(option, argument)
             case b"NX" | b"XX" | b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE":
                 raise CommandError(errors.SYNTAX)
             case _ if options.expiry in {None, option}:
@@ -135,30 +135,30 @@ def setnx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "SETEX key seconds value", "write denyoom; OW update; 2.0.0", "Set a value for some seconds"
 )
 def setex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    return _set_for(keyspace, arguments, stamp_ms, "setex", SECONDS)
+    return _set_with_ttl(keyspace, arguments, stamp_ms, "setex", SECONDS)
 
 
 @command(
     "PSETEX key milliseconds value", "write denyoom; OW update; 2.6.0", "Set a value for some ms"
 )
 def psetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    return _set_for(keyspace, arguments, stamp_ms, "psetex", MILLIS)
+    return _set_with_ttl(keyspace, arguments, stamp_ms, "psetex", MILLIS)
 
 
-def _set_for(
-    keyspace: Keyspace, arguments: Request, stamp_ms: int, command: str, form: TimeForm
+def _set_with_ttl(
+    keyspace: Keyspace, arguments: Request, stamp_ms: int, command: str, form: TimeFormat
 ) -> Reply:
     _, key, time_text, value = arguments
-    due_ms = read_due(time_text, form, stamp_ms, command)
+    due_ms = read_expiry_ms(time_text, form, stamp_ms, command)
     keyspace.put(key, value)
     keyspace.expire_at(key, due_ms)
     return OK
 
 
-def read_due(text: bytes, form: TimeForm, stamp_ms: int, command: str) -> int:
+def read_expiry_ms(text: bytes, form: TimeFormat, stamp_ms: int, command: str) -> int:
     """Compute when a key expires."""
     time = read_integer(text)
-    due_ms = form.unix_ms(time, stamp_ms)
+    due_ms = form.to_unix_ms(time, stamp_ms)
     if time <= 0 or due_ms > INTEGER_MAX:
         raise CommandError(errors.invalid_expire_time(command))
     return due_ms
@@ -169,14 +169,14 @@ def read_due(text: bytes, form: TimeForm, stamp_ms: int, command: str) -> int:
 )
 def getset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, value = arguments
-    old = keyspace.string(key)
+    old = keyspace.get_string(key)
     keyspace.put(key, value)
     return old
 
 
 @command("GETDEL key", "write fast; access delete; 6.2.0", "Delete a key and return its value")
 def getdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    old = keyspace.string(arguments[1])
+    old = keyspace.get_string(arguments[1])
     if isinstance(old, bytes):
         keyspace.remove(arguments[1])
     return old
@@ -185,7 +185,7 @@ def getdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command("DELIFEQ key match", "write fast; 0.2.0", "Delete a key if it has this value", level=2)
 def delifeq(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, match = arguments
-    return int(keyspace.string(key) == match and keyspace.remove(key))
+    return int(keyspace.get_string(key) == match and keyspace.remove(key))
 
 
 @command(
@@ -196,10 +196,10 @@ def delifeq(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 def getex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     _, key, *words = arguments
     options = _read_options(words, _GETEX_OPTIONS)
-    value = keyspace.string(key)
+    value = keyspace.get_string(key)
     if value is None:
         return None
-    due_ms = options.read_due(stamp_ms, "getex")
+    due_ms = options.read_expiry_ms(stamp_ms, "getex")
     if due_ms is not None:
         keyspace.expire_at(key, due_ms)
     elif options.expiry is not None:
@@ -211,7 +211,7 @@ def getex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 @command("SUBSTR key start end", "readonly; 1.0.0", "Return a part of a value, like GETRANGE")
 def getrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     start, end = read_integer(arguments[2]), read_integer(arguments[3])
-    value = keyspace.string(arguments[1]) or b""
+    value = keyspace.get_string(arguments[1]) or b""
     if end < start < 0:
         return b""
     first, last = (at if at >= 0 else max(0, at + len(value)) for at in (start, end))
@@ -221,13 +221,13 @@ def getrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command("STRLEN key", "readonly fast; RO; 2.2.0", "Return the length of a value")
 def strlen(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(keyspace.string(arguments[1]) or b"")
+    return len(keyspace.get_string(arguments[1]) or b"")
 
 
 @command("APPEND key value", "write denyoom fast; insert; 2.0.0", "Append to the value of a key")
 def append(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, suffix = arguments
-    old = keyspace.string(key) or b""
+    old = keyspace.get_string(key) or b""
     if len(old) + len(suffix) > VALUE_BYTES_MAX:
         return errors.STRING_TOO_BIG
     keyspace.replace(key, old + suffix)
@@ -243,34 +243,34 @@ def append(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 def setrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, offset_text, part = arguments
     offset = read_at_least(offset_text, 0, errors.OFFSET_OUT_OF_RANGE)
-    old = keyspace.string(key) or b""
+    old = keyspace.get_string(key) or b""
     if not part:
         return len(old)
     if offset + len(part) > VALUE_BYTES_MAX:
         return errors.STRING_TOO_BIG
-    value = write_over(old, offset, part)
+    value = overwrite_range(old, offset, part)
     keyspace.replace(key, value)
     return len(value)
 
 
-def write_over(value: bytes, offset: int, part: bytes) -> bytes:
+def overwrite_range(value: bytes, offset: int, part: bytes) -> bytes:
     """Put a part into a value, which grows by zeros if it ends before."""
     return value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
 
 
 @command("INCR key", "write denyoom fast; 1.0.0", "Increment an integer value by one")
 def incr(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _add(keyspace, arguments[1], 1)
+    return _increment(keyspace, arguments[1], 1)
 
 
 @command("DECR key", "write denyoom fast; 1.0.0", "Decrement an integer value by one")
 def decr(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _add(keyspace, arguments[1], -1)
+    return _increment(keyspace, arguments[1], -1)
 
 
 @command("INCRBY key increment", "write denyoom fast; 1.0.0", "Increment an integer value")
 def incrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _add(keyspace, arguments[1], read_integer(arguments[2]))
+    return _increment(keyspace, arguments[1], read_integer(arguments[2]))
 
 
 @command("DECRBY key decrement", "write denyoom fast; 1.0.0", "Decrement an integer value")
@@ -278,11 +278,11 @@ def decrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     decrement = read_integer(arguments[2])
     if decrement == INTEGER_MIN:  # whose negation is no 64-bit integer
         return errors.DECREMENT_OVERFLOW
-    return _add(keyspace, arguments[1], -decrement)
+    return _increment(keyspace, arguments[1], -decrement)
 
 
-def _add(keyspace: Keyspace, key: bytes, increment: int) -> Reply:
-    old = keyspace.string(key)
+def _increment(keyspace: Keyspace, key: bytes, increment: int) -> Reply:
+    old = keyspace.get_string(key)
     number = 0 if old is None else parse_integer(old)
     if number is None:
         return errors.NOT_AN_INTEGER
@@ -298,7 +298,7 @@ def _add(keyspace: Keyspace, key: bytes, increment: int) -> Reply:
 )
 def incrbyfloat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, increment_text = arguments
-    old = keyspace.string(key)
+    old = keyspace.get_string(key)
     number = parse_long_double(b"0" if old is None else old)
     increment = parse_long_double(increment_text)
     if number is None or increment is None:
@@ -347,7 +347,7 @@ def msetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     if after > len(arguments):
         return errors.WRONG_PAIR_COUNT
     options = _read_options(arguments[after:], _MSETEX_OPTIONS)
-    due_ms = options.read_due(stamp_ms, "msetex")
+    due_ms = options.read_expiry_ms(stamp_ms, "msetex")
     keys, values = arguments[2:after:2], arguments[3:after:2]
     if options.condition is not None:
         is_wanted = options.condition == b"XX"

@@ -43,28 +43,28 @@ def lcs(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     cells = (len(first) + 1) * (len(second) + 1)
     if cells * _CELL_BYTES > VALUE_BYTES_MAX or len(first) + len(second) > _BYTES_MAX:
         return errors.LCS_TOO_LARGE
-    matches = list(_matches(first, second))
+    matches = list(_find_matches(first, second))
     length = sum([match[2] for match in matches])
     if "LEN" in options:
         return length
     if "IDX" in options:
-        length_min, with_length = options.number("MINMATCHLEN", 0), "WITHMATCHLEN" in options
+        length_min, with_length = options.get_int("MINMATCHLEN", 0), "WITHMATCHLEN" in options
         listed = [match for match in matches if match[2] >= length_min]
-        shown = [_show(match, with_length=with_length) for match in listed]
+        shown = [_match_reply(match, with_length=with_length) for match in listed]
         return MapReply.of({b"matches": tuple(shown), b"len": length})
     return b"".join([first[start : start + size] for start, _, size in reversed(matches)])
 
 
-def _show(match: _Match, *, with_length: bool) -> Reply:
+def _match_reply(match: _Match, *, with_length: bool) -> Reply:
     first_start, second_start, length = match
     first = first_start, first_start + length - 1
     second = second_start, second_start + length - 1
     return (first, second, length) if with_length else (first, second)
 
 
-def _matches(first: bytes, second: bytes) -> Iterator[_Match]:
+def _find_matches(first: bytes, second: bytes) -> Iterator[_Match]:
     """List the parts that make the subsequence, the last one first."""
-    rows = _rows(first, second)
+    rows = _compute_rows(first, second)
     at, other = len(first), len(second)
     while at and other:
         length = 0
@@ -80,7 +80,7 @@ def _matches(first: bytes, second: bytes) -> Iterator[_Match]:
             at -= 1
 
 
-def _rows(first: bytes, second: bytes) -> list[int]:
+def _compute_rows(first: bytes, second: bytes) -> list[int]:
     """Return a row for each byte of the first string, with a 0 where a length is one more."""
     backwards = second[::-1]
     places = {

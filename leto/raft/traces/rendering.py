@@ -25,33 +25,36 @@ def step_of(record: Record) -> str:
 
 def fields_of(record: Record) -> dict[str, Value]:
     """What it is about, as values that fit JSON: an entry is `index@term`, a reason its name."""
-    return {field.name: _plain(getattr(record, field.name)) for field in attrs.fields(type(record))}
+    return {
+        field.name: _to_json_value(getattr(record, field.name))
+        for field in attrs.fields(type(record))
+    }
 
 
 def describe(record: Record, name_of: NameOf) -> str:
     """One line for the eyes."""
     about = [
-        _described(field, getattr(record, field.name), name_of)
+        _format_field(field, getattr(record, field.name), name_of)
         for field in attrs.fields(type(record))
     ]
     step = step_of(record).replace("_", " ")
     return f"{step}: {' '.join(about)}" if about else step
 
 
-def _described(field: "attrs.Attribute[_Field]", value: _Field, name_of: NameOf) -> str:
+def _format_field(field: "attrs.Attribute[_Field]", value: _Field, name_of: NameOf) -> str:
     if isinstance(value, Reason):
         return value.value
-    shown = _named(value, name_of) if field.type in _NODE_TYPES else value
+    shown = _format_node_names(value, name_of) if field.type in _NODE_TYPES else value
     return f"{field.name}={shown}"
 
 
-def _named(value: _Field, name_of: NameOf) -> str:
+def _format_node_names(value: _Field, name_of: NameOf) -> str:
     if isinstance(value, tuple):
         return ",".join(map(name_of, value)) or "nobody"
     return name_of(NodeId(value)) if isinstance(value, int) else "nobody"
 
 
-def _plain(value: _Field) -> Value:
+def _to_json_value(value: _Field) -> Value:
     match value:
         case EntryId():
             return str(value)

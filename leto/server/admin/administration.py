@@ -13,7 +13,7 @@ from leto.raft.actions import Outcome, Refusal, Refused, Unknown
 from leto.raft.configuration import ChangeLease, ChangePriority, ChangeRole, MemberRole
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.log import errors
-from leto.server.log.member import Member
+from leto.server.log.member import LocalMember
 
 command = CommandGroup("cluster", kind=Kind.SERVER)
 command("RAFT", "admin noscript no_multi; 0.1.0", "Administer the cluster")
@@ -77,48 +77,50 @@ command(
     " they had: send this to the survivor with the longest log",
 )
 
-Answer: TypeAlias = Callable[[Reply], None]
+ReplyCallback: TypeAlias = Callable[[Reply], None]
 
 PRIORITY_MAX: Final = 100
 
 
 @attrs.frozen
-class Order:
-    """A valid command: `perform` carries it out, and answers once."""
+class AdminCommand:
+    """A valid command: `execute` carries it out, and answers once."""
 
-    perform: Callable[[Member, Answer], None]
+    execute: Callable[[LocalMember, ReplyCallback], None]
     needs_leadership: bool = True
 
 
-def parse(request: Request) -> Order | Reply:
+def parse_raft_command(request: Request) -> AdminCommand | Reply:
     """Read a RAFT command; return its order, or the reply if there is nothing to carry out."""
-    subcommand, arguments = request[1].upper(), [text_of(argument) for argument in request[2:]]
+    subcommand, arguments = request[1].upper(), [decode_arg(argument) for argument in request[2:]]
     match subcommand, arguments:
         case b"TRANSFER", []:
-            return Order(lambda node, answer: _transfer(node, None, answer))
+            return AdminCommand(lambda node, answer: _transfer_leadership(node, None, answer))
         case b"TRANSFER", [name]:
-            return Order(lambda node, answer: _transfer(node, name, answer))
+            return AdminCommand(lambda node, answer: _transfer_leadership(node, name, answer))
         case b"COMPARE", []:
-            return Order(lambda node, answer: node.compare(answer))
+            return AdminCommand(lambda node, answer: node.start_consistency_check(answer))
         case b"PRIORITY", [name, text]:
-            return _priority(name, text)
+            return _parse_priority(name, text)
         case b"ROLE", [name, text]:
-            return _role(name, text)
+            return _parse_role(name, text)
         case b"LEASE", [text]:
-            return _lease(text)
+            return _parse_lease(text)
         case b"DIVIDE" | b"MEET" | b"WEIGH", _:
-            return Order(lambda node, answer: node.serve_groups(request, answer))
+            return AdminCommand(lambda node, answer: node.serve_shard_command(request, answer))
         case b"UPGRADE", []:
-            return Order(lambda node, answer: node.upgrade(answer))
+            return AdminCommand(lambda node, answer: node.upgrade(answer))
         case b"FOUND", [without, *named] if without.upper() == "WITHOUT" and named:
-            return Order(
-                lambda node, answer: node.own_membership.found_without(named, answer),
+            return AdminCommand(
+                lambda node, answer: node.own_membership.bootstrap_without(named, answer),
                 needs_leadership=False,
             )
         case b"FOUND", _:
             return ErrorReply("ERR name the nodes that are dead: RAFT FOUND WITHOUT 10.0.0.3")
         case b"RECOVER", [lost, *names] if lost.upper() == "LOST" and names:
-            return Order(lambda node, answer: _recover(node, names, answer), needs_leadership=False)
+            return AdminCommand(
+                lambda node, answer: _force_recovery(node, names, answer), needs_leadership=False
+            )
         case b"RECOVER", _:
             return ErrorReply("ERR name the members that are lost for good: RAFT RECOVER LOST name")
         case _:
@@ -128,11 +130,11 @@ def parse(request: Request) -> Order | Reply:
 # --- changes of the configuration -------------------------------------------------------
 
 
-def _priority(name: str, text: str) -> Order | ErrorReply:
+def _parse_priority(name: str, text: str) -> AdminCommand | ErrorReply:
     priority = parse_integer(text.encode())
     if priority is None or not 0 <= priority <= PRIORITY_MAX:
         return ErrorReply(f"ERR a priority is a number from 0 to {PRIORITY_MAX}")
-    return Order(
+    return AdminCommand(
         lambda node, answer: node.membership.change_member(
             name, lambda node_id: ChangePriority(node_id, priority), answer
         )
@@ -146,26 +148,26 @@ _ROLES: Final = {
 }
 
 
-def _role(name: str, text: str) -> Order | ErrorReply:
+def _parse_role(name: str, text: str) -> AdminCommand | ErrorReply:
     role = _ROLES.get(text.upper())
     if role is None:
         return ErrorReply(f"ERR a role is VOTER or LEARNER, not '{text}'")
 
-    def perform(node: Member, answer: Answer) -> None:
-        member = node.replica.status.configuration.named(name)
+    def perform(node: LocalMember, answer: ReplyCallback) -> None:
+        member = node.raft_driver.status.configuration.named(name)
         if role is MemberRole.JOINING and member is not None and member.is_voter:
             answer(OK)  # a voter that joins again would lose its vote for a while
         else:
             node.membership.change_member(name, lambda node_id: ChangeRole(node_id, role), answer)
 
-    return Order(perform)
+    return AdminCommand(perform)
 
 
-def _lease(text: str) -> Order | ErrorReply:
+def _parse_lease(text: str) -> AdminCommand | ErrorReply:
     milliseconds = parse_integer(text.encode())
     if milliseconds is None or milliseconds < 0:
         return ErrorReply("ERR a lease is a number of milliseconds, 0 for none")
-    return Order(
+    return AdminCommand(
         lambda node, answer: node.membership.change_lease(ChangeLease(milliseconds * 1000), answer)
     )
 
@@ -173,10 +175,10 @@ def _lease(text: str) -> Order | ErrorReply:
 # --- leadership, and the loss of a quorum ---------------------------------------------
 
 
-def _transfer(node: Member, name: str | None, answer: Answer) -> None:
+def _transfer_leadership(node: LocalMember, name: str | None, answer: ReplyCallback) -> None:
     target = None
     if name is not None:
-        member = node.replica.status.configuration.named(name)
+        member = node.raft_driver.status.configuration.named(name)
         if member is None:
             answer(ErrorReply(f"ERR no such member '{name}'"))
             return
@@ -184,7 +186,9 @@ def _transfer(node: Member, name: str | None, answer: Answer) -> None:
         if target == node.identity.node_id:
             answer(OK)
             return
-    node.replica.request_transfer(target, lambda outcome: answer(_transfer_reply(outcome, name)))
+    node.raft_driver.request_transfer(
+        target, lambda outcome: answer(_transfer_reply(outcome, name))
+    )
 
 
 def _transfer_reply(outcome: Outcome, name: str | None) -> Reply:
@@ -194,21 +198,19 @@ def _transfer_reply(outcome: Outcome, name: str | None) -> Reply:
         else f"'{name}' cannot lead: it is not a voter, has priority 0, or lacks too much",
         Refusal.TIMED_OUT: "the member did not take over in time; nothing was changed",
     }
-    return _reply_to(outcome, refusals, errors.CHANGE_UNKNOWN)
+    return _outcome_to_reply(outcome, refusals, errors.CHANGE_UNKNOWN)
 
 
-def _recover(node: Member, lost: list[str], answer: Answer) -> None:
-    status = node.replica.status
+def _force_recovery(node: LocalMember, lost: list[str], answer: ReplyCallback) -> None:
+    status = node.raft_driver.status
     possible = status.possible_members.values()
     unknown = sorted(set(lost) - {member.name for member in possible})
     if unknown:
         answer(ErrorReply(f"ERR no such member '{unknown[0]}'; nothing was changed"))
         return
-    dividing = [m for m in status.configuration.members if m.role is MemberRole.DIVIDING]
-    silent = [
-        m.name for m in dividing if not (m.name in lost or node.links.has_answered(m.node_id))
-    ]
-    if silent and node.identity.node_id not in status.configuration.dividing:
+    dividing = [m for m in status.configuration.members if m.role is MemberRole.SPLITTING]
+    silent = [m.name for m in dividing if not (m.name in lost or node.links.is_alive(m.node_id))]
+    if silent and node.identity.node_id not in status.configuration.splitting:
         # This node may lack the dividing entry. A new group that runs tells this node which slots it has.
         answer(
             ErrorReply(
@@ -224,17 +226,17 @@ def _recover(node: Member, lost: list[str], answer: Answer) -> None:
     survivors = tuple(
         member.node_id for member in possible if member.name not in lost and member.node_id in asked
     )
-    node.recover(lost, survivors, lambda outcome: answer(_recover_reply(outcome)))
+    node.force_recovery(lost, survivors, lambda outcome: answer(_recover_reply(outcome)))
 
 
-_NOT_RECOVERED: Final = {
+_RECOVERY_REFUSAL_TEXTS: Final = {
     Refusal.QUORUM_ALIVE: (
         "a quorum seems to be alive; nothing was changed. `leto status` shows the leader"
     ),
     Refusal.CANNOT_LEAD: (
         "this node is itself among the lost, or was removed: send the command to a survivor"
     ),
-    Refusal.DIVISION_PENDING: (
+    Refusal.SPLIT_PENDING: (
         "this node is about to move to a new group, so it cannot continue the old one; nothing was changed."
         " Send the command to a survivor that stays"
     ),
@@ -243,16 +245,18 @@ _NOT_RECOVERED: Final = {
         " command to that survivor; if it is lost too, add its name; otherwise repeat the command"
     ),
 }
-_NOT_AGREED: Final = ErrorReply(
+_RECOVERY_UNDECIDED: Final = ErrorReply(
     "UNKNOWN the survivors have not agreed yet: look at INFO raft on each of them"
 )
 
 
 def _recover_reply(outcome: Outcome) -> Reply:
-    return _reply_to(outcome, _NOT_RECOVERED, _NOT_AGREED)
+    return _outcome_to_reply(outcome, _RECOVERY_REFUSAL_TEXTS, _RECOVERY_UNDECIDED)
 
 
-def _reply_to(outcome: Outcome, refusals: Mapping[Refusal, str], unknown: ErrorReply) -> Reply:
+def _outcome_to_reply(
+    outcome: Outcome, refusals: Mapping[Refusal, str], unknown: ErrorReply
+) -> Reply:
     """OK, or why an order was refused: by `refusals`, or else in the core's words."""
     match outcome:
         case Refused(refusal=refusal):
@@ -264,6 +268,6 @@ def _reply_to(outcome: Outcome, refusals: Mapping[Refusal, str], unknown: ErrorR
             return OK
 
 
-def text_of(argument: bytes) -> str:
+def decode_arg(argument: bytes) -> str:
     """Decode an argument, such as a name; bytes that are not UTF-8 become replacement characters."""
     return argument.decode("utf-8", "replace")

@@ -17,30 +17,34 @@ from hashlib import sha1
 from typing import Final
 
 from leto.kv.errors import wrong_arity
-from leto.kv.groups.slots import written
+from leto.kv.groups.slots import format_slot_range
 from leto.raft.actions import Readable
 from leto.resp import ErrorReply, MapReply, Reply, Request
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.session import Backup
+from leto.server.clients.session import BackupStream
 from leto.server.host.timers import Timers
 from leto.server.log import errors
-from leto.server.log.member import Member
-from leto.server.log.slots import OrderSlot
+from leto.server.log.member import LocalMember
+from leto.server.log.slots import PendingAdminReply
 
-IDLE_US_MAX: Final = 60_000_000
-LATE: Final = ErrorReply("ERR this node is too busy for a backup: try again, or ask another one")
+IDLE_TIMEOUT_US: Final = 60_000_000
+BACKUP_TIMED_OUT: Final = ErrorReply(
+    "ERR this node is too busy for a backup: try again, or ask another one"
+)
 
 _RETRY_US: Final = 1_000
 _NO_LEADER: Final = ErrorReply(
     "CLUSTERDOWN no leader has confirmed that this node is up to date: RAFT BACKUP BEGIN LOCAL"
     " takes what it has"
 )
-_NOT_BEGUN: Final = ErrorReply("ERR this connection has no backup: begin with RAFT BACKUP BEGIN")
-_ONE_AT_A_TIME: Final = ErrorReply("ERR the last piece has not been sent yet")
+_NO_BACKUP_STARTED: Final = ErrorReply(
+    "ERR this connection has no backup: begin with RAFT BACKUP BEGIN"
+)
+_CHUNK_PENDING: Final = ErrorReply("ERR the last piece has not been sent yet")
 
 
-class Backups:
+class BackupCommands:
     """Answers RAFT BACKUP."""
 
     def __init__(self, status: ServerStatus, timers: Timers) -> None:
@@ -48,49 +52,53 @@ class Backups:
         self._timers = timers
 
     def serve(
-        self, node: Member, connection: ClientConnection, request: Request, slot: OrderSlot
+        self,
+        node: LocalMember,
+        connection: ClientConnection,
+        request: Request,
+        slot: PendingAdminReply,
     ) -> None:
         """RAFT BACKUP BEGIN [LOCAL | RDB] | NEXT, or SYNC."""
         words = [word.upper() for word in request]
 
         def begin() -> None:
-            if slot.encoded is not None:
+            if slot.encoded_reply is not None:
                 return  # too late
-            if node.storage.is_restoring or self._status.applier.is_amid_entry:
+            if node.storage.is_restoring or self._status.applier.is_mid_entry:
                 # The state machine is between two states: try again in a moment.
                 self._timers.call_in(_RETRY_US, begin)
                 return
             pieces = self._freeze(is_dump=words[0] == b"SYNC" or words[-1] == b"RDB")
             if pieces is None:
-                slot.answer(errors.NO_KEYS)
+                slot.reply(errors.NO_KEYSPACE)
                 return
-            connection.backup = Backup(pieces, self._status.turn.now)
-            self._forget_later(connection)
+            connection.backup = BackupStream(pieces, self._status.turn.now)
+            self._schedule_idle_check(connection)
             if words[0] == b"SYNC":
-                self._send(node, connection, slot)
+                self._stream_dump(node, connection, slot)
             else:
-                self._describe(node, slot)
+                self._reply_with_metadata(node, slot)
 
         def resume(failure: Reply) -> Reply:
-            connection.go_on_serving()
+            connection.resume_requests()
             return failure
 
         if words == [b"SYNC"]:
-            connection.stop_serving()
-            slot.then = resume  # not called for the dump, which is not a reply
+            connection.suspend_requests()
+            slot.transform = resume  # not called for the dump, which is not a reply
         match words:
             case [b"SYNC"] | [_, _, b"BEGIN"] | [_, _, b"BEGIN", b"RDB"]:
-                node.replica.request_read(
+                node.raft_driver.request_read(
                     lambda outcome: (
-                        begin() if isinstance(outcome, Readable) else slot.answer(_NO_LEADER)
+                        begin() if isinstance(outcome, Readable) else slot.reply(_NO_LEADER)
                     )
                 )
             case [_, _, b"BEGIN", b"LOCAL"]:
                 begin()
             case [_, _, b"NEXT"]:
-                self._next(connection, slot)
+                self._send_next_chunk(connection, slot)
             case _:
-                slot.answer(wrong_arity("raft|backup"))
+                slot.reply(wrong_arity("raft|backup"))
 
     def _freeze(self, *, is_dump: bool) -> Iterator[bytes] | None:
         """Freeze the content; return its pieces, or None if Redis has no format for it."""
@@ -98,20 +106,20 @@ class Backups:
         chunk_bytes = status.settings.limits.snapshot_chunk_bytes
         if not is_dump:
             return status.machine.snapshot(chunk_bytes)
-        return None if status.store is None else status.store.dump(chunk_bytes)
+        return None if status.store is None else status.store.dump_rdb(chunk_bytes)
 
-    def _describe(self, node: Member, slot: OrderSlot) -> None:
+    def _reply_with_metadata(self, node: LocalMember, slot: PendingAdminReply) -> None:
         """Describe the copy to the client."""
         status = self._status
-        groups = None if status.store is None else status.store.groups
-        slots = {} if groups is None else {b"slots": written(groups.own_slots).encode()}
-        slot.answer(
+        groups = None if status.store is None else status.store.shard_map
+        slots = {} if groups is None else {b"slots": format_slot_range(groups.own_slots).encode()}
+        slot.reply(
             MapReply.of(
                 {
                     **slots,
                     b"cluster_id": b"%016x" % node.identity.cluster_id,
                     b"node": status.settings.name.encode(),
-                    b"index": node.replica.applied_index,
+                    b"index": node.raft_driver.applied_index,
                     b"unix_ms": status.turn.unix_ms,
                     b"keys": status.key_count,
                     b"command_level": status.machine.command_level,
@@ -119,57 +127,61 @@ class Backups:
             )
         )
 
-    def _send(self, node: Member, connection: ClientConnection, slot: OrderSlot) -> None:
+    def _stream_dump(
+        self, node: LocalMember, connection: ClientConnection, slot: PendingAdminReply
+    ) -> None:
         """Send all pieces as fast as the client reads them, between two random marks."""
         turn, limits, backup = self._status.turn, self._status.settings.limits, connection.backup
         assert backup is not None, "it has just begun"
-        place = f"{node.identity.node_id} {node.replica.applied_index} {turn.now} {turn.unix_ms}"
+        place = (
+            f"{node.identity.node_id} {node.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
+        )
         mark = sha1(place.encode(), usedforsecurity=False).hexdigest().encode()
-        slot.answer_with(b"$EOF:%b\r\n" % mark)
+        slot.reply_raw(b"$EOF:%b\r\n" % mark)
 
         def go_on() -> None:
             if connection.backup is not backup:
-                connection.leave()  # the client has disconnected, or does not read
+                connection.close_after_replies()  # the client has disconnected, or does not read
                 return
             if connection.unsent_bytes <= limits.output_soft_bytes:
-                backup.asked_at = turn.now
-                piece = next(backup.pieces, None)
+                backup.requested_at = turn.now
+                piece = next(backup.chunks, None)
                 connection.push(mark if piece is None else piece)
                 if piece is None:
                     connection.backup = None
-                    connection.go_on_serving()
+                    connection.resume_requests()
                     return
             self._timers.call_in(limits.snapshot_chunk_interval_us, go_on)
 
         go_on()
 
-    def _next(self, connection: ClientConnection, slot: OrderSlot) -> None:
+    def _send_next_chunk(self, connection: ClientConnection, slot: PendingAdminReply) -> None:
         backup, now = connection.backup, self._status.turn.now
-        if backup is None or backup.is_awaited:
-            slot.answer(_NOT_BEGUN if backup is None else _ONE_AT_A_TIME)
+        if backup is None or backup.is_chunk_pending:
+            slot.reply(_NO_BACKUP_STARTED if backup is None else _CHUNK_PENDING)
             return
-        backup.is_awaited, backup.asked_at = True, now
+        backup.is_chunk_pending, backup.requested_at = True, now
 
         def go_on() -> None:
-            backup.is_awaited = False
-            if slot.encoded is not None:
+            backup.is_chunk_pending = False
+            if slot.encoded_reply is not None:
                 connection.backup = None  # the piece was promised, and never sent
                 return
-            piece = next(backup.pieces, None)
+            piece = next(backup.chunks, None)
             if piece is None:
                 connection.backup = None
-            slot.answer(piece)
+            slot.reply(piece)
 
         self._timers.call_in(self._status.settings.limits.snapshot_chunk_interval_us, go_on)
 
-    def _forget_later(self, connection: ClientConnection) -> None:
+    def _schedule_idle_check(self, connection: ClientConnection) -> None:
         """Look once in a while whether the client still wants the rest."""
 
         def look() -> None:
             backup, now = connection.backup, self._status.turn.now
-            if backup is not None and now - backup.asked_at >= IDLE_US_MAX:
+            if backup is not None and now - backup.requested_at >= IDLE_TIMEOUT_US:
                 connection.backup = None
             elif backup is not None:
-                self._forget_later(connection)
+                self._schedule_idle_check(connection)
 
-        self._timers.call_in(IDLE_US_MAX, look)
+        self._timers.call_in(IDLE_TIMEOUT_US, look)

@@ -10,12 +10,12 @@ from typing import Final
 from leto.kv import CommandGroup, Kind, help_or_error
 from leto.kv.groups.slots import SLOT_COUNT, slot_of
 from leto.resp import ErrorReply, MapReply, Reply, Request, Verbatim, parse_integer
-from leto.server.admin.leadership import Leadership, Seen, Shard, id_of
+from leto.server.admin.leadership import ShardView, Topology, TopologyNode, format_node_id
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.personas import Persona
+from leto.server.clients.personas import ClientMode
 from leto.server.log import errors
-from leto.server.log.member import Member
-from leto.server.log.slots import OrderSlot
+from leto.server.log.member import LocalMember
+from leto.server.log.slots import PendingAdminReply
 
 command = CommandGroup("cluster", kind=Kind.SERVER)
 command(
@@ -37,94 +37,102 @@ command("CLUSTER SLAVES node-id", "admin; 3.0.0", "List the followers of the lea
 command("CLUSTER SLOTS", "3.0.0", "List the slots and their nodes")
 
 # The subcommands about nodes, with their number of words.
-_OF_NODES: Final = {b"SLOTS": 2, b"SHARDS": 2, b"NODES": 2, b"REPLICAS": 3, b"SLAVES": 3}
-_NO_SLOT: Final = ErrorReply("ERR Invalid slot")
-_NO_SLOT_OR_COUNT: Final = ErrorReply("ERR Invalid slot or number of keys")
-_NO_MASTER: Final = ErrorReply("ERR The specified node is not a master")
+_TOPOLOGY_ARITIES: Final = {b"SLOTS": 2, b"SHARDS": 2, b"NODES": 2, b"REPLICAS": 3, b"SLAVES": 3}
+_INVALID_SLOT: Final = ErrorReply("ERR Invalid slot")
+_INVALID_SLOT_OR_COUNT: Final = ErrorReply("ERR Invalid slot or number of keys")
+_NOT_A_MASTER: Final = ErrorReply("ERR The specified node is not a master")
 
 
 class ClusterCommands:
     """Answers CLUSTER."""
 
-    def __init__(self, leadership: Leadership) -> None:
-        self._leadership = leadership
+    def __init__(self, topology: Topology) -> None:
+        self._topology = topology
 
     def serve(
-        self, _node: Member, connection: ClientConnection, request: Request, slot: OrderSlot
+        self,
+        _node: LocalMember,
+        connection: ClientConnection,
+        request: Request,
+        slot: PendingAdminReply,
     ) -> None:
         """CLUSTER subcommand [argument]: answer, now or when a leader is known."""
         subcommand = request[1].upper()
-        if _OF_NODES.get(subcommand) != len(request):
-            slot.answer(self._at_once(subcommand, request))
+        if _TOPOLOGY_ARITIES.get(subcommand) != len(request):
+            slot.reply(self._local_reply(subcommand, request))
             return
-        connection.persona = Persona.CLUSTER
+        connection.client_mode = ClientMode.CLUSTER
 
-        def tell(nodes: list[Seen]) -> None:
-            has_leader = any(node.leads for node in nodes)
-            shards = self._shards(nodes)
-            slot.answer(self._described(request, shards) if has_leader else errors.NO_LEADER)
+        def tell(nodes: list[TopologyNode]) -> None:
+            has_leader = any(node.is_leader for node in nodes)
+            shards = self._all_shards(nodes)
+            slot.reply(self._topology_reply(request, shards) if has_leader else errors.NO_LEADER)
 
-        self._leadership.await_leader(connection.local, tell)
+        self._topology.await_leader(connection.local_address, tell)
 
-    def _shards(self, own: list[Seen]) -> list[Shard]:
+    def _all_shards(self, own: list[TopologyNode]) -> list[ShardView]:
         """All groups in the order of their slots; `own` are the nodes of this one."""
-        shards = [Shard(self._leadership.own_slots(), own), *self._leadership.other_shards()]
+        shards = [ShardView(self._topology.own_slots(), own), *self._topology.other_shards()]
         return sorted(
             [shard for shard in shards if shard.nodes], key=lambda shard: shard.slots.start
         )
 
-    def _described(self, request: Request, shards: list[Shard]) -> Reply:
+    def _topology_reply(self, request: Request, shards: list[ShardView]) -> Reply:
         match request[1].upper(), request[2:]:
             case b"NODES", _:
-                lines = [line for shard in shards for line in self._nodes(shard)]
+                lines = [line for shard in shards for line in self._format_node_lines(shard)]
                 return Verbatim(b"".join([line + b"\n" for line in lines]))
             case b"SLOTS", _:
-                return tuple([_slots(shard) for shard in shards if shard.slots])
+                return tuple([_slots_entry(shard) for shard in shards if shard.slots])
             case b"SHARDS", _:
-                return tuple([_shard(shard) for shard in shards])
+                return tuple([_shards_entry(shard) for shard in shards])
             case _, (node_id,):
                 for shard in shards:
-                    ids = [id_of(node.node_id) for node in shard.nodes]
+                    ids = [format_node_id(node.node_id) for node in shard.nodes]
                     if node_id.lower() in ids:
                         is_master = node_id.lower() == ids[0]
-                        return tuple(self._nodes(shard)[1:]) if is_master else _NO_MASTER
+                        return (
+                            tuple(self._format_node_lines(shard)[1:])
+                            if is_master
+                            else _NOT_A_MASTER
+                        )
                 return ErrorReply(f"ERR Unknown node {node_id.decode('utf-8', 'surrogateescape')}")
         raise AssertionError("its length was compared")
 
-    def _at_once(self, subcommand: bytes, request: Request) -> Reply:
+    def _local_reply(self, subcommand: bytes, request: Request) -> Reply:
         match subcommand, request[2:]:
             case b"MYID", ():
-                return id_of(self._leadership.status.node_id)
+                return format_node_id(self._topology.status.node_id)
             case b"MYSHARDID", ():
-                consensus = self._leadership.status.consensus
+                consensus = self._topology.status.cluster_view
                 return b"%040x" % (0 if consensus is None else consensus.identity.cluster_id)
             case b"INFO", ():
-                return self._info()
+                return self._info_reply()
             case b"KEYSLOT", (key,):
                 return slot_of(key)
             case b"COUNTKEYSINSLOT", (text,):
                 slot = parse_integer(text)
                 is_one = slot is not None and 0 <= slot < SLOT_COUNT
-                return len(self._keys_of(slot)) if is_one else _NO_SLOT
+                return len(self._keys_in_slot(slot)) if is_one else _INVALID_SLOT
             case b"GETKEYSINSLOT", (text, count_text):
                 slot, count = parse_integer(text), parse_integer(count_text)
                 if slot is None or count is None or not 0 <= slot < SLOT_COUNT or count < 0:
-                    return _NO_SLOT_OR_COUNT
-                return tuple(self._keys_of(slot)[:count])
+                    return _INVALID_SLOT_OR_COUNT
+                return tuple(self._keys_in_slot(slot)[:count])
         return help_or_error(request)
 
-    def _keys_of(self, slot: int | None) -> list[bytes]:
+    def _keys_in_slot(self, slot: int | None) -> list[bytes]:
         """From this node's own keys, as in Redis."""
-        store = self._leadership.status.store
+        store = self._topology.status.store
         keys = () if store is None else store.read((b"KEYS", b"*"), store.stamp_ms)
         assert isinstance(keys, tuple), "KEYS answers with keys"
         return [key for key in keys if isinstance(key, bytes) and slot_of(key) == slot]
 
-    def _info(self) -> Reply:
-        raft, others = self._leadership.status.raft, self._leadership.other_shards()
-        own_count = len(self._leadership.own_slots())
+    def _info_reply(self) -> Reply:
+        raft, others = self._topology.status.raft, self._topology.other_shards()
+        own_count = len(self._topology.own_slots())
         assigned = own_count + sum([len(shard.slots) for shard in others])
-        failed = own_count if self._leadership.address is None else 0
+        failed = own_count if self._topology.leader_address is None else 0
         members = len(raft.configuration.members) if raft is not None else 1
         fields = {
             "cluster_enabled": 1,
@@ -140,45 +148,45 @@ class ClusterCommands:
         }
         return Verbatim("".join([f"{key}:{value}\r\n" for key, value in fields.items()]).encode())
 
-    def _nodes(self, shard: Shard) -> list[bytes]:
+    def _format_node_lines(self, shard: ShardView) -> list[bytes]:
         """A line for each node."""
-        raft, slots = self._leadership.status.raft, shard.slots
+        raft, slots = self._topology.status.raft, shard.slots
         term = raft.current_term if raft is not None else 0
         lines: list[bytes] = []
         for node in shard.nodes:
-            flags = ["myself"] if node.is_here else []
-            flags += ["master" if node.leads else "slave"] + ([] if node.is_up else ["fail"])
+            flags = ["myself"] if node.is_self else []
+            flags += ["master" if node.is_leader else "slave"] + ([] if node.is_up else ["fail"])
             words = [
-                id_of(node.node_id).decode(),
+                format_node_id(node.node_id).decode(),
                 f"{node.address.host}:{node.address.port}@0",  # IPv6 without brackets, as in Redis
                 ",".join(flags),
-                "-" if node.leads else id_of(shard.nodes[0].node_id).decode(),
+                "-" if node.is_leader else format_node_id(shard.nodes[0].node_id).decode(),
                 f"0 0 {term}",
                 "connected" if node.is_up else "disconnected",
-                *([f"{slots[0]}-{slots[-1]}"] if node.leads and slots else []),
+                *([f"{slots[0]}-{slots[-1]}"] if node.is_leader and slots else []),
             ]
             lines.append(" ".join(words).encode())
         return lines
 
 
-def _slots(shard: Shard) -> Reply:
+def _slots_entry(shard: ShardView) -> Reply:
     found = tuple(
-        (node.address.host.encode(), node.address.port, id_of(node.node_id), ())
+        (node.address.host.encode(), node.address.port, format_node_id(node.node_id), ())
         for node in shard.nodes
         if node.is_up
     )
     return (shard.slots[0], shard.slots[-1], *found)
 
 
-def _shard(shard: Shard) -> Reply:
+def _shards_entry(shard: ShardView) -> Reply:
     described = tuple(
         MapReply.of(
             {
-                b"id": id_of(node.node_id),
+                b"id": format_node_id(node.node_id),
                 b"port": node.address.port,
                 b"ip": node.address.host.encode(),
                 b"endpoint": node.address.host.encode(),
-                b"role": b"master" if node.leads else b"replica",
+                b"role": b"master" if node.is_leader else b"replica",
                 b"replication-offset": node.last_index,
                 b"health": b"online" if node.is_up else b"fail",
             }

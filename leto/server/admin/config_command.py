@@ -4,7 +4,7 @@ from typing import Final
 
 from leto.kv import CommandGroup, Kind, help_or_error
 from leto.resp import OK, ErrorReply, Reply, Request
-from leto.server.admin.parameters import changes_in, found
+from leto.server.admin.parameters import config_get, parse_config_changes
 from leto.server.admin.status import ServerStatus
 
 command = CommandGroup("server", kind=Kind.SERVER)
@@ -19,24 +19,24 @@ command("CONFIG RESETSTAT", "2.0.0", "Reset the statistics of INFO")
 command("CONFIG REWRITE", "2.8.0", "Write settings to the configuration file")
 command("CONFIG SET (parameter value) ...", "2.0.0", "Change settings")
 
-_NO_FILE: Final = ErrorReply("ERR The server is running without a config file")
+_NO_CONFIG_FILE: Final = ErrorReply("ERR The server is running without a config file")
 
 
-def config(status: ServerStatus, request: Request) -> Reply:
+def config_reply(status: ServerStatus, request: Request) -> Reply:
     """CONFIG GET pattern ... | SET parameter value ... | RESETSTAT | REWRITE | HELP."""
     match request[1].upper(), request[2:]:
         case b"GET", (_, *_) as patterns:
-            return found(status, patterns)
+            return config_get(status, patterns)
         case b"SET", (_, _, *_) as words:
-            changes = changes_in(status, words)
+            changes = parse_config_changes(status, words)
             if isinstance(changes, ErrorReply):
                 return changes
-            changes.adopt(status)
+            changes.apply(status)
             return OK
         case b"RESETSTAT", ():
-            status.reset_counts()
+            status.reset_stats()
             return OK
         case b"REWRITE", ():
-            return _NO_FILE
+            return _NO_CONFIG_FILE
         case _:
             return help_or_error(request)

@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from leto.server.adjustable import Adjustable
+from leto.server.adjustable import RuntimeConfig
 from leto.server.admin.health import HealthLog
-from leto.server.admin.leadership import Leadership
+from leto.server.admin.leadership import Topology
 from leto.server.admin.node_commands import NodeCommands
-from leto.server.admin.orders import Orders
+from leto.server.admin.orders import LeaderCommands
 from leto.server.admin.status import ServerStatus
-from leto.server.clients.access import Access
-from leto.server.clients.channels import Channels
-from leto.server.clients.clients import Clients
-from leto.server.clients.commands import Commands
-from leto.server.clients.figures import Figures
+from leto.server.clients.access import AccessControl
+from leto.server.clients.channels import PubSub
+from leto.server.clients.clients import ClientTable
+from leto.server.clients.commands import CommandDispatcher
+from leto.server.clients.figures import CommandStats
 from leto.server.clients.statistics import Statistics
-from leto.wire import ComparisonWord
+from leto.wire import CheckMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from leto.resp import ErrorReply
     from leto.server.clients.connections import ClientConnection
     from leto.server.host.host import Host
-    from leto.server.log.log import Log
-    from leto.server.log.member import ForDoors, Member
-    from leto.server.world import ConnectionId, ProcessUse
+    from leto.server.log.log import ReplicatedLog
+    from leto.server.log.member import FrontendMessage, LocalMember
+    from leto.server.world import ConnectionId, ProcessUsage
     from leto.wal import Opened
 
 
-class AdminDoor:
+class AdminFrontend:
     """Connections, and the commands of operators and of other nodes.
 
     Args:
@@ -45,97 +45,108 @@ class AdminDoor:
     def __init__(
         self,
         host: Host,
-        log: Log,
-        adjustable: Adjustable,
-        clients: Clients,
-        access: Access,
-        process_use: Callable[[], ProcessUse] | None,
+        log: ReplicatedLog,
+        runtime_config: RuntimeConfig,
+        clients: ClientTable,
+        access_control: AccessControl,
+        process_use: Callable[[], ProcessUsage] | None,
     ) -> None:
         self.clients = clients
-        self.access = access
+        self.access_control = access_control
         self.status = status = ServerStatus(
             settings=host.settings,
-            adjustable=adjustable,
+            runtime_config=runtime_config,
             turn=host.turn,
             machine=log.machine,
-            timekeeper=log.timekeeper,
+            log_clock=log.log_clock,
             clients=clients,
-            access=access,
+            access_control=access_control,
             applier=log.applier,
-            commits=log.commits,
-            room=host.room,
-            process_use=process_use,
+            commit_latency=log.commit_latency,
+            disk_space=host.disk_space,
+            process_usage=process_use,
         )
-        self.orders = Orders(status, log.objections, host.timers)
-        self.leadership = Leadership(status, host.timers)
+        self.leader_commands = LeaderCommands(status, log.admission, host.timers)
+        self.topology = Topology(status, host.timers)
         self._turn = host.turn
-        self._health = HealthLog(host.turn, status)
-        self._figures = clients.statistics.figures
-        node_commands = NodeCommands(host, log, status, self.leadership, self.orders)
-        clients.commands.answers.update(node_commands.answers)
-        clients.commands.commands.update(node_commands.commands)
+        self._health_log = HealthLog(host.turn, status)
+        self._command_stats = clients.statistics.command_stats
+        node_commands = NodeCommands(host, log, status, self.topology, self.leader_commands)
+        clients.dispatcher.immediate_handlers.update(node_commands.immediate_handlers)
+        clients.dispatcher.handlers.update(node_commands.handlers)
 
     @classmethod
-    def alone(
+    def for_embedded_node(
         cls,
         host: Host,
-        log: Log,
-        process_use: Callable[[], ProcessUse] | None,
+        log: ReplicatedLog,
+        process_use: Callable[[], ProcessUsage] | None,
         clock: Callable[[], Micros] | None,
-    ) -> AdminDoor:
+    ) -> AdminFrontend:
         """The door of a node whose state machine belongs to a program."""
         connected: dict[ConnectionId, ClientConnection] = {}
-        adjustable, access = Adjustable.of(host.settings.limits), Access(host, connected)
-        channels, statistics = Channels(), Statistics(host.turn, Figures(clock))
-        commands = Commands(log, channels, statistics)
-        clients = Clients(host, adjustable, connected, commands, channels, statistics, access.greet)
-        return cls(host, log, adjustable, clients, access, process_use)
+        runtime_config, access = (
+            RuntimeConfig.from_limits(host.settings.limits),
+            AccessControl(host, connected),
+        )
+        channels, statistics = PubSub(), Statistics(host.turn, CommandStats(clock))
+        commands = CommandDispatcher(log, channels, statistics)
+        clients = ClientTable(
+            host,
+            runtime_config,
+            connected,
+            commands,
+            channels,
+            statistics,
+            access.assign_default_user,
+        )
+        return cls(host, log, runtime_config, clients, access, process_use)
 
     # --- the node ----------------------------------------------------------------------------
 
-    def booted(self, _member: Member, _opened: Opened) -> None:
+    def on_boot(self, _member: LocalMember, _opened: Opened) -> None:
         """The node takes part in its cluster from now on."""
-        self.access.admit()
+        self.access_control.start_admitting_clients()
 
-    def stood_still(self) -> None:
+    def on_stall(self) -> None:
         """The process did not move for seconds. A program has stood still with its node."""
 
-    def was_measured(self) -> None:
+    def on_disk_measured(self) -> None:
         """The world has measured the disk, as it does a few times in a second."""
-        self._health.look()
+        self._health_log.poll()
 
     def wants_snapshot(self) -> bool:
         """Whether to take a snapshot now, because it frees memory."""
         return False
 
-    def refuse_all(self, error: ErrorReply) -> None:
+    def reject_all(self, error: ErrorReply) -> None:
         """Answer all requests that do not wait for the log."""
 
     # --- a turn ------------------------------------------------------------------------------
 
-    def answer(self) -> bool:
+    def flush_replies(self) -> bool:
         """Send the replies that are ready; return whether there were any."""
-        if self.leadership.has_news:
-            self.leadership.look()
+        if self.topology.needs_poll:
+            self.topology.poll()
         return self.clients.flush()
 
     def end_turn(self) -> None:
         """Count the answers of this turn."""
-        self._figures.end_turn(self._turn.now)
+        self._command_stats.end_turn(self._turn.now)
 
     # --- the log -------------------------------------------------------------------------------
 
-    def applied(self) -> None:
+    def on_applied(self) -> None:
         """The state machine has changed."""
 
-    def restored(self) -> None:
+    def on_restored(self) -> None:
         """The state machine has been restored from a snapshot."""
 
-    def role_changed(self) -> None:
+    def on_role_change(self) -> None:
         """The core's role, term or leader has changed."""
-        self.leadership.role_changed()
+        self.topology.on_role_change()
 
-    def received(self, sender: NodeId, word: ForDoors) -> None:
+    def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
         """Take in a message from the same door of another node."""
-        if not isinstance(word, ComparisonWord):  # the door to keys compares data
-            self.orders.hear(sender, word)
+        if not isinstance(word, CheckMessage):  # the door to keys compares data
+            self.leader_commands.on_peer_message(sender, word)

@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 LAG_MAX: Final = 1_000  # entries: half a second of a busy cluster, whose members answer in turn
-FULL_WITHIN_US: Final = 3 * 86_400_000_000
-CERTIFICATE_DAYS: Final = 21
-CLOCK_OFF_MS: Final = 1_000  # well over what a delayed ping makes of it
+DISK_FULL_WARNING_US: Final = 3 * 86_400_000_000
+CERTIFICATE_WARNING_DAYS: Final = 21
+CLOCK_SKEW_WARNING_MS: Final = 1_000  # well over what a delayed ping makes of it
 MEMORY_SHARE_MAX: Final = 0.9
 
-LOOK_EVERY_US: Final = 10_000_000
-SAY_AGAIN_US: Final = 3_600_000_000
+CHECK_INTERVAL_US: Final = 10_000_000
+REPEAT_INTERVAL_US: Final = 3_600_000_000
 
 _DAY_MS: Final = 86_400_000
 _HOUR_US: Final = 3_600_000_000
@@ -29,38 +29,38 @@ _HOUR_US: Final = 3_600_000_000
 
 def health_warnings(server: ServerStatus) -> dict[str, str]:
     """All warnings: the text names the node, and the key is a short name for programs."""
-    return _of_this_node(server) | _of_the_cluster(server) | dict(server.more_warnings())
+    return _node_warnings(server) | _cluster_warnings(server) | dict(server.extra_warnings())
 
 
-def _of_this_node(server: ServerStatus) -> dict[str, str]:
+def _node_warnings(server: ServerStatus) -> dict[str, str]:
     found: dict[str, str] = {}
     name = server.settings.name
-    full_in_us = server.room.full_in_us
-    if full_in_us is not None and full_in_us < FULL_WITHIN_US:
+    full_in_us = server.disk_space.time_until_full_us
+    if full_in_us is not None and full_in_us < DISK_FULL_WARNING_US:
         found["disk_fills"] = (
             f"the disk of {name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling like this:"
             " delete keys or other files, or enlarge the disk"
         )
-    days = certificate_days(server)
-    if days is not None and days < CERTIFICATE_DAYS:
+    days = certificate_days_left(server)
+    if days is not None and days < CERTIFICATE_WARNING_DAYS:
         when = f"expires in {days} days" if days > 0 else "expires today"
         if days < 0:
             when = "has expired, and other nodes refuse it"
         found["certificate_ends"] = (
             f"the certificate of {name} {when}: create a new one with leto certs; the node will use it automatically"
         )
-    off_ms = clock_off_ms(server)
-    if abs(off_ms) > CLOCK_OFF_MS:
+    off_ms = clock_skew_ms(server)
+    if abs(off_ms) > CLOCK_SKEW_WARNING_MS:
         where = "ahead of" if off_ms > 0 else "behind"
         found["clock_off"] = (
             f"the clock of {name} is {abs(off_ms) / 1000:.1f} s {where} the majority: on that machine, run timedatectl set-ntp true"
         )
-    data_bytes, data_max_bytes = server.machine.memory_bytes, server.adjustable.memory_max_bytes
-    use = server.process_use() if server.process_use is not None else None
+    data_bytes, data_max_bytes = server.machine.memory_bytes, server.runtime_config.memory_max_bytes
+    use = server.process_usage() if server.process_usage is not None else None
     if MEMORY_SHARE_MAX * data_max_bytes < data_bytes < data_max_bytes:
         found["memory_runs_out"] = (
             f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory, and at 100 %"
-            f" the node refuses writes: {memory_remedy(derives=server.adjustable.derives_memory_max)}"
+            f" the node refuses writes: {memory_remedy(derives=server.runtime_config.derives_memory_max)}"
         )
     elif use is not None and use.resident_bytes > MEMORY_SHARE_MAX * use.memory_max_bytes > 0:
         found["memory_runs_out"] = (
@@ -70,9 +70,9 @@ def _of_this_node(server: ServerStatus) -> dict[str, str]:
     return found
 
 
-def _of_the_cluster(server: ServerStatus) -> dict[str, str]:
+def _cluster_warnings(server: ServerStatus) -> dict[str, str]:
     found: dict[str, str] = {}
-    consensus, spare, name = server.consensus, spare_voters(server), server.settings.name
+    consensus, spare, name = server.cluster_view, spare_voter_count(server), server.settings.name
     if consensus is None:
         return found
     if is_half_upgraded(server) and not consensus.members_below(COMMAND_LEVEL):
@@ -81,8 +81,8 @@ def _of_the_cluster(server: ServerStatus) -> dict[str, str]:
             " send RAFT UPGRADE to use all new features. After that, no node can go back"
         )
     raft, links, here = consensus.raft, consensus.links, consensus.identity.node_id
-    compared = server.compared
-    if compared is not None and compared.differences:
+    compared = server.last_check_result
+    if compared is not None and compared.diverged_nodes:
         remedy = (
             "it copies the data of the others"
             if compared.has_majority
@@ -110,7 +110,7 @@ def _of_the_cluster(server: ServerStatus) -> dict[str, str]:
         found["survives_no_loss"] = f"the loss of one more node stops all writes: {remedy}"
     peers = [member.node_id for member in raft.configuration.members if member.node_id != here]
     if peers and server.settings.join is None and server.store is not None:
-        addresses = [consensus.links.client_addresses.of(node_id) for node_id in peers]
+        addresses = [consensus.links.client_addresses.public_address(node_id) for node_id in peers]
         join = ",".join(filter(None, (str(consensus.identity.client_address), *addresses)))
         found["has_no_join"] = (
             f"{name} runs without -join: if it loses its disk, it will start a new, empty cluster."
@@ -131,19 +131,19 @@ def is_half_upgraded(server: ServerStatus) -> bool:
     """Whether the log is written for an older release than this one."""
     machine = server.machine
     is_old = machine.stamp_ms > 0 and machine.command_level < COMMAND_LEVEL
-    return is_old and machine.takes_levels and not machine.upgrades_itself
+    return is_old and machine.supports_levels and not machine.upgrades_itself
 
 
-def certificate_days(server: ServerStatus) -> int | None:
+def certificate_days_left(server: ServerStatus) -> int | None:
     """The number of days for which other nodes still accept this node's certificate; None without TLS."""
-    ends_ms = server.certificate_ends_ms
+    ends_ms = server.certificate_expires_at_ms
     return None if ends_ms is None else (ends_ms - server.turn.unix_ms) // _DAY_MS
 
 
-def clock_off_ms(server: ServerStatus) -> int:
+def clock_skew_ms(server: ServerStatus) -> int:
     """By how much this node's clock is ahead of a majority's clocks; 0 if these are not known."""
     unix_ms = server.turn.unix_ms
-    agreed_ms = server.timekeeper.clocks.nearest(unix_ms)
+    agreed_ms = server.log_clock.peer_clocks.clamp_to_majority(unix_ms)
     return 0 if agreed_ms is None else unix_ms - agreed_ms
 
 
@@ -155,19 +155,19 @@ def memory_remedy(*, derives: bool) -> str:
 
 def is_memory_full(server: ServerStatus) -> bool:
     """Whether the data takes all that `maxmemory` allows, so that writes are refused."""
-    return 0 < server.adjustable.memory_max_bytes <= server.machine.memory_bytes
+    return 0 < server.runtime_config.memory_max_bytes <= server.machine.memory_bytes
 
 
-def spare_voters(server: ServerStatus) -> int | None:
+def spare_voter_count(server: ServerStatus) -> int | None:
     """How many of the voters that this node reaches may fail without stopping writes; negative: writes have stopped.
 
     None for a node that has always been alone, because its operator wants a single node.
     """
-    consensus = server.consensus
+    consensus = server.cluster_view
     if consensus is None or consensus.own_membership.is_blank:
         return None
     configuration, here = consensus.raft.configuration, consensus.identity.node_id
-    if len(configuration.members) == 1 and not consensus.storage.log.had_others:
+    if len(configuration.members) == 1 and not consensus.storage.log.had_peers:
         return None
     voters = configuration.voters
     up = [voter for voter in voters if voter == here or consensus.links.is_up(voter)]
@@ -180,22 +180,24 @@ class HealthLog:
     def __init__(self, turn: Turn, server: ServerStatus) -> None:
         self._turn = turn
         self._server = server
-        self._look_at: Micros = 0
-        self._seen: dict[str, Micros] = {}  # the warnings, and when each is logged next
+        self._next_check_at: Micros = 0
+        self._next_log_at: dict[str, Micros] = {}  # the warnings, and when each is logged next
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Compare the warnings with the last ones, if it is time for that. Call this often."""
         now = self._turn.now
-        if now < self._look_at:
+        if now < self._next_check_at:
             return
-        self._look_at = now + LOOK_EVERY_US
+        self._next_check_at = now + CHECK_INTERVAL_US
         found = health_warnings(self._server)
-        for name in [name for name in self._seen if name not in found]:
-            if self._seen.pop(name) > now:
+        for name in [name for name in self._next_log_at if name not in found]:
+            if self._next_log_at.pop(name) > now:
                 self._turn.info("over: " + name.replace("_", " "))
         for name, text in found.items():
-            if name not in self._seen:
-                self._seen[name] = now  # logged at the next look, if the problem still exists
-            elif now >= self._seen[name]:
-                self._seen[name] = now + SAY_AGAIN_US
+            if name not in self._next_log_at:
+                self._next_log_at[name] = (
+                    now  # logged at the next look, if the problem still exists
+                )
+            elif now >= self._next_log_at[name]:
+                self._next_log_at[name] = now + REPEAT_INTERVAL_US
                 self._turn.warn(text)

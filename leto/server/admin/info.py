@@ -17,10 +17,10 @@ from leto.raft.types import NodeId
 from leto.resp import Double, MapReply, Reply, Request, Verbatim, parse_integer
 from leto.server.addresses import parse_address
 from leto.server.admin.health import health_warnings
-from leto.server.admin.status import Fields, ServerStatus
+from leto.server.admin.status import InfoFields, ServerStatus
 from leto.server.clients.figures import PERCENTILES
-from leto.server.clients.session import Kind
-from leto.server.log.consensus import Consensus
+from leto.server.clients.session import SubscriptionKind
+from leto.server.log.consensus import ClusterView
 
 command = CommandGroup("server", kind=CommandKind.SERVER)
 generic_command = CommandGroup("generic", kind=CommandKind.SERVER)
@@ -43,29 +43,31 @@ generic_command(
 )
 
 _UNITS: Final = "BKMGT"
-_SAFE: Final = str.maketrans("#:\r\n", "____")  # characters that would end a name or a line
-_SUBSCRIPTIONS: Final = {
-    Kind.CHANNEL: "pubsub_channels",
-    Kind.PATTERN: "pubsub_patterns",
-    Kind.SHARD: "pubsubshard_channels",
+_SANITIZE_TABLE: Final = str.maketrans(
+    "#:\r\n", "____"
+)  # characters that would end a name or a line
+_SUBSCRIPTION_FIELDS: Final = {
+    SubscriptionKind.CHANNEL: "pubsub_channels",
+    SubscriptionKind.PATTERN: "pubsub_patterns",
+    SubscriptionKind.SHARD: "pubsubshard_channels",
 }
-_NOT_ALLOCATED: Final[Mapping[bytes, Reply]] = dict.fromkeys(  # Leto does not have these
+_ZERO_MEMORY_STATS: Final[Mapping[bytes, Reply]] = dict.fromkeys(  # Leto does not have these
     [
         *(b"startup.allocated", b"replication.backlog", b"clients.slaves", b"cluster.links"),
         *(b"aof.buffer", b"lua.caches", b"functions.caches"),
     ],
     0,
 )
-_EVERYTHING: Final = frozenset({b"all", b"everything"})
+_ALL_SECTIONS_ALIASES: Final = frozenset({b"all", b"everything"})
 # Monitors read these fields of Redis. Leto takes snapshots without a second process, deletes all expired keys, and does
 # not defragment memory.
-_UNFORKED: Final = {
+_ZERO_FORK_FIELDS: Final = {
     "aof_last_cow_size": 0,
     "module_fork_in_progress": 0,
     "module_fork_last_cow_size": 0,
     "rdb_last_cow_size": 0,
 }
-_NEVER_HAPPENS: Final[dict[str, str | int]] = {
+_ZERO_STATS_FIELDS: Final[dict[str, str | int]] = {
     "active_defrag_hits": 0,
     "active_defrag_key_hits": 0,
     "active_defrag_key_misses": 0,
@@ -82,19 +84,19 @@ _NEVER_HAPPENS: Final[dict[str, str | int]] = {
     "slave_expires_tracked_keys": 0,
     "unexpected_error_replies": 0,
 }
-_ON_REQUEST: Final = frozenset({b"commandstats", b"latencystats"})  # not in a plain INFO
+_NON_DEFAULT_SECTIONS: Final = frozenset({b"commandstats", b"latencystats"})  # not in a plain INFO
 
 
 def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
     """INFO [section ...]."""
     wanted = {section.lower() for section in sections}
     names = {name.lower().encode(): name for name in _SECTIONS}
-    if not wanted.isdisjoint(_EVERYTHING):
+    if not wanted.isdisjoint(_ALL_SECTIONS_ALIASES):
         wanted = set(names)
     elif not wanted or b"default" in wanted:
-        wanted |= names.keys() - _ON_REQUEST
+        wanted |= names.keys() - _NON_DEFAULT_SECTIONS
     texts = [
-        _section(shown, chain(_SECTIONS[shown](server), server.more_info(shown)))
+        _format_section(shown, chain(_SECTIONS[shown](server), server.extra_info_fields(shown)))
         for name, shown in names.items()
         if name in wanted
     ]
@@ -103,14 +105,14 @@ def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
 
 def role(server: ServerStatus) -> Reply:
     """ROLE: the leader is the master, and followers are its replicas."""
-    consensus = server.consensus
+    consensus = server.cluster_view
     if consensus is None:
         return (b"slave", b"", 0, b"connect", 0)
     status = consensus.raft
     if consensus.is_master:
         replicas = tuple(
             (host.encode(), str(port).encode(), str(match_index).encode())
-            for _, host, port, match_index in _replicas(consensus)
+            for _, host, port, match_index in _replica_rows(consensus)
         )
         return (b"master", status.commit_index, replicas)
     host, port = _host_and_port(consensus.leader_address)
@@ -130,7 +132,7 @@ def wait(server: ServerStatus, request: Request) -> Reply:
         return errors.TIMEOUT_NOT_AN_INTEGER
     if timeout_ms < 0:
         return errors.NEGATIVE_TIMEOUT
-    consensus = server.consensus
+    consensus = server.cluster_view
     return len(consensus.raft.configuration.voters) // 2 if consensus is not None else 0
 
 
@@ -143,19 +145,21 @@ def waitaof(server: ServerStatus, request: Request) -> Reply:
 def memory_stats(server: ServerStatus) -> Reply:
     """MEMORY STATS: what the node's memory holds, in bytes. The log counts as overhead."""
     dataset, count = server.machine.memory_bytes, server.key_count
-    used = dataset + (server.consensus.raft.log_memory_bytes if server.consensus is not None else 0)
+    used = dataset + (
+        server.cluster_view.raft.log_memory_bytes if server.cluster_view is not None else 0
+    )
     stats: dict[bytes, Reply] = {
         b"total.allocated": used,
-        **_NOT_ALLOCATED,
-        b"clients.normal": server.clients.held_bytes,
+        **_ZERO_MEMORY_STATS,
+        b"clients.normal": server.clients.buffered_bytes,
         b"overhead.total": used - dataset,
         b"keys.count": count,
         b"keys.bytes-per-key": dataset // max(count, 1),
         b"dataset.bytes": dataset,
         b"dataset.percentage": Double(100 * dataset / max(used, 1)),
     }
-    if server.process_use is not None:
-        use = server.process_use()
+    if server.process_usage is not None:
+        use = server.process_usage()
         resident, ratio = use.resident_bytes, Double(use.resident_bytes / max(used, 1))
         stats |= {
             b"peak.allocated": use.peak_bytes,
@@ -188,12 +192,12 @@ def memory_doctor(server: ServerStatus) -> Reply:
     return Verbatim(f"{warning}.\n".encode())
 
 
-def _section(name: str, fields: Fields) -> str:
+def _format_section(name: str, fields: InfoFields) -> str:
     lines = [f"# {name}", *(f"{key}:{value}" for key, value in fields)]
     return "".join(f"{line}\r\n" for line in lines)
 
 
-def _server(server: ServerStatus) -> Fields:
+def _server_fields(server: ServerStatus) -> InfoFields:
     settings = server.settings
     uptime_s = server.uptime_us // 1_000_000
     yield "redis_version", REDIS_VERSION
@@ -202,80 +206,83 @@ def _server(server: ServerStatus) -> Fields:
     yield "redis_mode", "standalone"
     yield "arch_bits", 64
     yield "tcp_port", settings.listen_address.port
-    if server.consensus is not None:
-        identity = server.consensus.identity
+    if server.cluster_view is not None:
+        identity = server.cluster_view.identity
         yield "run_id", f"{identity.node_id:016x}{identity.incarnation:024x}"
-    if server.process_use is not None:
-        yield "process_id", server.process_use().process_id
+    if server.process_usage is not None:
+        yield "process_id", server.process_usage().process_id
     yield "server_time_usec", server.turn.unix_ms * 1000
     yield "uptime_in_seconds", uptime_s
     yield "uptime_in_days", uptime_s // 86_400
 
 
-def _clients(server: ServerStatus) -> Fields:
+def _clients_fields(server: ServerStatus) -> InfoFields:
     clients = server.clients
-    blocked = [client for client in clients.connected.values() if client.waiter is not None]
+    blocked = [client for client in clients.connected.values() if client.blocked is not None]
     yield "connected_clients", len(clients)
-    yield "maxclients", server.adjustable.clients_max
+    yield "maxclients", server.runtime_config.clients_max
     yield "blocked_clients", len([one for one in clients.connected.values() if not one.is_serving])
     yield "clients_in_timeout_table", len(blocked)
     yield "client_recent_max_input_buffer", clients.largest_input_bytes
     yield "client_recent_max_output_buffer", clients.largest_output_bytes
     yield "cluster_connections", 0  # of Redis's sharding
-    yield "tracking_clients", len([one for one in clients.connected.values() if one.tracked])
-    yield "serves_everybody", int(server.access.serves_everybody)
+    yield "tracking_clients", len([one for one in clients.connected.values() if one.tracking])
+    yield "serves_everybody", int(server.access_control.is_open_to_network)
 
 
-def _memory(server: ServerStatus) -> Fields:
-    log_bytes = server.consensus.raft.log_memory_bytes if server.consensus is not None else 0
+def _memory_fields(server: ServerStatus) -> InfoFields:
+    log_bytes = server.cluster_view.raft.log_memory_bytes if server.cluster_view is not None else 0
     dataset_bytes = server.machine.memory_bytes
     used_bytes = dataset_bytes + log_bytes
     yield "used_memory", used_bytes
-    yield "used_memory_human", _shortened(used_bytes)
+    yield "used_memory_human", _format_size(used_bytes)
     yield "used_memory_dataset", dataset_bytes
     yield "used_memory_log", log_bytes
     yield "used_memory_overhead", log_bytes
     yield "used_memory_startup", 0  # only the data and the log are counted
-    if server.process_use is not None:
-        use = server.process_use()
+    if server.process_usage is not None:
+        use = server.process_usage()
         resident_bytes, system_bytes = use.resident_bytes, use.memory_max_bytes
         yield "used_memory_rss", resident_bytes
-        yield "used_memory_rss_human", _shortened(resident_bytes)
+        yield "used_memory_rss_human", _format_size(resident_bytes)
         yield "used_memory_peak", use.peak_bytes
-        yield "used_memory_peak_human", _shortened(use.peak_bytes)
+        yield "used_memory_peak_human", _format_size(use.peak_bytes)
         yield "mem_fragmentation_bytes", resident_bytes - used_bytes
         yield "total_system_memory", system_bytes
-        yield "total_system_memory_human", _shortened(system_bytes)
+        yield "total_system_memory_human", _format_size(system_bytes)
         yield "mem_fragmentation_ratio", f"{resident_bytes / max(used_bytes, 1):.2f}"
     yield "mem_not_counted_for_evict", log_bytes
     yield "mem_clients_slaves", 0  # other nodes are not clients
-    yield "mem_clients_normal", server.clients.held_bytes
-    yield "maxmemory", server.adjustable.memory_max_bytes
-    yield "maxmemory_human", _shortened(server.adjustable.memory_max_bytes)
-    yield "maxmemory_auto", int(server.adjustable.derives_memory_max)
+    yield "mem_clients_normal", server.clients.buffered_bytes
+    yield "maxmemory", server.runtime_config.memory_max_bytes
+    yield "maxmemory_human", _format_size(server.runtime_config.memory_max_bytes)
+    yield "maxmemory_auto", int(server.runtime_config.derives_memory_max)
     yield "maxmemory_policy", "noeviction"
     yield "mem_allocator", "libc"
 
 
-def _persistence(server: ServerStatus) -> Fields:
-    consensus = server.consensus
+def _persistence_fields(server: ServerStatus) -> InfoFields:
+    consensus = server.cluster_view
     yield "loading", int(server.is_loading)
     yield "aof_enabled", 1
-    yield from _UNFORKED.items()
-    yield "aof_last_write_status", "ok" if server.room.has_room else "err"
-    yield "disk_free_bytes", -1 if server.room.free_bytes is None else server.room.free_bytes
+    yield from _ZERO_FORK_FIELDS.items()
+    yield "aof_last_write_status", "ok" if server.disk_space.has_space else "err"
+    yield (
+        "disk_free_bytes",
+        -1 if server.disk_space.free_bytes is None else server.disk_space.free_bytes,
+    )
     if consensus is None:
         return
     mark = consensus.raft.snapshot
     saved_index = mark.last_included.index if mark is not None else 0
     yield "rdb_changes_since_last_save", consensus.raft.last_applied - saved_index
-    took_s = consensus.storage.took_us // 1_000_000
-    begun_us = consensus.storage.begun_at
+    took_s = consensus.storage.last_snapshot_duration_us // 1_000_000
+    begun_us = consensus.storage.snapshot_started_at
     passed_s = -1 if begun_us is None else (server.turn.now - begun_us) // 1_000_000
-    yield "rdb_bgsave_in_progress", int(consensus.storage.is_taking)
+    yield "rdb_bgsave_in_progress", int(consensus.storage.is_taking_snapshot)
     yield "rdb_last_bgsave_time_sec", took_s
     yield "rdb_current_bgsave_time_sec", passed_s
-    yield "aof_rewrite_in_progress", int(consensus.storage.is_taking)
+    yield "aof_rewrite_in_progress", int(consensus.storage.is_taking_snapshot)
     yield "aof_rewrite_scheduled", 0
     yield "aof_last_bgrewrite_status", "ok"
     yield "aof_last_rewrite_time_sec", took_s
@@ -287,40 +294,40 @@ def _persistence(server: ServerStatus) -> Fields:
     yield "writes_in_flight", consensus.storage.writes_in_flight
 
 
-def _stats(server: ServerStatus) -> Fields:
+def _stats_fields(server: ServerStatus) -> InfoFields:
     yield "total_connections_received", server.clients.statistics.accepted_count
     yield "total_commands_processed", server.clients.statistics.request_count
     yield "total_commands_applied", server.applier.commands_applied
-    figures = server.clients.statistics.figures
+    figures = server.clients.statistics.command_stats
     yield "total_net_input_bytes", figures.received_bytes
     yield "total_net_output_bytes", figures.sent_bytes
     yield "total_reads_processed", figures.received_count
     yield "total_writes_processed", figures.sent_count
     yield "keyspace_hits", figures.hits
     yield "keyspace_misses", figures.misses
-    if server.consensus is not None:
+    if server.cluster_view is not None:
         # A follower that has to be sent all is one that could not go on where it was.
-        yield "sync_full", server.consensus.storage.sent_count
-        yield "sync_partial_err", server.consensus.storage.sent_count
-    yield from _NEVER_HAPPENS.items()
-    yield "total_error_replies", sum(server.clients.statistics.errors.values())
+        yield "sync_full", server.cluster_view.storage.snapshots_sent_count
+        yield "sync_partial_err", server.cluster_view.storage.snapshots_sent_count
+    yield from _ZERO_STATS_FIELDS.items()
+    yield "total_error_replies", sum(server.clients.statistics.error_counts.values())
     yield "instantaneous_ops_per_sec", server.clients.statistics.requests_per_second()
     yield "rejected_connections", server.clients.statistics.rejected_count
     yield "evicted_keys", 0
-    yield "evicted_clients", server.clients.refused_count
-    for kind, name in _SUBSCRIPTIONS.items():
-        yield name, len(server.clients.channels.hearers[kind])
+    yield "evicted_clients", server.clients.memory_rejection_count
+    for kind, name in _SUBSCRIPTION_FIELDS.items():
+        yield name, len(server.clients.pubsub.subscribers[kind])
 
 
-def _replication(server: ServerStatus) -> Fields:
-    consensus = server.consensus
+def _replication_fields(server: ServerStatus) -> InfoFields:
+    consensus = server.cluster_view
     if consensus is None:
         yield "role", "slave"
         return
     status = consensus.raft
     if consensus.is_master:
         yield "role", "master"
-        replicas = list(_replicas(consensus))
+        replicas = list(_replica_rows(consensus))
         yield "connected_slaves", sum(consensus.links.is_up(node_id) for node_id, *_ in replicas)
         for number, (node_id, host, port, match_index) in enumerate(replicas):
             state = "online" if consensus.links.is_up(node_id) else "wait_bgsave"
@@ -343,18 +350,18 @@ def _replication(server: ServerStatus) -> Fields:
     yield "repl_backlog_histlen", status.log_bytes
 
 
-def _raft(server: ServerStatus) -> Fields:
-    consensus = server.consensus
+def _raft_fields(server: ServerStatus) -> InfoFields:
+    consensus = server.cluster_view
     if consensus is None:
         yield "cluster_id", f"{0:016x}"
         return
     status, identity = consensus.raft, consensus.identity
     yield "cluster_id", f"{identity.cluster_id:016x}"
     yield "keys", server.key_count
-    if waits_for := consensus.own_membership.waits_for:
+    if waits_for := consensus.own_membership.wait_reason:
         yield "waits_for", waits_for
-        yield "founds_without", ",".join(consensus.own_membership.founds_without)
-    if two_clusters := consensus.other_cluster.description:
+        yield "founds_without", ",".join(consensus.own_membership.excluded_targets)
+    if two_clusters := consensus.cluster_mismatch.description:
         yield "two_clusters", two_clusters
     yield "node_id", f"{identity.node_id:016x}"
     yield "name", server.settings.name
@@ -371,7 +378,7 @@ def _raft(server: ServerStatus) -> Fields:
     yield "first_log_index", status.first_index
     yield "log_bytes", status.log_bytes
     yield "durable_index", status.durable_index
-    compared = server.compared
+    compared = server.last_check_result
     if compared is not None:
         yield "compared_at_ms", compared.unix_ms
         yield "compared", str(compared).replace("\n", " ")
@@ -385,18 +392,18 @@ def _raft(server: ServerStatus) -> Fields:
     yield "reads", server.settings.reads.value
     match_indexes = {follower.node_id: follower.match_index for follower in status.followers}
     for number, member in enumerate(status.configuration.members):
-        yield f"member{number}", _member(consensus, member, match_indexes)
+        yield f"member{number}", _format_member(consensus, member, match_indexes)
 
 
-def _health(server: ServerStatus) -> Fields:
+def _health_fields(server: ServerStatus) -> InfoFields:
     """The warnings of `leto status`."""
     for number, text in enumerate(health_warnings(server).values()):
         yield f"warning{number}", text
 
 
-def _cpu(server: ServerStatus) -> Fields:
-    if server.process_use is not None:
-        use = server.process_use()
+def _cpu_fields(server: ServerStatus) -> InfoFields:
+    if server.process_usage is not None:
+        use = server.process_usage()
         yield "used_cpu_sys", f"{use.system_us / 1_000_000:.6f}"
         yield "used_cpu_user", f"{use.user_us / 1_000_000:.6f}"
         yield "used_cpu_sys_children", "0.000000"  # a node has no child processes
@@ -405,31 +412,31 @@ def _cpu(server: ServerStatus) -> Fields:
         yield "used_cpu_user_main_thread", f"{use.own_user_us / 1_000_000:.6f}"
 
 
-def _command_stats(server: ServerStatus) -> Fields:
+def _command_stats_fields(server: ServerStatus) -> InfoFields:
     """How often clients and scripts have called each command, and how long clients have waited."""
-    figures = server.clients.statistics.figures
+    figures = server.clients.statistics.command_stats
     calls = Counter(server.clients.statistics.calls)
     calls.update(server.clients.statistics.script_calls)
     for name, count in sorted(calls.items()):
         rejected = server.clients.statistics.rejected_calls.get(name, 0)
         failed = server.clients.statistics.failed_calls.get(name, 0)
-        took_us = figures.took_us(name)
+        took_us = figures.total_duration_us(name)
         times = f"calls={count},usec={took_us},usec_per_call={took_us / max(count, 1):.2f}"
         yield f"cmdstat_{name}", f"{times},rejected_calls={rejected},failed_calls={failed}"
 
 
-def _latency_stats(server: ServerStatus) -> Fields:
-    for name, times in server.clients.statistics.figures.percentiles():
+def _latency_stats_fields(server: ServerStatus) -> InfoFields:
+    for name, times in server.clients.statistics.command_stats.percentiles():
         told = [f"p{percent}={time:.3f}" for percent, time in zip(PERCENTILES, times, strict=True)]
         yield f"latency_percentiles_usec_{name}", ",".join(told)
 
 
-def _error_stats(server: ServerStatus) -> Fields:
-    for name, count in sorted(server.clients.statistics.errors.items()):
-        yield f"errorstat_{name.translate(_SAFE)}", f"count={count}"
+def _error_stats_fields(server: ServerStatus) -> InfoFields:
+    for name, count in sorted(server.clients.statistics.error_counts.items()):
+        yield f"errorstat_{name.translate(_SANITIZE_TABLE)}", f"count={count}"
 
 
-def _shortened(size_bytes: int) -> str:
+def _format_size(size_bytes: int) -> str:
     """Write a size with a unit, for people."""
     size, unit = float(size_bytes), 0
     while size >= 1024 and unit < len(_UNITS) - 1:  # noqa: PLR2004 - the ratio of the units
@@ -437,29 +444,29 @@ def _shortened(size_bytes: int) -> str:
     return f"{size:.2f}{_UNITS[unit]}" if unit else f"{size_bytes}B"
 
 
-_SECTIONS: Final[dict[str, Callable[[ServerStatus], Fields]]] = {
-    "Server": _server,
-    "Clients": _clients,
-    "Memory": _memory,
-    "Persistence": _persistence,
-    "Stats": _stats,
-    "Replication": _replication,
-    "CPU": _cpu,
-    "Commandstats": _command_stats,
-    "Errorstats": _error_stats,
-    "Latencystats": _latency_stats,
+_SECTIONS: Final[dict[str, Callable[[ServerStatus], InfoFields]]] = {
+    "Server": _server_fields,
+    "Clients": _clients_fields,
+    "Memory": _memory_fields,
+    "Persistence": _persistence_fields,
+    "Stats": _stats_fields,
+    "Replication": _replication_fields,
+    "CPU": _cpu_fields,
+    "Commandstats": _command_stats_fields,
+    "Errorstats": _error_stats_fields,
+    "Latencystats": _latency_stats_fields,
     # redis-cli --cluster asks for this field.
     "Cluster": lambda _: iter([("cluster_enabled", 1)]),
-    "Health": _health,
-    "Raft": _raft,
+    "Health": _health_fields,
+    "Raft": _raft_fields,
     "Groups": lambda _: iter(()),  # `leto.server.groups.description` writes these fields
     "Keyspace": lambda _: iter(()),  # `leto.server.keys.key_info` adds a line for each database
 }
 
 
-def _member(consensus: Consensus, member: Member, match_indexes: dict[NodeId, int]) -> str:
+def _format_member(consensus: ClusterView, member: Member, match_indexes: dict[NodeId, int]) -> str:
     is_here = member.node_id == consensus.identity.node_id
-    ours, theirs = consensus.identity.announced, consensus.links.client_addresses
+    ours, theirs = consensus.identity.announced_address, consensus.links.client_addresses
     fields = {
         "name": member.name,
         "id": f"{member.node_id:016x}",
@@ -467,9 +474,9 @@ def _member(consensus: Consensus, member: Member, match_indexes: dict[NodeId, in
         "role": member.role.value,
         "priority": str(member.priority),
         "link": "up" if is_here or consensus.links.is_up(member.node_id) else "down",
-        "client_address": str(ours) if is_here else theirs.of(member.node_id) or "",
+        "client_address": str(ours) if is_here else theirs.public_address(member.node_id) or "",
     }
-    refused_for = consensus.links.refused_for.get(member.node_id)
+    refused_for = consensus.links.rejection_reasons.get(member.node_id)
     if refused_for is not None:
         fields["refused_for"] = refused_for.replace(",", ";")
     if member.node_id in match_indexes:
@@ -477,9 +484,9 @@ def _member(consensus: Consensus, member: Member, match_indexes: dict[NodeId, in
     return ",".join(f"{key}={value}" for key, value in fields.items())
 
 
-def _replicas(consensus: Consensus) -> Iterator[tuple[NodeId, str, int, int]]:
+def _replica_rows(consensus: ClusterView) -> Iterator[tuple[NodeId, str, int, int]]:
     for follower in consensus.raft.followers:
-        address = consensus.links.client_addresses.of(follower.node_id)
+        address = consensus.links.client_addresses.public_address(follower.node_id)
         host, port = _host_and_port(address)
         yield follower.node_id, host, port, follower.match_index
 

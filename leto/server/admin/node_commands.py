@@ -10,24 +10,24 @@ from leto.kv import REDIS_VERSION, CommandGroup, Kind
 from leto.kv.errors import SYNTAX
 from leto.raft.actions import Outcome, Refusal, Refused, SnapshotDone
 from leto.resp import OK, ErrorReply, Reply, Request, Simple, Verbatim
-from leto.server.admin.administration import Order, parse, text_of
-from leto.server.admin.backups import LATE, Backups
+from leto.server.admin.administration import AdminCommand, decode_arg, parse_raft_command
+from leto.server.admin.backups import BACKUP_TIMED_OUT, BackupCommands
 from leto.server.admin.cluster_commands import ClusterCommands
-from leto.server.admin.config_command import config
+from leto.server.admin.config_command import config_reply
 from leto.server.admin.info import info, memory_doctor, memory_stats, role, wait, waitaof
-from leto.server.admin.leadership import Leadership
-from leto.server.admin.orders import Orders, carry_out
+from leto.server.admin.leadership import Topology
+from leto.server.admin.orders import LeaderCommands, execute_admin_command
 from leto.server.admin.sentinel_commands import SentinelCommands
 from leto.server.admin.status import ServerStatus
-from leto.server.admin.subscriptions import Subscriptions
+from leto.server.admin.subscriptions import PubSubCommand
 from leto.server.clients.client_command import client
 from leto.server.clients.connection_commands import CONNECTION_COMMANDS, auth, hello, reset
-from leto.server.clients.connections import Answer, ClientConnection, Serve
+from leto.server.clients.connections import ClientConnection, CommandHandler, ImmediateHandler
 from leto.server.host.host import Host
 from leto.server.log import errors
-from leto.server.log.log import Log
-from leto.server.log.member import Member
-from leto.server.log.slots import OrderSlot
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.member import LocalMember
+from leto.server.log.slots import PendingAdminReply
 
 command = CommandGroup("server", kind=Kind.SERVER)
 cluster_command = CommandGroup("cluster", kind=Kind.SERVER)
@@ -78,52 +78,56 @@ cluster_command("JOIN address name", "admin noscript no_multi; 0.1.0", "Add a no
 cluster_command("LEAVE name", "admin noscript no_multi; 0.1.0", "Remove a node from the cluster")
 cluster_command("SNAPSHOT", "admin noscript no_multi; 0.1.0", "Take a snapshot and compact the log")
 
-Perform: TypeAlias = Callable[[Member, ClientConnection, Request, OrderSlot], None]
+AdminHandler: TypeAlias = Callable[
+    [LocalMember, ClientConnection, Request, PendingAdminReply], None
+]
 """Carries out a command at a node that has booted, and fills the slot."""
 
 # The one error after which redis-server neither asks for a SYNC nor gives up.
-_NO_REPLICAS: Final = ErrorReply(
+_PSYNC_UNSUPPORTED: Final = ErrorReply(
     "NOMASTERLINK Leto sends no redis-server what changes: `leto export` makes a file for it to load"
 )
 
 _RECOVER_WAIT_US: Final = 10_000_000  # a node needs two or three election timeouts of 2 s
-_RECOVER_LOOK_US: Final = 100_000
+_RECOVER_POLL_US: Final = 100_000
 
-_NO_MASTER: Final = ErrorReply("ERR to follow a redis-server there is `leto import --follow`")
+_REPLICAOF_UNSUPPORTED: Final = ErrorReply(
+    "ERR to follow a redis-server there is `leto import --follow`"
+)
 _NOT_PROMOTED: Final = ErrorReply(
     "ERR a cluster elects its leader; RAFT TRANSFER lets this node lead"
 )
 
 
 class NodeCommands:
-    """The functions that serve these commands: `answers` return a reply, `commands` may answer later."""
+    """The functions that serve these commands: `immediate_handlers` return a reply, `handlers` may answer later."""
 
     def __init__(
         self,
         host: Host,
-        log: Log,
+        log: ReplicatedLog,
         status: ServerStatus,
-        leadership: Leadership,
-        orders: Orders,
+        leadership: Topology,
+        orders: LeaderCommands,
     ) -> None:
         self._status = status
-        self._objections = objections = log.objections
+        self._admission = admission = log.admission
         self._deadlines = log.deadlines
-        self._secret = host.secret
+        self._cluster_secret = host.cluster_secret
         self._timers = timers = host.timers
-        clients, access = status.clients, status.access
-        self.answers: Final[dict[str, Answer]] = {
+        clients, access = status.clients, status.access_control
+        self.immediate_handlers: Final[dict[str, ImmediateHandler]] = {
             **CONNECTION_COMMANDS,
             "auth": lambda connection, request: auth(connection, request, access),
             "bgrewriteaof": self._begin_snapshot,
             "bgsave": self._begin_snapshot,
             "client": lambda connection, request: client(clients, access, connection, request),
-            "config": lambda _, request: config(status, request),
+            "config": lambda _, request: config_reply(status, request),
             "hello": self._hello,
             "info": lambda _, request: info(status, request[1:]),
             "lastsave": self._last_save,
-            "psync": lambda *_: _NO_REPLICAS,
-            "pubsub": lambda _, request: clients.channels.described(request),  # in a transaction
+            "psync": lambda *_: _PSYNC_UNSUPPORTED,
+            "pubsub": lambda _, request: clients.pubsub.pubsub_reply(request),  # in a transaction
             "replconf": lambda *_: OK,  # `redis-cli --rdb` says what it can take
             "reset": lambda connection, _: reset(connection, clients),
             "memory|doctor": lambda *_: memory_doctor(status),
@@ -131,168 +135,182 @@ class NodeCommands:
             "role": lambda *_: role(status),
             "time": self._time,
             "lolwut": lambda *_: Verbatim(f"Redis ver. {REDIS_VERSION}\n".encode()),
-            **dict.fromkeys(["replicaof", "slaveof"], self._replicate),
-            "waitaof": lambda _, request: objections.to_writes() or waitaof(status, request),
-            "wait": lambda _, request: objections.to_writes() or wait(status, request),
+            **dict.fromkeys(["replicaof", "slaveof"], self._replicaof),
+            "waitaof": lambda _, request: admission.check_write() or waitaof(status, request),
+            "wait": lambda _, request: admission.check_write() or wait(status, request),
         }
         cluster, sentinel = ClusterCommands(leadership), SentinelCommands(leadership)
-        snapshot = self._promising(_snapshot, errors.SNAPSHOT_GOES_ON)
-        self._backup = self._promising(Backups(status, timers).serve, LATE)
-        self._order_here = self._promising(_order)
-        self._order_leader = self._promising(
-            lambda _node, _connection, request, slot: orders.perform(request, slot.answer)
+        snapshot = self._make_async_handler(_serve_snapshot, errors.SNAPSHOT_IN_PROGRESS)
+        self._serve_backup = self._make_async_handler(
+            BackupCommands(status, timers).serve, BACKUP_TIMED_OUT
         )
-        self.commands: Final[dict[str, Serve]] = {
-            "cluster": self._promising(cluster.serve, errors.NO_LEADER, self._is_booting),
-            "join": self._promising(_join, objection=objections.to_orders),
-            "leave": self._order_leader,
-            "pubsub": Subscriptions(status, timers, orders).serve,
-            "raft": self._raft,
+        self._serve_locally = self._make_async_handler(_execute_locally)
+        self._serve_on_leader = self._make_async_handler(
+            lambda _node, _connection, request, slot: orders.execute(request, slot.reply)
+        )
+        self.handlers: Final[dict[str, CommandHandler]] = {
+            "cluster": self._make_async_handler(
+                cluster.serve, errors.NO_LEADER, self._check_booted
+            ),
+            "join": self._make_async_handler(_serve_join, check=admission.check_leader_command),
+            "leave": self._serve_on_leader,
+            "pubsub": PubSubCommand(status, timers, orders).serve,
+            "raft": self._serve_raft,
             "save": snapshot,
-            "sentinel": self._promising(sentinel.serve, errors.NO_LEADER, self._is_booting),
+            "sentinel": self._make_async_handler(
+                sentinel.serve, errors.NO_LEADER, self._check_booted
+            ),
             "snapshot": snapshot,
-            "sync": self._backup,
+            "sync": self._serve_backup,
         }
 
     # --- at once -----------------------------------------------------------------------
 
     def _hello(self, connection: ClientConnection, request: Request) -> Reply:
         node = self._status.member
-        leads = node is not None and node.replica.is_leading
-        return hello(connection, request, self._status.access, leads=leads)
+        leads = node is not None and node.raft_driver.is_leading
+        return hello(connection, request, self._status.access_control, is_leader=leads)
 
-    def _replicate(self, _connection: ClientConnection, request: Request) -> Reply:
+    def _replicaof(self, _connection: ClientConnection, request: Request) -> Reply:
         """REPLICAOF NO ONE is OK at the leader. All other forms are refused with the reason."""
         if [word.upper() for word in request[1:]] != [b"NO", b"ONE"]:
-            return _NO_MASTER
+            return _REPLICAOF_UNSUPPORTED
         node = self._status.member
-        return OK if node is not None and node.replica.is_leading else _NOT_PROMOTED
+        return OK if node is not None and node.raft_driver.is_leading else _NOT_PROMOTED
 
     def _last_save(self, _connection: ClientConnection, _request: Request) -> Reply:
-        consensus = self._status.consensus
+        consensus = self._status.cluster_view
         return errors.LOADING if consensus is None else consensus.storage.saved_at_ms // 1000
 
     def _time(self, _connection: ClientConnection, _request: Request) -> Reply:
-        seconds, milliseconds = divmod(self._status.timekeeper.reader_ms(), 1000)
+        seconds, milliseconds = divmod(self._status.log_clock.unix_time_ms(), 1000)
         return b"%d" % seconds, b"%d" % (milliseconds * 1000)
 
     def _begin_snapshot(self, _connection: ClientConnection, request: Request) -> Reply:
         """BGSAVE [SCHEDULE] and BGREWRITEAOF: begin a snapshot, and answer at once."""
         if [word.upper() for word in request[1:]] not in ([], [b"SCHEDULE"]):
             return SYNTAX
-        objection = self._objections.to_reads()
-        if objection is not None:
-            return objection
+        rejection = self._admission.check_read()
+        if rejection is not None:
+            return rejection
         node = self._status.member
         assert node is not None, "or there was an objection"
-        if node.storage.is_taking:
+        if node.storage.is_taking_snapshot:
             return ErrorReply("ERR Background save already in progress")
-        node.replica.request_snapshot(lambda _: None)
+        node.raft_driver.request_snapshot(lambda _: None)
         is_save = request[0].upper() == b"BGSAVE"
         what = "saving" if is_save else "append only file rewriting"
         return Simple(f"Background {what} started")
 
     # --- later -----------------------------------------------------------------------------
 
-    def _raft(self, connection: ClientConnection, request: Request) -> None:
+    def _serve_raft(self, connection: ClientConnection, request: Request) -> None:
         """Serve RAFT. Only other nodes send PROVE and AS: see `leto.server.host.secret`."""
         match request[1].upper(), request[2:]:
             case b"PROVE", _:
-                reply, connection.challenge = self._secret.answer(request, connection.challenge)
+                reply, connection.challenge = self._cluster_secret.answer_challenge(
+                    request, connection.challenge
+                )
                 if reply == OK:
-                    self._status.access.trust(connection)
+                    self._status.access_control.authenticate_as_node(connection)
                 connection.reply(reply)
             case b"AS", (name,) if connection.identity.is_node:
-                connection.reply(self._status.access.act_as(connection, name))
+                connection.reply(self._status.access_control.act_as(connection, name))
             case b"BACKUP", _:
-                self._backup(connection, request)
+                self._serve_backup(connection, request)
             case _:
-                order = parse(request)
-                if not isinstance(order, Order):
+                order = parse_raft_command(request)
+                if not isinstance(order, AdminCommand):
                     connection.reply(order)
                 elif order.needs_leadership:
-                    self._order_leader(connection, request)
+                    self._serve_on_leader(connection, request)
                 elif request[1].upper() == b"RECOVER":
-                    self._recover(connection, request)
+                    self._serve_recover(connection, request)
                 else:
-                    self._order_here(connection, request)
+                    self._serve_locally(connection, request)
 
-    def _recover(self, connection: ClientConnection, request: Request) -> None:
+    def _serve_recover(self, connection: ClientConnection, request: Request) -> None:
         """Carry out RAFT RECOVER as soon as this node can tell whether a quorum is alive.
 
         A node that has just started, or has just lost its leader, needs a few seconds for that.
         """
-        refusal = self._objections.to_reads()
+        refusal = self._admission.check_read()
         if refusal is not None:
             connection.reply(refusal)
             return
         member, timers = self._status.member, self._timers
         assert member is not None, "or there was an objection"
-        raft, give_up_at = member.replica.status, timers.now + _RECOVER_WAIT_US
-        slot = OrderSlot(connection, request, timers.now, errors.CHANGE_UNKNOWN)
-        connection.owe(slot)
+        raft, give_up_at = member.raft_driver.status, timers.now + _RECOVER_WAIT_US
+        slot = PendingAdminReply(connection, request, timers.now, errors.CHANGE_UNKNOWN)
+        connection.add_pending(slot)
 
         def go_on() -> None:
             can_tell = raft.leader is not None or raft.is_without_quorum
             if connection.id not in self._status.clients.connected:
                 return  # the operator has disconnected
             if not can_tell and timers.now < give_up_at:
-                timers.call_in(_RECOVER_LOOK_US, go_on)
+                timers.call_in(_RECOVER_POLL_US, go_on)
                 return
-            slot.since = timers.now  # the deadline of the answer counts from now
-            self._deadlines.owe(slot)
-            carry_out(member, request, slot.answer)
+            slot.received_at = timers.now  # the deadline of the answer counts from now
+            self._deadlines.add_pending(slot)
+            execute_admin_command(member, request, slot.reply)
 
         go_on()
 
-    def _is_booting(self) -> ErrorReply | None:
+    def _check_booted(self) -> ErrorReply | None:
         return errors.LOADING if self._status.member is None else None
 
-    def _promising(
+    def _make_async_handler(
         self,
-        perform: Perform,
-        late: ErrorReply = errors.CHANGE_UNKNOWN,
-        objection: Callable[[], ErrorReply | None] | None = None,
-    ) -> Serve:
+        perform: AdminHandler,
+        timeout_error: ErrorReply = errors.CHANGE_UNKNOWN,
+        check: Callable[[], ErrorReply | None] | None = None,
+    ) -> CommandHandler:
         """Make a function that performs a command unless there is an objection, and owes the client an answer.
 
         Args:
             perform: fills the slot.
-            late: the answer if `perform` takes too long.
-            objection: why the command cannot be done now; by default, the objection to reads.
+            timeout_error: the answer if `perform` takes too long.
+            check: why the command cannot be done now; by default, the objection to reads.
         """
 
         def serve(connection: ClientConnection, request: Request) -> None:
-            refusal = (objection or self._objections.to_reads)()
+            refusal = (check or self._admission.check_read)()
             if refusal is not None:
                 connection.reply(refusal)
                 return
             assert self._status.member is not None, "or there was an objection"
-            slot = OrderSlot(connection, request, self._status.turn.now, late)
-            connection.owe(slot)
-            self._deadlines.owe(slot)
+            slot = PendingAdminReply(connection, request, self._status.turn.now, timeout_error)
+            connection.add_pending(slot)
+            self._deadlines.add_pending(slot)
             perform(self._status.member, connection, request, slot)
 
         return serve
 
 
-def _join(node: Member, connection: ClientConnection, request: Request, slot: OrderSlot) -> None:
-    address, name = text_of(request[1]), text_of(request[2])
-    node.membership.join(address, name, connection.local, slot.answer)
+def _serve_join(
+    node: LocalMember, connection: ClientConnection, request: Request, slot: PendingAdminReply
+) -> None:
+    address, name = decode_arg(request[1]), decode_arg(request[2])
+    node.membership.join(address, name, connection.local_address, slot.reply)
 
 
-def _order(node: Member, _: ClientConnection, request: Request, slot: OrderSlot) -> None:
-    carry_out(node, request, slot.answer)
+def _execute_locally(
+    node: LocalMember, _: ClientConnection, request: Request, slot: PendingAdminReply
+) -> None:
+    execute_admin_command(node, request, slot.reply)
 
 
-def _snapshot(node: Member, _: ClientConnection, request: Request, slot: OrderSlot) -> None:
+def _serve_snapshot(
+    node: LocalMember, _: ClientConnection, request: Request, slot: PendingAdminReply
+) -> None:
     is_save = request[0].upper() == b"SAVE"
 
     def taken(outcome: Outcome) -> None:
         is_there = is_save and outcome == Refused(Refusal.NOTHING_APPLIED)
-        slot.answer(OK if is_there else snapshot_reply(outcome))
+        slot.reply(OK if is_there else snapshot_reply(outcome))
 
-    node.replica.request_snapshot(taken)
+    node.raft_driver.request_snapshot(taken)
 
 
 def snapshot_reply(outcome: Outcome) -> Reply:
@@ -305,4 +323,4 @@ def snapshot_reply(outcome: Outcome) -> Reply:
         case Refused(refusal=refusal):
             return ErrorReply(f"ERR {refusal.value}")
         case _:
-            return errors.SNAPSHOT_GOES_ON
+            return errors.SNAPSHOT_IN_PROGRESS

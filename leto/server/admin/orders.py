@@ -16,79 +16,92 @@ from leto.resp import (
     Reply,
     Request,
     RequestParser,
+    decode_reply,
     encode_reply,
     encode_request,
-    read_reply,
 )
-from leto.server.admin.administration import Answer, Order, parse, text_of
+from leto.server.admin.administration import (
+    AdminCommand,
+    ReplyCallback,
+    decode_arg,
+    parse_raft_command,
+)
 from leto.server.admin.status import ServerStatus
-from leto.server.clients.channels import SUBSCRIPTIONS
+from leto.server.clients.channels import PUBSUB_COMMAND
 from leto.server.host.timers import Timers
 from leto.server.log import errors
-from leto.server.log.member import Member
-from leto.server.log.objections import Objections
-from leto.wire import ForwardedOrder, OrderAnswered
+from leto.server.log.member import LocalMember
+from leto.server.log.objections import AdmissionControl
+from leto.wire import AdminCommandResponse, ForwardedAdminCommand
 
-_FORGOTTEN_AFTER_US: Final = 5_000_000
+_RESPONSE_TIMEOUT_US: Final = 5_000_000
 
 
 @attrs.define(eq=False)
-class Orders:
+class LeaderCommands:
     """Carries out orders, and passes requests on to other nodes."""
 
     _status: ServerStatus
-    _objections: Objections
+    _admission: AdmissionControl
     _timers: Timers
     # Requests that other nodes may send to the leader beside orders, by the first word; written by doors.
-    answers: dict[bytes, Callable[[Request, Answer], None]] = attrs.field(factory=dict)
-    _given: dict[int, Answer] = attrs.field(factory=dict)  # to other nodes, without an answer
-    _count: int = 0
+    extra_handlers: dict[bytes, Callable[[Request, ReplyCallback], None]] = attrs.field(
+        factory=dict
+    )
+    _pending_callbacks: dict[int, ReplyCallback] = attrs.field(
+        factory=dict
+    )  # to other nodes, without an answer
+    _last_request_id: int = 0
 
-    def perform(self, request: Request, answer: Answer) -> None:
+    def execute(self, request: Request, answer: ReplyCallback) -> None:
         """Carry an order out, here or at the leader. There may be no answer."""
-        node, objection = self._status.member, self._objections.to_orders()
-        leader = node.replica.status.leader if node is not None else None
-        if objection is None:
+        node, rejection = self._status.member, self._admission.check_leader_command()
+        leader = node.raft_driver.status.leader if node is not None else None
+        if rejection is None:
             assert node is not None, "or there was an objection"
-            carry_out(node, request, answer)
+            execute_admin_command(node, request, answer)
         elif (
             node is not None
             and leader not in {None, node.identity.node_id}
-            and self._objections.forwards
-            and node.links.releases.takes_writes(leader)
+            and self._admission.forwards_writes
+            and node.links.peer_versions.supports_forwarding(leader)
         ):
-            self.ask_leader(request, answer)
-        elif node is not None and objection is errors.NO_LEADER:
-            answer(ErrorReply(objection.message + node.membership.missing()))
+            self.send_to_leader(request, answer)
+        elif node is not None and rejection is errors.NO_LEADER:
+            answer(ErrorReply(rejection.message + node.membership.describe_unlinked_members()))
         else:
-            answer(objection)
+            answer(rejection)
 
-    def ask_leader(self, request: Request, answer: Answer) -> None:
+    def send_to_leader(self, request: Request, answer: ReplyCallback) -> None:
         """Send a request to the leader, which carries it out."""
         node = self._status.member
-        leader = node.replica.status.leader if node is not None else None
+        leader = node.raft_driver.status.leader if node is not None else None
         if node is None or leader is None:
             answer(errors.NO_LEADER)
         else:
-            self.ask(node, leader, request, answer)
+            self.send_request(node, leader, request, answer)
 
-    def ask(self, node: Member, other: NodeId, request: Request, answer: Answer) -> None:
+    def send_request(
+        self, node: LocalMember, other: NodeId, request: Request, answer: ReplyCallback
+    ) -> None:
         """Send a request to another node."""
-        self._count += 1
-        number = self._count
-        self._given[number] = answer
+        self._last_request_id += 1
+        number = self._last_request_id
+        self._pending_callbacks[number] = answer
         # By then the deadline has answered the client: the result is unknown.
-        self._timers.call_in(_FORGOTTEN_AFTER_US, lambda: self._forget(number))
-        node.links.send(other, ForwardedOrder(number, encode_request(request)))
+        self._timers.call_in(_RESPONSE_TIMEOUT_US, lambda: self._on_response_timeout(number))
+        node.links.send(other, ForwardedAdminCommand(number, encode_request(request)))
 
-    def hear(self, sender: NodeId, word: ForwardedOrder | OrderAnswered) -> None:
+    def on_peer_message(
+        self, sender: NodeId, word: ForwardedAdminCommand | AdminCommandResponse
+    ) -> None:
         """Another node has sent a request, or the answer to one."""
-        if isinstance(word, ForwardedOrder):
-            self._receive(sender, word)
-        elif (answer := self._given.pop(word.number, None)) is not None:
-            answer(read_reply(word.reply))
+        if isinstance(word, ForwardedAdminCommand):
+            self._serve_forwarded(sender, word)
+        elif (answer := self._pending_callbacks.pop(word.request_id, None)) is not None:
+            answer(decode_reply(word.reply))
 
-    def _receive(self, sender: NodeId, order: ForwardedOrder) -> None:
+    def _serve_forwarded(self, sender: NodeId, order: ForwardedAdminCommand) -> None:
         """Answer a request of another node's client."""
         node = self._status.member
         assert node is not None, "it has links"
@@ -97,31 +110,33 @@ class Orders:
         (request,) = parser.take(1)
 
         def answer(reply: Reply) -> None:
-            node.links.send(sender, OrderAnswered(order.number, encode_reply(reply, RESP3)))
+            node.links.send(
+                sender, AdminCommandResponse(order.request_id, encode_reply(reply, RESP3))
+            )
 
-        objection = self._objections.to_orders()
-        if request[0] == SUBSCRIPTIONS:  # every node answers for its own clients
-            answer(self._status.clients.channels.described(request))
-        elif objection is None and request[0] in self.answers:
-            self.answers[request[0]](request, answer)
-        elif objection is None:
-            carry_out(node, request, answer)
+        rejection = self._admission.check_leader_command()
+        if request[0] == PUBSUB_COMMAND:  # every node answers for its own clients
+            answer(self._status.clients.pubsub.pubsub_reply(request))
+        elif rejection is None and request[0] in self.extra_handlers:
+            self.extra_handlers[request[0]](request, answer)
+        elif rejection is None:
+            execute_admin_command(node, request, answer)
         else:
-            answer(objection)
+            answer(rejection)
 
-    def _forget(self, number: int) -> None:
-        answer = self._given.pop(number, None)
+    def _on_response_timeout(self, number: int) -> None:
+        answer = self._pending_callbacks.pop(number, None)
         if answer is not None:
             answer(errors.CHANGE_UNKNOWN)
 
 
-def carry_out(node: Member, request: Request, answer: Answer) -> None:
+def execute_admin_command(node: LocalMember, request: Request, answer: ReplyCallback) -> None:
     """Carry out an order at this node."""
     if request[0].upper() == b"LEAVE":
-        node.membership.leave(text_of(request[1]), answer)
+        node.membership.leave(decode_arg(request[1]), answer)
         return
-    order = parse(request)
-    if isinstance(order, Order):
-        order.perform(node, answer)
+    order = parse_raft_command(request)
+    if isinstance(order, AdminCommand):
+        order.execute(node, answer)
     else:
         answer(order)

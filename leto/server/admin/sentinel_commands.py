@@ -9,11 +9,11 @@ from typing import Final
 
 from leto.kv import Command, CommandGroup, Kind, subcommand_for
 from leto.resp import NULL_ARRAY, ErrorReply, MapReply, Reply, Request, Simple
-from leto.server.admin.leadership import Leadership, Seen, id_of
+from leto.server.admin.leadership import Topology, TopologyNode, format_node_id
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.personas import Persona
-from leto.server.log.member import Member
-from leto.server.log.slots import OrderSlot
+from leto.server.clients.personas import ClientMode
+from leto.server.log.member import LocalMember
+from leto.server.log.slots import PendingAdminReply
 
 command = CommandGroup("cluster", kind=Kind.SERVER)
 command(
@@ -31,67 +31,82 @@ command("SENTINEL REPLICAS master-name", "5.0.0", "List the followers")
 command("SENTINEL SENTINELS master-name", "2.8.4", "List the other nodes")
 command("SENTINEL SLAVES master-name", "2.8.0", "List the followers")  # as most clients ask
 
-WAIT_MAX_US: Final = 1_000_000
+LEADER_WAIT_MAX_US: Final = 1_000_000
 
-_NO_MASTER: Final = ErrorReply("ERR No such master with that name")  # that lives
+_NO_SUCH_MASTER: Final = ErrorReply("ERR No such master with that name")  # that lives
 
 
 class SentinelCommands:
     """Answers SENTINEL."""
 
-    def __init__(self, leadership: Leadership) -> None:
-        self._leadership = leadership
+    def __init__(self, topology: Topology) -> None:
+        self._topology = topology
 
     def serve(
-        self, _node: Member, connection: ClientConnection, request: Request, slot: OrderSlot
+        self,
+        _node: LocalMember,
+        connection: ClientConnection,
+        request: Request,
+        slot: PendingAdminReply,
     ) -> None:
         """SENTINEL subcommand [name]: answer, now or when a leader is known."""
         asked, words = subcommand_for(request), request[2:]
         if not isinstance(asked, Command):
-            slot.answer(asked)
+            slot.reply(asked)
         elif asked.name == "sentinel|myid":
-            slot.answer(id_of(self._leadership.status.node_id))
+            slot.reply(format_node_id(self._topology.status.node_id))
         else:
-            connection.persona = Persona.SENTINEL
+            connection.client_mode = ClientMode.SENTINEL
             for name in words:
-                self._leadership.asked_for(name)
+                self._topology.remember_master_name(name)
 
-            def tell(nodes: list[Seen]) -> None:
-                slot.answer(self._about(asked.name, words[0] if words else b"", nodes))
+            def tell(nodes: list[TopologyNode]) -> None:
+                slot.reply(self._subcommand_reply(asked.name, words[0] if words else b"", nodes))
 
-            self._leadership.await_leader(connection.local, tell, WAIT_MAX_US)
+            self._topology.await_leader(connection.local_address, tell, LEADER_WAIT_MAX_US)
 
-    def _about(self, subcommand: str, name: bytes, nodes: list[Seen]) -> Reply:
-        leader = next((node for node in nodes if node.leads), None)
+    def _subcommand_reply(self, subcommand: str, name: bytes, nodes: list[TopologyNode]) -> Reply:
+        leader = next((node for node in nodes if node.is_leader), None)
         match subcommand:
             case "sentinel|masters":
                 if leader is None:
                     return ()
-                return tuple([self._master(one, leader, nodes) for one in self._leadership.names])
+                return tuple(
+                    [
+                        self._describe_master(one, leader, nodes)
+                        for one in self._topology.master_names
+                    ]
+                )
             case "sentinel|master":
-                return _NO_MASTER if leader is None else self._master(name, leader, nodes)
+                return (
+                    _NO_SUCH_MASTER
+                    if leader is None
+                    else self._describe_master(name, leader, nodes)
+                )
             case "sentinel|get-master-addr-by-name":
                 if leader is None:
                     return NULL_ARRAY
                 return leader.address.host.encode(), b"%d" % leader.address.port
             case "sentinel|sentinels":
-                others = [node for node in nodes if not node.is_here]
-                return tuple([_described(node, "sentinel") for node in others])
+                others = [node for node in nodes if not node.is_self]
+                return tuple([_describe_node(node, "sentinel") for node in others])
             case "sentinel|ckquorum":
-                return self._quorum(nodes)
-        followers = [node for node in nodes if not node.leads]
-        return tuple([_described(node, "slave", leader) for node in followers])
+                return self._ckquorum_reply(nodes)
+        followers = [node for node in nodes if not node.is_leader]
+        return tuple([_describe_node(node, "slave", leader) for node in followers])
 
-    def _master(self, name: bytes, leader: Seen, nodes: list[Seen]) -> Reply:
+    def _describe_master(
+        self, name: bytes, leader: TopologyNode, nodes: list[TopologyNode]
+    ) -> Reply:
         others = len(nodes) - 1
         extra = {
             "num-slaves": others,
             "num-other-sentinels": others,
             "quorum": len(nodes) // 2 + 1,
         }
-        return _described(leader, "master", name=name, extra=extra)
+        return _describe_node(leader, "master", name=name, extra=extra)
 
-    def _quorum(self, nodes: list[Seen]) -> Reply:
+    def _ckquorum_reply(self, nodes: list[TopologyNode]) -> Reply:
         up = sum([node.is_up for node in nodes])
         if up > len(nodes) // 2:
             return Simple(
@@ -100,10 +115,10 @@ class SentinelCommands:
         return ErrorReply(f"NOQUORUM {up} usable Sentinels. Not enough to elect a leader")
 
 
-def _described(
-    node: Seen,
+def _describe_node(
+    node: TopologyNode,
     kind: str,
-    master: Seen | None = None,
+    master: TopologyNode | None = None,
     *,
     name: bytes = b"",
     extra: dict[str, int] | None = None,
@@ -112,7 +127,7 @@ def _described(
     fields = {
         "ip": node.address.host,
         "port": str(node.address.port),
-        "runid": id_of(node.node_id).decode(),
+        "runid": format_node_id(node.node_id).decode(),
         "flags": kind if node.is_up else f"{kind},s_down,disconnected",
         **{key: str(value) for key, value in (extra or {}).items()},
     }

@@ -15,10 +15,10 @@ from typing import Final
 from leto.kv import Command, CommandGroup, help_or_error
 from leto.kv import Kind as CommandKind
 from leto.kv.errors import PATTERN_TOO_LONG
-from leto.kv.keys.glob import PATTERN_BYTES_MAX, compile_glob, fitting
+from leto.kv.keys.glob import PATTERN_BYTES_MAX, compile_glob, filter_by_glob
 from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_reply
-from leto.server.clients.connections import ClientConnection, Serve
-from leto.server.clients.session import Kind
+from leto.server.clients.connections import ClientConnection, CommandHandler
+from leto.server.clients.session import SubscriptionKind
 
 _FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the commands that (un)subscribe
 
@@ -45,7 +45,7 @@ command("PUBSUB NUMSUB [channel ...]", "2.8.0", "Count the subscribers of channe
 command("PUBSUB SHARDCHANNELS [pattern]", "7.0.0", "List the shard channels that have subscribers")
 command("PUBSUB SHARDNUMSUB [shardchannel ...]", "7.0.0", "Count the subscribers of shard channels")
 
-_ALLOWED: Final = frozenset(  # with subscriptions, in RESP2
+_ALLOWED_WHILE_SUBSCRIBED: Final = frozenset(  # with subscriptions, in RESP2
     [
         *["ping", "quit", "reset", "subscribe", "unsubscribe", "psubscribe", "punsubscribe"],
         *["ssubscribe", "sunsubscribe"],
@@ -53,28 +53,30 @@ _ALLOWED: Final = frozenset(  # with subscriptions, in RESP2
 )
 
 
-SUBSCRIPTIONS: Final = b"PUBSUB"
-PATTERNS: Final = b"PATTERNS"
+PUBSUB_COMMAND: Final = b"PUBSUB"
+PATTERNS_SUBCOMMAND: Final = b"PATTERNS"
 """Asks another node for its patterns; clients are told how many there are."""
 
 
-class Channels:
+class PubSub:
     """The subscriptions of all clients of this node."""
 
     def __init__(self) -> None:
-        self.hearers: dict[Kind, dict[bytes, dict[ClientConnection, None]]] = {
-            kind: {} for kind in Kind
+        self.subscribers: dict[SubscriptionKind, dict[bytes, dict[ClientConnection, None]]] = {
+            kind: {} for kind in SubscriptionKind
         }
-        self._patterns = dict[bytes, re.Pattern[bytes]]()
-        self.commands: Final[dict[str, Serve]] = {}
-        for kind in Kind:
-            self.commands[f"{kind.value}subscribe"] = partial(self._subscribe, kind)
-            self.commands[f"{kind.value}unsubscribe"] = partial(self._unsubscribe, kind)
+        self._compiled_patterns = dict[bytes, re.Pattern[bytes]]()
+        self.handlers: Final[dict[str, CommandHandler]] = {}
+        for kind in SubscriptionKind:
+            self.handlers[f"{kind.value}subscribe"] = partial(self._subscribe, kind)
+            self.handlers[f"{kind.value}unsubscribe"] = partial(self._unsubscribe, kind)
 
     @staticmethod
-    def objection(connection: ClientConnection, command: Command) -> ErrorReply | None:
+    def check_subscribed_command(
+        connection: ClientConnection, command: Command
+    ) -> ErrorReply | None:
         """Why a client that hears messages cannot be served: in RESP2 they would look like replies."""
-        if connection.protocol == RESP3 or command.name in _ALLOWED:
+        if connection.protocol == RESP3 or command.name in _ALLOWED_WHILE_SUBSCRIBED:
             return None
         return ErrorReply(
             f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE /"
@@ -83,93 +85,109 @@ class Channels:
 
     def publish(self, channel: bytes, message: bytes, is_sharded: bool) -> int:  # noqa: FBT001 - `Publish`
         """Send a message to the channel's subscribers; return how many there are."""
-        kind = Kind.SHARD if is_sharded else Kind.CHANNEL
+        kind = SubscriptionKind.SHARD if is_sharded else SubscriptionKind.CHANNEL
         word = kind.value.encode() + b"message"
-        told = _tell(self.hearers[kind].get(channel, {}), (word, channel, message))
+        told = _push_to_subscribers(
+            self.subscribers[kind].get(channel, {}), (word, channel, message)
+        )
         if is_sharded:
             return told
-        for pattern, hearers in self.hearers[Kind.PATTERN].items():
-            if self._patterns[pattern].fullmatch(channel):
-                told += _tell(hearers, (b"pmessage", pattern, channel, message))
+        for pattern, hearers in self.subscribers[SubscriptionKind.PATTERN].items():
+            if self._compiled_patterns[pattern].fullmatch(channel):
+                told += _push_to_subscribers(hearers, (b"pmessage", pattern, channel, message))
         return told
 
-    def part_with_all(self) -> None:
+    def close_all_subscribers(self) -> None:
         """Messages are missing: each subscriber hears no later ones, and is to connect again."""
         hearers = [
-            one for names in self.hearers.values() for some in names.values() for one in some
+            one for names in self.subscribers.values() for some in names.values() for one in some
         ]
         for connection in dict.fromkeys(hearers):
-            self.forget(connection)
-            connection.part()
+            self.unsubscribe_all(connection)
+            connection.drain_and_close()
 
-    def forget(self, connection: ClientConnection) -> None:
+    def unsubscribe_all(self, connection: ClientConnection) -> None:
         """A client hears of nothing any more."""
         for kind, names in connection.subscriptions.items():
             for name in names:
-                self._end(connection, kind, name)
+                self._remove_subscriber(connection, kind, name)
         connection.subscriptions = {}
 
-    def _subscribe(self, kind: Kind, connection: ClientConnection, request: Request) -> None:
-        if kind is Kind.PATTERN and max(map(len, request[1:])) > PATTERN_BYTES_MAX:
+    def _subscribe(
+        self, kind: SubscriptionKind, connection: ClientConnection, request: Request
+    ) -> None:
+        if kind is SubscriptionKind.PATTERN and max(map(len, request[1:])) > PATTERN_BYTES_MAX:
             connection.reply(PATTERN_TOO_LONG)
             return
         names = connection.subscriptions.setdefault(kind, {})
         for name in request[1:]:
             names[name] = None
-            self.hearers[kind].setdefault(name, {})[connection] = None
-            if kind is Kind.PATTERN and name not in self._patterns:
-                self._patterns[name] = compile_glob(name)
-            _confirm(connection, kind, "subscribe", name)
+            self.subscribers[kind].setdefault(name, {})[connection] = None
+            if kind is SubscriptionKind.PATTERN and name not in self._compiled_patterns:
+                self._compiled_patterns[name] = compile_glob(name)
+            _send_confirmation(connection, kind, "subscribe", name)
 
-    def _unsubscribe(self, kind: Kind, connection: ClientConnection, request: Request) -> None:
+    def _unsubscribe(
+        self, kind: SubscriptionKind, connection: ClientConnection, request: Request
+    ) -> None:
         names = connection.subscriptions.get(kind, {})
         ended: tuple[bytes | None, ...] = request[1:] or tuple(names) or (None,)
         for name in ended:
             if name in names:
                 del names[name]
-                self._end(connection, kind, name)
-            _confirm(connection, kind, "unsubscribe", name)
+                self._remove_subscriber(connection, kind, name)
+            _send_confirmation(connection, kind, "unsubscribe", name)
         if not any(connection.subscriptions.values()):
             connection.subscriptions = {}
 
-    def _end(self, connection: ClientConnection, kind: Kind, name: bytes) -> None:
-        hearers = self.hearers[kind][name]
+    def _remove_subscriber(
+        self, connection: ClientConnection, kind: SubscriptionKind, name: bytes
+    ) -> None:
+        hearers = self.subscribers[kind][name]
         del hearers[connection]
         if not hearers:
-            del self.hearers[kind][name]
-            if kind is Kind.PATTERN:
-                del self._patterns[name]
+            del self.subscribers[kind][name]
+            if kind is SubscriptionKind.PATTERN:
+                del self._compiled_patterns[name]
 
-    def described(self, request: Request) -> Reply:
+    def pubsub_reply(self, request: Request) -> Reply:
         """PUBSUB CHANNELS | NUMSUB | NUMPAT | SHARDCHANNELS | SHARDNUMSUB | HELP, of this node's clients."""
         subcommand, words = request[1].upper(), request[2:]
-        kind = Kind.SHARD if subcommand.startswith(b"SHARD") else Kind.CHANNEL
+        kind = (
+            SubscriptionKind.SHARD if subcommand.startswith(b"SHARD") else SubscriptionKind.CHANNEL
+        )
         match subcommand.removeprefix(b"SHARD"), words:
             case b"CHANNELS", () | (_,):
-                return fitting(words[0] if words else b"*", self.hearers[kind])
+                return filter_by_glob(words[0] if words else b"*", self.subscribers[kind])
             case b"NUMSUB", _:
-                counts = [(name, len(self.hearers[kind].get(name, ()))) for name in words]
+                counts = [(name, len(self.subscribers[kind].get(name, ()))) for name in words]
                 return tuple([part for pair in counts for part in pair])
-            case b"NUMPAT", () if kind is Kind.CHANNEL:
-                return len(self.hearers[Kind.PATTERN])
-            case b"PATTERNS", () if kind is Kind.CHANNEL:
-                return tuple(self.hearers[Kind.PATTERN])
+            case b"NUMPAT", () if kind is SubscriptionKind.CHANNEL:
+                return len(self.subscribers[SubscriptionKind.PATTERN])
+            case b"PATTERNS", () if kind is SubscriptionKind.CHANNEL:
+                return tuple(self.subscribers[SubscriptionKind.PATTERN])
         return help_or_error(request)
 
 
-def _confirm(connection: ClientConnection, kind: Kind, word: str, name: bytes | None) -> None:
+def _send_confirmation(
+    connection: ClientConnection, kind: SubscriptionKind, word: str, name: bytes | None
+) -> None:
     """Tell a client of its subscriptions, even if it wants no replies."""
-    message = Push((f"{kind.value}{word}".encode(), name, _count(connection, kind)))
-    connection.confirm(encode_reply(message, connection.protocol))
+    message = Push((f"{kind.value}{word}".encode(), name, _subscription_count(connection, kind)))
+    connection.reply_unfiltered(encode_reply(message, connection.protocol))
 
 
-def _count(connection: ClientConnection, kind: Kind) -> int:
+def _subscription_count(connection: ClientConnection, kind: SubscriptionKind) -> int:
     """The subscriptions that a client is told of: sharded ones are counted apart."""
-    kinds = (Kind.SHARD,) if kind is Kind.SHARD else (Kind.CHANNEL, Kind.PATTERN)
+    kinds = (
+        (SubscriptionKind.SHARD,)
+        if kind is SubscriptionKind.SHARD
+        else (SubscriptionKind.CHANNEL, SubscriptionKind.PATTERN)
+    )
     return sum([len(connection.subscriptions.get(one, ())) for one in kinds])
 
 
-def _tell(hearers: dict[ClientConnection, None], message: tuple[bytes, ...]) -> int:
+def _push_to_subscribers(hearers: dict[ClientConnection, None], message: tuple[bytes, ...]) -> int:
     if not hearers:
         return 0
     encoded = {protocol: encode_reply(Push(message), protocol) for protocol in (RESP2, RESP3)}

@@ -13,16 +13,16 @@ from leto.resp import (
     Request,
     Verbatim,
 )
-from leto.server.clients.access import Access
-from leto.server.clients.choosing import read_filters
-from leto.server.clients.clients import Clients
+from leto.server.clients.access import AccessControl
+from leto.server.clients.choosing import parse_filters
+from leto.server.clients.clients import ClientTable
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.description import described
-from leto.server.clients.personas import FORWARDER, Persona
+from leto.server.clients.description import format_client_info
+from leto.server.clients.personas import FORWARDER_LIB_NAME, ClientMode
 from leto.server.clients.reply_filter import ReplyMode
-from leto.server.log.errors import NO_KEYS
+from leto.server.log.errors import NO_KEYSPACE
 
-_FILTERS: Final = (
+_FILTER_SYNTAX: Final = (
     "[ID client-id ...] [NOT-ID client-id ...] [TYPE (NORMAL | PUBSUB)] [NOT-TYPE (NORMAL | PUBSUB)]"
     " [USER username] [NOT-USER username] [ADDR ip:port] [NOT-ADDR ip:port] [LADDR ip:port] [NOT-LADDR ip:port]"
     " [IP ip] [NOT-IP ip] [NAME name] [NOT-NAME name] [LIB-NAME libname] [NOT-LIB-NAME libname]"
@@ -43,12 +43,12 @@ command("CLIENT GETREDIR", "6.0.0", "Return the client that is told of changed k
 command("CLIENT ID", "5.0.0", "Return the id of the connection")
 command("CLIENT INFO", "6.2.0", "Describe the connection")
 command(
-    f"CLIENT KILL (ip:port | {_FILTERS})",
+    f"CLIENT KILL (ip:port | {_FILTER_SYNTAX})",
     "admin; 2.4.0",
     "Close connections",
 )
 command(
-    f"CLIENT LIST {_FILTERS}",
+    f"CLIENT LIST {_FILTER_SYNTAX}",
     "admin; 2.4.0",
     "Describe connections",
 )
@@ -76,14 +76,14 @@ command("CLIENT UNBLOCK client-id [TIMEOUT | ERROR]", "admin; 5.0.0", "Unblock a
 command("CLIENT UNPAUSE", "admin; 6.2.0", "Resume the commands of all clients")
 
 _FIRST_PRINTABLE, _LAST_PRINTABLE = 33, 126
-NAME_OBJECTION: Final = ErrorReply(
+INVALID_CLIENT_NAME: Final = ErrorReply(
     "ERR Client names cannot contain spaces, newlines or special characters."
 )
 _NO_SUCH_CLIENT: Final = ErrorReply("ERR No such client")
 
 
 def client(
-    clients: Clients, access: Access, connection: ClientConnection, request: Request
+    clients: ClientTable, access: AccessControl, connection: ClientConnection, request: Request
 ) -> Reply:
     """CLIENT, with its subcommand and that one's arguments."""
     match request[1].upper(), request[2:]:
@@ -96,26 +96,26 @@ def client(
         case b"SETINFO", (attribute, value):
             return _set_info(connection, attribute, value)
         case b"INFO", ():
-            return Verbatim(described(connection, request))
+            return Verbatim(format_client_info(connection, request))
         case b"LIST", words:
-            return _list(clients, access, connection, request)
+            return _list_clients(clients, access, connection, request)
         case b"KILL", (address,):
             only = b"ADDR", address, b"SKIPME", b"NO"
-            return OK if _kill(clients, access, connection, only) else _NO_SUCH_CLIENT
+            return OK if _kill_clients(clients, access, connection, only) else _NO_SUCH_CLIENT
         case b"KILL", words if words:
-            return _kill(clients, access, connection, words)
+            return _kill_clients(clients, access, connection, words)
         case b"REPLY", (mode,):
-            return _choose_replies(connection, mode)
+            return _set_reply_mode(connection, mode)
         case b"NO-EVICT" | b"NO-TOUCH", (switch,):
             return OK if switch.upper() in {b"ON", b"OFF"} else errors.SYNTAX
         case ((b"CACHING" | b"PAUSE" | b"TRACKING" | b"UNBLOCK" | b"UNPAUSE"), _):
-            return NO_KEYS  # `leto.server.keys.client_command` serves these
+            return NO_KEYSPACE  # `leto.server.keys.client_command` serves these
     return help_or_error(request)
 
 
 def _set_name(connection: ClientConnection, name: bytes) -> Reply:
-    if not is_name(name):
-        return NAME_OBJECTION
+    if not is_valid_client_name(name):
+        return INVALID_CLIENT_NAME
     connection.client_name = name
     return OK
 
@@ -124,15 +124,15 @@ def _set_info(connection: ClientConnection, attribute: bytes, value: bytes) -> R
     name = attribute.decode("utf-8", "surrogateescape")
     if name.lower() not in {"lib-name", "lib-ver"}:
         return ErrorReply(f"ERR Unrecognized option '{name}'")
-    if not is_name(value):
+    if not is_valid_client_name(value):
         return ErrorReply(f"ERR {name} cannot contain spaces, newlines or special characters.")
-    connection.library[name.lower()] = value
-    if value == FORWARDER:
-        connection.persona = Persona.NODE
+    connection.library_info[name.lower()] = value
+    if value == FORWARDER_LIB_NAME:
+        connection.client_mode = ClientMode.NODE
     return OK
 
 
-def is_name(name: bytes) -> bool:
+def is_valid_client_name(name: bytes) -> bool:
     """Tell if a client may call itself so."""
     return all(_FIRST_PRINTABLE <= byte <= _LAST_PRINTABLE for byte in name)
 
@@ -140,44 +140,44 @@ def is_name(name: bytes) -> bool:
 # --- one among all ------------------------------------------------------------------------
 
 
-def _list(
-    clients: Clients, access: Access, connection: ClientConnection, request: Request
+def _list_clients(
+    clients: ClientTable, access: AccessControl, connection: ClientConnection, request: Request
 ) -> Reply:
     """LIST [filter value ...]."""
-    filters = read_filters(access, request[2:], spares_itself=False)
+    filters = parse_filters(access, request[2:], skips_caller=False)
     if isinstance(filters, ErrorReply):
         has_ids = request[2].upper() == b"ID" and len(request) > 3  # noqa: PLR2004 - behind ID
         return ErrorReply("ERR Invalid client ID") if has_ids else filters
     lines = [
-        described(one, request if one is connection else ())
+        format_client_info(one, request if one is connection else ())
         for one in clients.connected.values()
-        if filters.fit(one, connection)
+        if filters.matches(one, connection)
     ]
     return Verbatim(b"".join(lines))
 
 
-def _kill(
-    clients: Clients, access: Access, connection: ClientConnection, words: Request
+def _kill_clients(
+    clients: ClientTable, access: AccessControl, connection: ClientConnection, words: Request
 ) -> int | ErrorReply:
     """KILL filter value [filter value ...]: close what fits them all; return how many."""
-    filters = read_filters(access, words, spares_itself=True)
+    filters = parse_filters(access, words, skips_caller=True)
     if isinstance(filters, ErrorReply):
         return filters
-    chosen = [one for one in clients.connected.values() if filters.fit(one, connection)]
+    chosen = [one for one in clients.connected.values() if filters.matches(one, connection)]
     for other in chosen:
-        _close(connection, other)
+        _close_client(connection, other)
     return len(chosen)
 
 
-def _close(connection: ClientConnection, other: ClientConnection) -> None:
+def _close_client(connection: ClientConnection, other: ClientConnection) -> None:
     if other is connection:
-        connection.leave()  # behind the answer
+        connection.close_after_replies()  # behind the answer
     else:
-        other.end()
+        other.close_now()
 
 
-def _choose_replies(connection: ClientConnection, word: bytes) -> Reply:
+def _set_reply_mode(connection: ClientConnection, word: bytes) -> Reply:
     if word.upper() not in list(ReplyMode):
         return errors.SYNTAX
-    connection.choose_replies(ReplyMode(word.upper()))
+    connection.set_reply_mode(ReplyMode(word.upper()))
     return OK

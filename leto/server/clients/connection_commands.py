@@ -3,7 +3,7 @@
 from typing import Final
 
 from leto.kv import DATABASE_COUNT, REDIS_VERSION, CommandGroup, Kind, command_reply
-from leto.kv.errors import NO_C_INTEGER, NO_SUCH_DATABASE, NOT_AN_INTEGER, SYNTAX, wrong_arity
+from leto.kv.errors import INT32_OUT_OF_RANGE, NO_SUCH_DATABASE, NOT_AN_INTEGER, SYNTAX, wrong_arity
 from leto.kv.users import DEFAULT_USER
 from leto.resp import (
     OK,
@@ -17,10 +17,10 @@ from leto.resp import (
     Simple,
     parse_integer,
 )
-from leto.server.clients.access import Access
-from leto.server.clients.client_command import NAME_OBJECTION, is_name
-from leto.server.clients.clients import Clients
-from leto.server.clients.connections import Answer, ClientConnection
+from leto.server.clients.access import AccessControl
+from leto.server.clients.client_command import INVALID_CLIENT_NAME, is_valid_client_name
+from leto.server.clients.clients import ClientTable
+from leto.server.clients.connections import ClientConnection, ImmediateHandler
 from leto.server.clients.reply_filter import ReplyMode
 
 command = CommandGroup("connection", kind=Kind.CONNECTION)
@@ -28,8 +28,8 @@ node_command = CommandGroup("connection", kind=Kind.SERVER)
 cluster_command = CommandGroup("cluster", kind=Kind.CONNECTION)
 cluster_command("ASKING", "fast @connection; 3.0.0", "Accept the redirection of a slot")
 
-_PONG_WITH_MESSAGE: Final = 2
-_UNKNOWN_CLIENT: Final = ErrorReply(
+_PING_WITH_MESSAGE_ARGS: Final = 2
+_HELLO_NEEDS_AUTH: Final = ErrorReply(
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user>"
     " <pass> option can be used to authenticate the client and select the RESP protocol version at the"
     " same time"
@@ -43,11 +43,11 @@ _NO_DEBUGGER: Final = ErrorReply("ERR Leto has no debugger for scripts")
 
 def ping(connection: ClientConnection, request: Request) -> Reply:
     """PING [message]."""
-    if len(request) > _PONG_WITH_MESSAGE:
+    if len(request) > _PING_WITH_MESSAGE_ARGS:
         return wrong_arity("ping")
     if connection.subscriptions and connection.protocol == RESP2:
-        return b"pong", request[1] if len(request) == _PONG_WITH_MESSAGE else b""
-    return request[1] if len(request) == _PONG_WITH_MESSAGE else PONG
+        return b"pong", request[1] if len(request) == _PING_WITH_MESSAGE_ARGS else b""
+    return request[1] if len(request) == _PING_WITH_MESSAGE_ARGS else PONG
 
 
 def select(connection: ClientConnection, request: Request) -> Reply:
@@ -56,10 +56,10 @@ def select(connection: ClientConnection, request: Request) -> Reply:
     if index is None:
         return NOT_AN_INTEGER
     if not -(1 << 31) <= index < 1 << 31:
-        return NO_C_INTEGER
+        return INT32_OUT_OF_RANGE
     if not 0 <= index < DATABASE_COUNT:
         return NO_SUCH_DATABASE
-    connection.database = index
+    connection.db_index = index
     return OK
 
 
@@ -67,8 +67,10 @@ def select(connection: ClientConnection, request: Request) -> Reply:
     "HELLO [protover [AUTH username password] [SETNAME clientname]]",
     "noscript loading stale fast no_auth allow_busy; 6.0.0",
     "Choose the protocol and introduce the connection",
-).marks
-def hello(connection: ClientConnection, request: Request, access: Access, *, leads: bool) -> Reply:
+).server_handler
+def hello(
+    connection: ClientConnection, request: Request, access: AccessControl, *, is_leader: bool
+) -> Reply:
     """HELLO [2 | 3 [AUTH user password] [SETNAME name]]."""
     protocol = connection.protocol
     if len(request) > 1:
@@ -86,17 +88,17 @@ def hello(connection: ClientConnection, request: Request, access: Access, *, lea
             case b"AUTH", (user, password, *rest):
                 credentials = user, password
             case b"SETNAME", (name, *rest):
-                if not is_name(name):
-                    return NAME_OBJECTION
+                if not is_valid_client_name(name):
+                    return INVALID_CLIENT_NAME
             case _:
                 shown = options[0].decode("utf-8", "surrogateescape")
                 return ErrorReply(f"ERR Syntax error in HELLO option '{shown}'")
         options = tuple(rest)
-    objection = access.authenticate(connection, *credentials, b"HELLO") if credentials else None
-    if objection is None and access.is_stranger(connection):
-        objection = _UNKNOWN_CLIENT
-    if objection is not None:
-        return objection
+    rejection = access.authenticate(connection, *credentials, b"HELLO") if credentials else None
+    if rejection is None and access.needs_auth(connection):
+        rejection = _HELLO_NEEDS_AUTH
+    if rejection is not None:
+        return rejection
     connection.client_name = name
     connection.protocol = protocol
     return MapReply.of(
@@ -106,7 +108,7 @@ def hello(connection: ClientConnection, request: Request, access: Access, *, lea
             b"proto": protocol,
             b"id": connection.id,
             b"mode": b"standalone",
-            b"role": b"master" if leads else b"replica",
+            b"role": b"master" if is_leader else b"replica",
             b"modules": (),
         }
     )
@@ -117,8 +119,8 @@ def hello(connection: ClientConnection, request: Request, access: Access, *, lea
     "noscript loading stale fast no_auth allow_busy; 1.0.0",
     "Authenticate the connection",
     differs="If the user `default` has no password, every password is accepted.",
-).marks
-def auth(connection: ClientConnection, request: Request, access: Access) -> Reply:
+).server_handler
+def auth(connection: ClientConnection, request: Request, access: AccessControl) -> Reply:
     """AUTH [user] password."""
     match request[1:]:
         case (_,) if access.users[DEFAULT_USER].needs_no_password:
@@ -136,14 +138,16 @@ def auth(connection: ClientConnection, request: Request, access: Access) -> Repl
     "loading stale fast @connection; 3.0.0",
     "Accept reads that may be stale",
     differs="This node answers the reads of this connection without asking the leader, so the data may be slightly old.",
-).marks
+).server_handler
 def readonly(connection: ClientConnection, _request: Request) -> Reply:
     """READONLY: this node answers the reads of this connection without asking the leader, perhaps with old data."""
     connection.reads_locally = True
     return OK
 
 
-@cluster_command("READWRITE", "loading stale fast @connection; 3.0.0", "End READONLY").marks
+@cluster_command(
+    "READWRITE", "loading stale fast @connection; 3.0.0", "End READONLY"
+).server_handler
 def readwrite(connection: ClientConnection, _request: Request) -> Reply:
     """READWRITE: end READONLY."""
     connection.reads_locally = False
@@ -152,7 +156,7 @@ def readwrite(connection: ClientConnection, _request: Request) -> Reply:
 
 def unwatch(connection: ClientConnection, _request: Request) -> Reply:
     """UNWATCH: forget all watched keys."""
-    connection.watched = {}
+    connection.watched_keys = {}
     return OK
 
 
@@ -161,30 +165,30 @@ def unwatch(connection: ClientConnection, _request: Request) -> Reply:
     "noscript loading stale fast no_auth allow_busy; 1.0.0",
     "Close the connection",
     arity=-1,
-).marks
+).server_handler
 def quit_(connection: ClientConnection, _request: Request) -> Reply:
     """QUIT: close the connection after its last answer."""
-    connection.leave()
+    connection.close_after_replies()
     return OK
 
 
 @command(
     "RESET", "noscript loading stale fast no_auth allow_busy; 6.2.0", "Reset the connection"
-).marks
-def reset(connection: ClientConnection, clients: Clients) -> Reply:
+).server_handler
+def reset(connection: ClientConnection, clients: ClientTable) -> Reply:
     """RESET: make the connection like a new one."""
-    clients.greet(connection)
+    clients.assign_default_user(connection)
     connection.protocol = RESP2
     connection.client_name = b""
-    connection.database = 0
+    connection.db_index = 0
     connection.reads_locally = False
-    connection.choose_replies(ReplyMode.ON)
-    connection.forget_transaction()
+    connection.set_reply_mode(ReplyMode.ON)
+    connection.reset_transaction()
     clients.unsubscribe(connection)
     return Simple("RESET")
 
 
-def debug_scripts(_connection: ClientConnection, request: Request) -> Reply:
+def script_debug(_connection: ClientConnection, request: Request) -> Reply:
     """SCRIPT DEBUG YES | SYNC | NO."""
     match [word.upper() for word in request[2:]]:
         case [b"NO"]:
@@ -197,7 +201,7 @@ def debug_scripts(_connection: ClientConnection, request: Request) -> Reply:
             return wrong_arity("script|debug")
 
 
-CONNECTION_COMMANDS: Final[dict[str, Answer]] = {
+CONNECTION_COMMANDS: Final[dict[str, ImmediateHandler]] = {
     "ping": ping,
     "echo": lambda _, request: request[1],
     "select": select,
@@ -207,5 +211,5 @@ CONNECTION_COMMANDS: Final[dict[str, Answer]] = {
     "asking": lambda *_: OK,  # clients send this after an ASK, which Leto never answers
     "unwatch": unwatch,
     "quit": quit_,
-    "script|debug": debug_scripts,
+    "script|debug": script_debug,
 }

@@ -5,63 +5,63 @@ from typing import Final
 from leto.kv import find_command
 from leto.resp import Request, encode_request
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.session import Kind
+from leto.server.clients.session import SubscriptionKind
 
-UNKNOWN: Final = "NULL"  # as Redis writes it
+UNKNOWN_COMMAND_NAME: Final = "NULL"  # as Redis writes it
 _SECOND_US: Final = 1_000_000
 
 
-def described(connection: ClientConnection, request: Request = ()) -> bytes:
+def format_client_info(connection: ClientConnection, request: Request = ()) -> bytes:
     """Describe a client as Redis does; `request`: its own request that is being served."""
     request_bytes = len(encode_request(request)) if request else 0
-    subscriptions = {kind: len(connection.subscriptions.get(kind, ())) for kind in Kind}
-    queue, tracked = connection.queue, connection.tracked
+    subscriptions = {kind: len(connection.subscriptions.get(kind, ())) for kind in SubscriptionKind}
+    queue, tracked = connection.transaction, connection.tracking
     fields = {
         "id": connection.id,
-        "addr": connection.remote,
-        "laddr": connection.local,
+        "addr": connection.remote_address,
+        "laddr": connection.local_address,
         "fd": connection.id,
         "name": connection.client_name.decode(),
         "age": connection.age_us // _SECOND_US,
         "idle": connection.idle_us // _SECOND_US,
-        "flags": flags_of(connection),
-        "db": connection.database,
-        "sub": subscriptions[Kind.CHANNEL],
-        "psub": subscriptions[Kind.PATTERN],
-        "ssub": subscriptions[Kind.SHARD],
+        "flags": format_client_flags(connection),
+        "db": connection.db_index,
+        "sub": subscriptions[SubscriptionKind.CHANNEL],
+        "psub": subscriptions[SubscriptionKind.PATTERN],
+        "ssub": subscriptions[SubscriptionKind.SHARD],
         "multi": len(queue.commands) if queue is not None else -1,
-        "watch": len(connection.watched),
+        "watch": len(connection.watched_keys),
         "qbuf": request_bytes,
         **dict.fromkeys(["qbuf-free", "argv-mem", "multi-mem", "rbs", "rbp", "obl", "oll"], 0),
         "omem": connection.unsent_bytes,
         "tot-mem": request_bytes + connection.unsent_bytes,
         "events": "r",
-        "cmd": command_of(connection.last_words),
+        "cmd": full_command_name(connection.last_command),
         "user": connection.identity.name.decode("utf-8", "replace"),
-        "redir": -1 if tracked is None else tracked.redirect,
+        "redir": -1 if tracked is None else tracked.redirect_client_id,
         "resp": connection.protocol,
-        "lib-name": connection.library.get("lib-name", b"").decode(),
-        "lib-ver": connection.library.get("lib-ver", b"").decode(),
+        "lib-name": connection.library_info.get("lib-name", b"").decode(),
+        "lib-ver": connection.library_info.get("lib-ver", b"").decode(),
     }
     return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
 
 
-def flags_of(connection: ClientConnection) -> str:
+def format_client_flags(connection: ClientConnection) -> str:
     """The state of a connection in letters, as in Redis; N if there is nothing special."""
-    tracked = connection.tracked
+    tracked = connection.tracking
     flags = [
         ("P", bool(connection.subscriptions)),
-        ("x", connection.queue is not None),
-        ("b", connection.waiter is not None),
+        ("x", connection.transaction is not None),
+        ("b", connection.blocked is not None),
         ("r", connection.reads_locally),
         ("t", tracked is not None),
-        ("R", tracked is not None and tracked.is_broken),
+        ("R", tracked is not None and tracked.is_redirect_broken),
         ("B", tracked is not None and tracked.is_broadcast),
     ]
     return "".join([letter for letter, is_so in flags if is_so]) or "N"
 
 
-def command_of(words: Request) -> str:
+def full_command_name(words: Request) -> str:
     """The name of a command, such as `get` or `client|list`."""
     command = find_command(words[0]) if words else None
-    return UNKNOWN if command is None else command.asked(words).name
+    return UNKNOWN_COMMAND_NAME if command is None else command.subcommand_of(words).name

@@ -8,18 +8,18 @@ connection and write on others, which do not show what kind of client it is: for
 import enum
 from typing import Final
 
-from leto.kv.groups.slots import first_slot_in
-from leto.kv.groups.table import moved
+from leto.kv.groups.slots import slot_of_first_key
+from leto.kv.groups.table import moved_error
 from leto.resp import ErrorReply, Request
 from leto.server.log import errors
 
 READ_ONLY: Final = ErrorReply("READONLY You can't write against a read only replica.")
 
-FORWARDER: Final = b"leto-forward"
-"""The library that a `Persona.NODE` names."""
+FORWARDER_LIB_NAME: Final = b"leto-forward"
+"""The library that a `ClientMode.NODE` names."""
 
 
-class Persona(enum.Enum):
+class ClientMode(enum.Enum):
     """A kind of client, as its commands have shown, or as the operator has set for all."""
 
     PLAIN = "plain"
@@ -28,15 +28,15 @@ class Persona(enum.Enum):
     NODE = "node"  # of an earlier release, which forwards commands as a client of the leader
 
 
-def in_its_words(persona: Persona, error: ErrorReply, request: Request) -> ErrorReply:
+def error_for_client(client_mode: ClientMode, error: ErrorReply, request: Request) -> ErrorReply:
     """Translate an error for this kind of client."""
-    if persona in {Persona.PLAIN, Persona.NODE}:
+    if client_mode in {ClientMode.PLAIN, ClientMode.NODE}:
         return error
-    address = errors.leader_in(error)
-    if persona is Persona.SENTINEL:
+    address = errors.parse_leader_address(error)
+    if client_mode is ClientMode.SENTINEL:
         # READONLY lets the client ask for the master again, and then repeat the command.
         is_no_master = address is not None or error.message.startswith("CLUSTERDOWN")
         return READ_ONLY if is_no_master else error
     if address is None:
         return error
-    return moved(first_slot_in(request), address)
+    return moved_error(slot_of_first_key(request), address)

@@ -16,7 +16,7 @@ class ReplyMode(bytes, enum.Enum):
     SKIP = b"SKIP"
 
 
-class Unasked(bytes):
+class PushMessage(bytes):
     """A message that is not a reply, such as one of a channel: it is always sent."""
 
     __slots__ = ()
@@ -27,25 +27,25 @@ class ReplyFilter:
 
     def __init__(self) -> None:
         self._is_off = False
-        self._skipped = 0  # how many of the next replies to drop
+        self._skip_count = 0  # how many of the next replies to drop
 
-    def wanted(self, parts: list[bytes]) -> list[bytes]:
+    def filter_replies(self, parts: list[bytes]) -> list[bytes]:
         """Return the parts that the client wants."""
         wanted: list[bytes] = []
         for part in parts:
             if isinstance(part, ReplyMode):
                 self._is_off = part is ReplyMode.OFF or (self._is_off and part is ReplyMode.SKIP)
                 # The reply to CLIENT REPLY SKIP is dropped, too.
-                self._skipped = 2 if part is ReplyMode.SKIP else 0
-            elif isinstance(part, Unasked):
+                self._skip_count = 2 if part is ReplyMode.SKIP else 0
+            elif isinstance(part, PushMessage):
                 wanted.append(part)
             elif not self._is_off:
-                wanted.append(self._behind_skipped(part) if self._skipped else part)
+                wanted.append(self._strip_skipped(part) if self._skip_count else part)
         return wanted
 
-    def _behind_skipped(self, part: bytes) -> bytes:
+    def _strip_skipped(self, part: bytes) -> bytes:
         """Remove the skipped replies from a part, which may have the replies of a whole pipeline."""
         parser = ReplyParser()
         parser.feed(part)
-        self._skipped -= len(parser.take(self._skipped))
+        self._skip_count -= len(parser.take(self._skip_count))
         return part[len(part) - parser.buffered_bytes :]

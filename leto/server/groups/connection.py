@@ -4,7 +4,7 @@ Responsible for the handshake, and for giving each question its answer. This nod
 node confirms that it serves the expected group (`RAFT GROUP id`). From then on the other node treats the connection as a client
 of Redis Cluster: it answers `MOVED`, and never passes a request on. So requests cannot travel in a circle.
 
-Invariant: each question gets its replies, or one `Broken` that says whether the question has left this node.
+Invariant: each question gets its replies, or one `ConnectionFailure` that says whether the question has left this node.
 """
 
 from collections import deque
@@ -13,140 +13,144 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.resp import ErrorReply, Reply, ReplyCutter, ReplyParser, Request, encode_requests
+from leto.resp import ErrorReply, Reply, ReplyParser, ReplySplitter, Request, encode_requests
 from leto.server.host.host import Host
-from leto.server.host.secret import Introduction
+from leto.server.host.secret import AuthExchange
 from leto.server.host.switchboard import Endpoint
-from leto.server.host.timers import Alarm
+from leto.server.host.timers import Timer
 from leto.server.world import ConnectionDialled, ConnectionId
 
-ANY_GROUP: Final = 0
+ANY_SHARD: Final = 0
 """In place of a group's id: an operator has given the address."""
 
-_READY_WITHIN_US: Final = 2_000_000
+_HANDSHAKE_TIMEOUT_US: Final = 2_000_000
 
 
 @attrs.frozen
-class Broken:
+class ConnectionFailure:
     """There is no answer."""
 
     reason: str
     was_sent: bool  # the other node may have executed the requests
 
 
-Answered: TypeAlias = Callable[[list[bytes] | Broken], None]
+ResponseCallback: TypeAlias = Callable[[list[bytes] | ConnectionFailure], None]
 """Called with the bytes of each reply, in order."""
 
 
 @attrs.define
-class _Question:
+class _PendingRequest:
     requests: Sequence[Request]
-    answered: Answered
+    on_response: ResponseCallback
     replies: list[bytes]
 
 
-def parsed(reply: bytes) -> Reply:
+def parse_reply(reply: bytes) -> Reply:
     """Read the bytes of one reply. Any program may listen at an address, so they may be wrong."""
     parser = ReplyParser()
     parser.feed(reply)
     return next(iter(parser.take(1)), ErrorReply("ERR that is not a Leto"))
 
 
-class GroupConnection(Endpoint):
+class ShardConnection(Endpoint):
     """Dials at once. `settings` are requests that belong to the handshake, such as SELECT."""
 
     def __init__(
-        self, host: Host, address: str, group_id: int, settings: Sequence[Request] = ()
+        self, host: Host, address: str, shard_id: int, setup_requests: Sequence[Request] = ()
     ) -> None:
         self.address = address
         self.is_ready = False
-        self.is_over = False
+        self.is_closed = False
         self._host = host
-        self._handshake: list[Request] = [(b"RAFT", b"GROUP", b"%x" % group_id), *settings]
+        self._handshake: list[Request] = [(b"RAFT", b"GROUP", b"%x" % shard_id), *setup_requests]
         self._connection: ConnectionId | None = None
-        self._cutter = ReplyCutter()
-        self._sent: deque[_Question] = deque()
-        self._unsent: list[_Question] = []  # until the handshake has ended
-        self._alarm = Alarm(host.timers, lambda: self.fail("no answer in time"))
-        self._alarm.set_in(_READY_WITHIN_US)
-        self._dial = host.switchboard.dial(
-            address, self._begin, lambda fact: self.fail(fact.reason)
+        self._splitter = ReplySplitter()
+        self._sent: deque[_PendingRequest] = deque()
+        self._unsent: list[_PendingRequest] = []  # until the handshake has ended
+        self._timer = Timer(host.timers, lambda: self.fail("no answer in time"))
+        self._timer.set_in(_HANDSHAKE_TIMEOUT_US)
+        self._dial_id = host.connection_table.dial(
+            address, self._on_connected, lambda fact: self.fail(fact.reason)
         )
 
     @property
-    def open_count(self) -> int:
+    def pending_count(self) -> int:
         """The number of questions without an answer."""
         return len(self._sent) + len(self._unsent)
 
-    def ask(self, requests: Sequence[Request], answered: Answered) -> None:
+    def send_requests(self, requests: Sequence[Request], answered: ResponseCallback) -> None:
         """Send requests in one piece, as soon as the handshake has ended."""
-        assert not self.is_over, "a connection that has ended takes no questions"
+        assert not self.is_closed, "a connection that has ended takes no questions"
         if self.is_ready:
-            self._send(requests, answered)
+            self._transmit(requests, answered)
         else:
-            self._unsent.append(_Question(requests, answered, []))
+            self._unsent.append(_PendingRequest(requests, answered, []))
 
     def fail(self, reason: str) -> None:
         """End the connection. Bytes that have not left are dropped, so a write cannot arrive minutes later."""
-        if self.is_over:
+        if self.is_closed:
             return
-        self.is_over = True
-        self._alarm.set(None)
-        self._host.switchboard.give_up(self._dial)
+        self.is_closed = True
+        self._timer.set(None)
+        self._host.connection_table.cancel_dial(self._dial_id)
         if self._connection is not None:
-            self._host.switchboard.close(self._connection, abort=True)
+            self._host.connection_table.close(self._connection, abort=True)
         for question in self._sent if self.is_ready else ():
-            question.answered(Broken(reason, was_sent=True))
+            question.on_response(ConnectionFailure(reason, was_sent=True))
         for question in self._unsent:
-            question.answered(Broken(reason, was_sent=False))
+            question.on_response(ConnectionFailure(reason, was_sent=False))
 
     # --- the handshake -----------------------------------------------------------------
 
-    def _begin(self, fact: ConnectionDialled) -> Endpoint:
+    def _on_connected(self, fact: ConnectionDialled) -> Endpoint:
         self._connection = fact.connection
-        if self._host.secret.is_set:
-            proving = self._host.secret.introduce()
-            self._prove(proving, next(proving))
+        if self._host.cluster_secret.is_set:
+            proving = self._host.cluster_secret.auth_exchange()
+            self._send_auth_step(proving, next(proving))
         else:
-            self._send(self._handshake, self._greeted)
+            self._transmit(self._handshake, self._on_handshake_response)
         return self
 
-    def _prove(self, proving: Introduction, request: Request) -> None:
-        def answered(replies: list[bytes] | Broken) -> None:
-            assert not isinstance(replies, Broken), "`fail` tells only the questions of callers"
+    def _send_auth_step(self, proving: AuthExchange, request: Request) -> None:
+        def answered(replies: list[bytes] | ConnectionFailure) -> None:
+            assert not isinstance(replies, ConnectionFailure), (
+                "`fail` tells only the questions of callers"
+            )
             try:
-                self._prove(proving, proving.send(parsed(replies[0])))
+                self._send_auth_step(proving, proving.send(parse_reply(replies[0])))
             except StopIteration as end:
                 if end.value is None:
-                    self._send(self._handshake, self._greeted)
+                    self._transmit(self._handshake, self._on_handshake_response)
                 else:
                     self.fail(end.value)
 
-        self._send([request], answered)
+        self._transmit([request], answered)
 
-    def _greeted(self, replies: list[bytes] | Broken) -> None:
-        assert not isinstance(replies, Broken), "`fail` tells only the questions of callers"
-        for reply in map(parsed, replies):
+    def _on_handshake_response(self, replies: list[bytes] | ConnectionFailure) -> None:
+        assert not isinstance(replies, ConnectionFailure), (
+            "`fail` tells only the questions of callers"
+        )
+        for reply in map(parse_reply, replies):
             if isinstance(reply, ErrorReply):
                 self.fail(reply.message)
                 return
         self.is_ready = True
-        self._alarm.set(None)
+        self._timer.set(None)
         unsent, self._unsent = self._unsent, []
         for question in unsent:
-            self._send(question.requests, question.answered)
+            self._transmit(question.requests, question.on_response)
 
-    def _send(self, requests: Sequence[Request], answered: Answered) -> None:
+    def _transmit(self, requests: Sequence[Request], answered: ResponseCallback) -> None:
         assert self._connection is not None, "the dial has succeeded"
-        self._sent.append(_Question(requests, answered, []))
-        self._host.switchboard.transmit(self._connection, encode_requests(list(requests)))
+        self._sent.append(_PendingRequest(requests, answered, []))
+        self._host.connection_table.transmit(self._connection, encode_requests(list(requests)))
 
     # --- calls of the switchboard: see `Endpoint` -----------------------------------------
 
-    def received(self, data: bytes) -> None:
-        self._cutter.feed(data)
-        for reply in self._cutter.take():
-            if self.is_over:
+    def on_data(self, data: bytes) -> None:
+        self._splitter.feed(data)
+        for reply in self._splitter.take():
+            if self.is_closed:
                 return
             if not self._sent:
                 self.fail("the node has sent a reply without a request")
@@ -155,12 +159,12 @@ class GroupConnection(Endpoint):
             question.replies.append(reply)
             if len(question.replies) == len(question.requests):
                 self._sent.popleft()
-                question.answered(question.replies)
-        if self._cutter.error is not None:
+                question.on_response(question.replies)
+        if self._splitter.error is not None:
             self.fail("that is not the client port of a Leto")
 
-    def backlog(self, unsent_bytes: int) -> None:
+    def on_backlog(self, unsent_bytes: int) -> None:
         """The callers limit their open questions, so output needs no limit of its own."""
 
-    def closed(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         self.fail(reason)

@@ -12,10 +12,12 @@ from leto.resp import MapReply, Reply
 from leto.steps import ELEMENTS_PER_STEP, Steps
 
 _SAMPLE_KEYS: Final = 50_000  # of each database
-_FEW_KEYS: Final = 1_000  # say little about the keys that will come: then the slots are halved
+_SAMPLE_KEYS_MIN: Final = (
+    1_000  # say little about the keys that will come: then the slots are halved
+)
 
 
-def weigh(machine: KeyValueMachine, slots: range) -> Steps[Reply]:
+def find_split_point(machine: KeyValueMachine, slots: range) -> Steps[Reply]:
     """The first slot of the upper half, and the bytes that each half would have."""
     weights: dict[int, int] = {}
     for _, keyspace in list(machine.keyspaces()):
@@ -38,8 +40,8 @@ def weigh(machine: KeyValueMachine, slots: range) -> Steps[Reply]:
         yield
     total_bytes = sum(weights.values())
     first_slot = (slots.start + slots.stop) // 2
-    if machine.key_count >= _FEW_KEYS:
-        first_slot = min(_after_half(weights, total_bytes), slots.stop - 1)
+    if machine.key_count >= _SAMPLE_KEYS_MIN:
+        first_slot = min(_slot_after_median(weights, total_bytes), slots.stop - 1)
     upper_bytes = sum([size_bytes for slot, size_bytes in weights.items() if slot >= first_slot])
     return MapReply.of(
         {
@@ -50,7 +52,7 @@ def weigh(machine: KeyValueMachine, slots: range) -> Steps[Reply]:
     )
 
 
-def _after_half(weights: dict[int, int], total_bytes: int) -> int:
+def _slot_after_median(weights: dict[int, int], total_bytes: int) -> int:
     """The slot after the one with which the lower slots reach half of the bytes."""
     lower_bytes, slot = 0, 0
     for slot in sorted(weights):

@@ -7,7 +7,7 @@ and looks at the state of the node only in its last step.
 from collections import deque
 from collections.abc import Callable
 
-from leto.server.host.timers import Alarm, Timers
+from leto.server.host.timers import Timer, Timers
 from leto.steps import Steps
 
 
@@ -19,20 +19,20 @@ class BackgroundJobs:
     """The jobs that are under way: each takes a step in turn."""
 
     def __init__(self, timers: Timers) -> None:
-        self._background: deque[tuple[Steps[None], Callable[[], bool]]] = deque()
-        self._next = Alarm(timers, self._go_on)
+        self._jobs: deque[tuple[Steps[None], Callable[[], bool]]] = deque()
+        self._step_timer = Timer(timers, self._run_next_step)
 
     def add(self, steps: Steps[None], is_needed: Callable[[], bool] = _always) -> None:
         """Begin a job in the next turn, and continue as long as `is_needed` says so."""
-        self._background.append((steps, is_needed))
-        self._next.set_in(0)
+        self._jobs.append((steps, is_needed))
+        self._step_timer.set_in(0)
 
-    def _go_on(self) -> None:
+    def _run_next_step(self) -> None:
         """Take the next step."""
-        steps, is_needed = self._background.popleft()
+        steps, is_needed = self._jobs.popleft()
         if is_needed():
             for _ in steps:
-                self._background.append((steps, is_needed))
+                self._jobs.append((steps, is_needed))
                 break
-        if self._background:
-            self._next.set_in(0)
+        if self._jobs:
+            self._step_timer.set_in(0)

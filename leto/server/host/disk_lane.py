@@ -13,48 +13,48 @@ from leto.server.host.turn import Turn
 from leto.server.world import DiskJob
 from leto.wal import Step
 
-Then: TypeAlias = Callable[[tuple[bytes, ...]], None]
+JobCallback: TypeAlias = Callable[[tuple[bytes, ...]], None]
 """Called with the results of a job's reads."""
 
 Result = TypeVar("Result")
 
-Jobs: TypeAlias = Generator[Sequence[Step], tuple[bytes, ...], Result]
+DiskJobs: TypeAlias = Generator[Sequence[Step], tuple[bytes, ...], Result]
 """One job after another: yields the steps of each, and is sent the results of its reads."""
 
 
-class DiskLane:
+class DiskQueue:
     """Jobs that the world performs, in order."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
-        self._last_job = 0
-        self._outstanding: deque[tuple[int, Then]] = deque()
-        self.failed = False
+        self._last_job_id = 0
+        self._outstanding: deque[tuple[int, JobCallback]] = deque()
+        self.has_failed = False
 
-    def perform(self, steps: Sequence[Step], then: Then) -> None:
+    def submit(self, steps: Sequence[Step], on_done: JobCallback) -> None:
         """Order these steps; `then` is called when all of them are done."""
-        if self.failed:
+        if self.has_failed:
             return
-        self._last_job += 1
-        self._outstanding.append((self._last_job, then))
+        self._last_job_id += 1
+        self._outstanding.append((self._last_job_id, on_done))
         # Last: the disk's thread would compete with the event loop, which has bytes to transmit.
-        self._turn.order_last(DiskJob(self._last_job, tuple(steps)))
+        self._turn.emit_last(DiskJob(self._last_job_id, tuple(steps)))
 
-    def perform_all(
+    def submit_all(
         self,
-        jobs: Jobs[Result],
-        then: Callable[[Result], None],
+        jobs: DiskJobs[Result],
+        on_done: Callable[[Result], None],
         data: tuple[bytes, ...] | None = None,
     ) -> None:
         """Order one job after the other; `then` is called with the generator's result."""
         try:
             steps = next(jobs) if data is None else jobs.send(data)
         except StopIteration as end:
-            then(end.value)
+            on_done(end.value)
         else:
-            self.perform(steps, lambda data: self.perform_all(jobs, then, data))
+            self.submit(steps, lambda data: self.submit_all(jobs, on_done, data))
 
-    def done(self, job: int, data: tuple[bytes, ...]) -> None:
+    def on_job_done(self, job: int, data: tuple[bytes, ...]) -> None:
         """The world has done a job.
 
         Raises:
@@ -65,7 +65,7 @@ class DiskLane:
         _, then = self._outstanding.popleft()
         then(data)
 
-    def fail(self) -> None:
+    def on_job_failed(self) -> None:
         """A job has failed: the parts that wait for results will not get any."""
-        self.failed = True
+        self.has_failed = True
         self._outstanding.clear()

@@ -17,30 +17,30 @@ PERIODS_MIN: Final = 10  # before there is a forecast
 _DIP_PERIODS: Final = 3
 
 
-class Filling:
+class DiskForecast:
     """The smallest free space in each of the last minutes."""
 
     def __init__(self) -> None:
-        self._least: deque[int] = deque(maxlen=PERIODS_MAX)
-        self._latest = 0
-        self._next_at: Micros | None = None  # when the next period begins
+        self._min_free_bytes: deque[int] = deque(maxlen=PERIODS_MAX)
+        self._latest_free_bytes = 0
+        self._next_period_at: Micros | None = None  # when the next period begins
 
-    def measured(self, now: Micros, free_bytes: int) -> None:
+    def add_measurement(self, now: Micros, free_bytes: int) -> None:
         """Take in a measurement."""
-        self._latest = free_bytes
-        if self._next_at is None or now >= self._next_at:
-            self._least.append(free_bytes)
-            self._next_at = now + PERIOD_US
-        elif free_bytes < self._least[-1]:
-            self._least[-1] = free_bytes
+        self._latest_free_bytes = free_bytes
+        if self._next_period_at is None or now >= self._next_period_at:
+            self._min_free_bytes.append(free_bytes)
+            self._next_period_at = now + PERIOD_US
+        elif free_bytes < self._min_free_bytes[-1]:
+            self._min_free_bytes[-1] = free_bytes
 
-    def full_in_us(self, spare_bytes: int) -> Micros | None:
+    def time_until_full_us(self, spare_bytes: int) -> Micros | None:
         """The time until so many bytes are used up; None if the disk does not fill, or too little is known."""
-        half = len(self._least) // 2
-        if len(self._least) < PERIODS_MIN:
+        half = len(self._min_free_bytes) // 2
+        if len(self._min_free_bytes) < PERIODS_MIN:
             return None
-        least = list(self._least)
-        filled_bytes = min(least[:half]) - max(self._latest, *least[-_DIP_PERIODS:])
+        least = list(self._min_free_bytes)
+        filled_bytes = min(least[:half]) - max(self._latest_free_bytes, *least[-_DIP_PERIODS:])
         if filled_bytes <= 0:
             return None
         return max(0, spare_bytes) * half * PERIOD_US // filled_bytes

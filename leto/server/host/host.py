@@ -5,20 +5,20 @@ from typing import Final
 
 import attrs
 
-from leto.raft.types import Dice
+from leto.raft.types import Rng
 from leto.server.host.background import BackgroundJobs
-from leto.server.host.disk_lane import DiskLane
-from leto.server.host.randomness import Secrets
-from leto.server.host.room import DiskRoom
+from leto.server.host.disk_lane import DiskQueue
+from leto.server.host.randomness import SecureRandom
+from leto.server.host.room import DiskSpace
 from leto.server.host.secret import ClusterSecret
-from leto.server.host.switchboard import Switchboard
+from leto.server.host.switchboard import ConnectionTable
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.settings import Settings
 
 EXIT_FAILED: Final = 1
-EXIT_DATA: Final = 4
-EXIT_NOT_WANTED: Final = 5  # the cluster refuses the node, or has removed it
+EXIT_BAD_DATA: Final = 4
+EXIT_NOT_A_MEMBER: Final = 5  # the cluster refuses the node, or has removed it
 
 
 @attrs.frozen(kw_only=True)
@@ -26,32 +26,32 @@ class Host:
     """Is there before the node has booted. `stop` ends the node with an exit code and a line for the operator."""
 
     settings: Settings
-    dice: Dice
+    rng: Rng
     turn: Turn
     timers: Timers
     background: BackgroundJobs
-    switchboard: Switchboard
-    lane: DiskLane
-    room: DiskRoom
-    secrets: Secrets
-    secret: ClusterSecret
+    connection_table: ConnectionTable
+    disk_queue: DiskQueue
+    disk_space: DiskSpace
+    secure_random: SecureRandom
+    cluster_secret: ClusterSecret
     stop: Callable[[int, str], None]
 
     @classmethod
-    def of(cls, settings: Settings, dice: Dice, stop: Callable[[int, str], None]) -> "Host":
+    def create(cls, settings: Settings, dice: Rng, stop: Callable[[int, str], None]) -> "Host":
         """Make the host of a node with these settings."""
         turn = Turn()
-        timers, secrets = Timers(turn), Secrets(dice)
+        timers, secrets = Timers(turn), SecureRandom(dice)
         return cls(
             settings=settings,
-            dice=dice,
+            rng=dice,
             turn=turn,
             timers=timers,
             background=BackgroundJobs(timers),
-            switchboard=Switchboard(turn),
-            lane=DiskLane(turn),
-            room=DiskRoom(turn, settings.limits.disk_reserve_bytes),
-            secrets=secrets,
-            secret=ClusterSecret(settings, secrets),
+            connection_table=ConnectionTable(turn),
+            disk_queue=DiskQueue(turn),
+            disk_space=DiskSpace(turn, settings.limits.disk_reserve_bytes),
+            secure_random=secrets,
+            cluster_secret=ClusterSecret(settings, secrets),
             stop=stop,
         )

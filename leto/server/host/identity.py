@@ -15,43 +15,51 @@ from leto.wire import NO_CLUSTER, ClusterId, Hello
 
 
 @attrs.define
-class Identity:
+class NodeIdentity:
     """The identity of this node.
 
-    `cluster_id` is written by boot, by joining and by a division, `seen_host` by `learn_host`,
-    `rival` by `leto.server.log.members.other_cluster`, the last two fields by `leto.server.groups`.
+    `cluster_id` is written by boot, by joining and by a division, `observed_host` by `learn_host`,
+    `other_cluster_id` by `leto.server.log.members.other_cluster`, the last two fields by `leto.server.groups`.
     """
 
     settings: Settings
     node_id: NodeId
     incarnation: int
     cluster_id: ClusterId = NO_CLUSTER
-    seen_host: str = ""
-    rival: ClusterId = NO_CLUSTER  # another cluster, whose nodes take this node for their member
-    other_groups: tuple[int, ...] = ()  # the clusters that share the keys; may include this one
-    awaits_groups: bool = False  # its log has a division, which this process has not applied yet
+    observed_host: str = ""
+    other_cluster_id: ClusterId = (
+        NO_CLUSTER  # another cluster, whose nodes take this node for their member
+    )
+    known_shard_ids: tuple[int, ...] = ()  # the clusters that share the keys; may include this one
+    has_unapplied_split: bool = (
+        False  # its log has a division, which this process has not applied yet
+    )
 
     def learn_host(self, text: str, *, is_certain: bool = False) -> None:
         """Take in an address at which other nodes may reach this machine; `is_certain`: one of them has."""
         address = parse_address(text)
-        if address is not None and address.names_a_host and (is_certain or not self.seen_host):
-            self.seen_host = address.host
+        if (
+            address is not None
+            and address.has_specific_host
+            and (is_certain or not self.observed_host)
+        ):
+            self.observed_host = address.host
 
     @property
     def peer_address(self) -> Address:
         """The address that peers dial; its host is empty until one is known."""
         bound = self.settings.peer_bind_address
-        reachable = bound if bound.names_a_host else Address(self.seen_host, bound.port)
+        reachable = bound if bound.has_specific_host else Address(self.observed_host, bound.port)
         return self.settings.advertised or reachable
 
     @property
-    def has_own_host(self) -> bool:
+    def has_configured_host(self) -> bool:
         """Whether the operator has said where peers find this node."""
         settings = self.settings
-        return settings.advertised is not None or settings.peer_bind_address.names_a_host
+        return settings.advertised is not None or settings.peer_bind_address.has_specific_host
 
     @property
-    def announced(self) -> Address:
+    def announced_address(self) -> Address:
         """The address that clients are told to use."""
         return self.settings.announced or self.client_address
 
@@ -59,16 +67,16 @@ class Identity:
     def client_address(self) -> Address:
         """The address of the client port on this machine, as other nodes use it.
 
-        With a translation of addresses between them, clients need another one: `announced`.
+        With a translation of addresses between them, clients need another one: `announced_address`.
         """
         listen = self.settings.listen_address
-        if listen.names_a_host:
+        if listen.has_specific_host:
             return listen
         return Address(
-            self.peer_address.host if self.peer_address.names_a_host else "", listen.port
+            self.peer_address.host if self.peer_address.has_specific_host else "", listen.port
         )
 
-    def hello(self, *, blank: bool) -> Hello:
+    def build_hello(self, *, blank: bool) -> Hello:
         """The first word on a link to a peer."""
         return Hello(
             cluster_id=self.cluster_id,

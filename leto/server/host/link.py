@@ -10,16 +10,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from leto.server.host.switchboard import Endpoint
-from leto.wire import LONG_AT, FrameReader, Hello, Unreadable, Word, decode
+from leto.wire import LONG_STRING_OFFSETS, FrameReader, Hello, PeerMessage, Unreadable, decode
 
 if TYPE_CHECKING:
     from leto.raft.types import NodeId
     from leto.ropes import Body
-    from leto.server.host.secret import Greeting
+    from leto.server.host.secret import LinkHandshake
     from leto.server.host.turn import Turn
     from leto.server.world import ConnectionId
 
-Introduced: TypeAlias = Callable[[Hello | str], None]
+HandshakeCallback: TypeAlias = Callable[[Hello | str], None]
 """Called with the Hello of the node that answered at an address, or with the reason why there is none."""
 
 
@@ -28,7 +28,7 @@ class LinkOwner(Protocol):
 
     turn: Turn
 
-    def take_in(self, link: Link, word: Word) -> None:
+    def on_message(self, link: Link, word: PeerMessage) -> None:
         """Act on a word of a peer."""
         ...
 
@@ -36,7 +36,7 @@ class LinkOwner(Protocol):
         """Close a link, for this reason."""
         ...
 
-    def hung_up(self, link: Link, reason: str) -> None:
+    def on_link_closed(self, link: Link, reason: str) -> None:
         """The other side has closed the link, or it broke."""
         ...
 
@@ -48,52 +48,52 @@ class Link(Endpoint):
         self,
         owner: LinkOwner,
         connection: ConnectionId,
-        remote: str,
+        remote_address: str,
         *,
-        dialled: bool,
+        is_outbound: bool,
     ) -> None:
         self.connection = connection
-        self.remote = remote
-        self.dialled = dialled
+        self.remote_address = remote_address
+        self.is_outbound = is_outbound
         # The next three are written by `Links` when it has dialled.
-        self.seen_at = remote  # as a number, where `remote` may be a name
-        self.expected: NodeId | None = None
-        self.introduced: Introduced | None = None
+        self.resolved_address = remote_address  # as a number, where `remote_address` may be a name
+        self.expected_node_id: NodeId | None = None
+        self.on_handshake: HandshakeCallback | None = None
         # The peer's handshake, once this node has accepted it: then the link is up.
         self.hello: Hello | None = None
-        self.greeting: Greeting | None = None  # the handshake, until then; written by `Links`
-        self.heard_at = owner.turn.now
-        self.is_over = False  # closed by this node; written by `Links`
+        self.handshake: LinkHandshake | None = None  # the handshake, until then; written by `Links`
+        self.last_seen_at = owner.turn.now
+        self.is_closed = False  # closed by this node; written by `Links`
         self.unsent_bytes = 0
         self.outgoing: list[Body] = []
         self._owner = owner
-        self._reader = FrameReader(long_at=LONG_AT)
+        self._reader = FrameReader(long_at=LONG_STRING_OFFSETS)
 
-    def received(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         """Take in the next bytes."""
-        self.heard_at = self._owner.turn.now
+        self.last_seen_at = self._owner.turn.now
         for frame in self._reader.feed(data):
             word = decode(frame)
             if isinstance(word, Unreadable):
                 self._owner.drop(self, word.reason)
                 return
             if word is not None:
-                self._owner.take_in(self, word)
-            if self.is_over:
+                self._owner.on_message(self, word)
+            if self.is_closed:
                 return
         if self._reader.error is not None:
             self._owner.drop(self, self._reader.error)
 
-    def introduce(self, found: Hello | str) -> None:
+    def report_handshake(self, found: Hello | str) -> None:
         """Tell the part of this node that has asked for the link, if there is one, and only once."""
-        introduced, self.introduced = self.introduced, None
+        introduced, self.on_handshake = self.on_handshake, None
         if introduced is not None:
             introduced(found)
 
-    def backlog(self, unsent_bytes: int) -> None:
+    def on_backlog(self, unsent_bytes: int) -> None:
         """Learn how much output has not left this machine yet."""
         self.unsent_bytes = unsent_bytes
 
-    def closed(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         """The peer has closed the connection, or it broke."""
-        self._owner.hung_up(self, reason)
+        self._owner.on_link_closed(self, reason)

@@ -2,22 +2,22 @@
 
 from hmac import digest
 
-from leto.raft.types import Dice, Micros
+from leto.raft.types import Micros, Rng
 
 _KEY_BITS = 256
 
 
-def jittered(dice: Dice, interval_us: Micros) -> Micros:
+def with_jitter(rng: Rng, interval_us: Micros) -> Micros:
     """A random time between half of the interval and all of it, so that not all nodes try at once."""
-    return interval_us - int(dice.random() * (interval_us // 2))
+    return interval_us - int(rng.random() * (interval_us // 2))
 
 
-def born_id(dice: Dice) -> int:
+def generate_id(rng: Rng) -> int:
     """64 random bits, but never 0, which means "none" on the wire."""
-    return dice.getrandbits(64) or 1
+    return rng.getrandbits(64) or 1
 
 
-class Secrets:
+class SecureRandom:
     """Bytes that an attacker cannot predict, not even from all earlier ones.
 
     The generator alone is not safe: from enough of its numbers the next ones can be calculated. So it gives one
@@ -25,17 +25,17 @@ class Secrets:
     generator's seed, which the adapters take from the operating system's source for keys.
     """
 
-    def __init__(self, dice: Dice) -> None:
-        self._dice = dice
+    def __init__(self, rng: Rng) -> None:
+        self._rng = rng
         self._key = b""  # made at the first use: few nodes have secrets
-        self._count = 0
+        self._counter = 0
 
-    def take(self, size_bytes: int) -> bytes:
+    def random_bytes(self, size_bytes: int) -> bytes:
         """The next bytes."""
         taken = b""
         if not self._key:
-            self._key = self._dice.getrandbits(_KEY_BITS).to_bytes(_KEY_BITS // 8, "big")
+            self._key = self._rng.getrandbits(_KEY_BITS).to_bytes(_KEY_BITS // 8, "big")
         while len(taken) < size_bytes:
-            self._count += 1
-            taken += digest(self._key, b"%d" % self._count, "sha256")
+            self._counter += 1
+            taken += digest(self._key, b"%d" % self._counter, "sha256")
         return taken[:size_bytes]

@@ -14,28 +14,30 @@ from leto.raft.configuration import Configuration
 from leto.raft.types import NodeId
 from leto.wire import Hello
 
-_FORWARDING: Final = 1  # the first minor version of the wire with which nodes forward writes
-_WITHDRAWING: Final = 2  # the first with which they can withdraw a forwarded write
+_FORWARDING_MINOR_VERSION: Final = (
+    1  # the first minor version of the wire with which nodes forward writes
+)
+_WITHDRAWAL_MINOR_VERSION: Final = 2  # the first with which they can withdraw a forwarded write
 
 
-class Releases:
+class PeerVersions:
     """What the last Hello of each peer says about its release."""
 
     def __init__(self, hellos: Mapping[NodeId, Hello]) -> None:
         self._hellos = hellos
 
-    def takes_writes(self, node_id: NodeId) -> bool:
+    def supports_forwarding(self, node_id: NodeId) -> bool:
         """Whether a peer takes writes from other nodes when it leads."""
         hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _FORWARDING
+        return hello is not None and hello.minor >= _FORWARDING_MINOR_VERSION
 
-    def lets_withdraw(self, node_id: NodeId) -> bool:
+    def supports_withdrawal(self, node_id: NodeId) -> bool:
         """Whether a peer lets other nodes withdraw writes when it leads."""
         hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _WITHDRAWING
+        return hello is not None and hello.minor >= _WITHDRAWAL_MINOR_VERSION
 
-    def below(
-        self, level: int, configuration: Configuration, ourselves: NodeId, unheard: int = 1
+    def members_below(
+        self, level: int, configuration: Configuration, ourselves: NodeId, unknown_level: int = 1
     ) -> list[str]:
         """The names of the members below this level; `unheard` is the level of members that were never heard."""
         hellos = self._hellos
@@ -43,11 +45,15 @@ class Releases:
             member.name
             for member in configuration.members
             if member.node_id != ourselves
-            and (hellos[member.node_id].command_level if member.node_id in hellos else unheard)
+            and (
+                hellos[member.node_id].command_level if member.node_id in hellos else unknown_level
+            )
             < level
         ]
 
-    def programs(self, configuration: Configuration, ourselves: NodeId) -> dict[str, int | None]:
+    def program_versions(
+        self, configuration: Configuration, ourselves: NodeId
+    ) -> dict[str, int | None]:
         """The version of the program of each other member, by name; None if the member was never heard."""
         hellos = {member.name: self._hellos.get(member.node_id) for member in configuration.members}
         ours = configuration.member(ourselves)
@@ -57,7 +63,7 @@ class Releases:
             if ours is None or name != ours.name
         }
 
-    def all_take_writes(self, configuration: Configuration, ourselves: NodeId) -> bool:
+    def all_support_forwarding(self, configuration: Configuration, ourselves: NodeId) -> bool:
         """Whether every member takes writes from other nodes when it leads."""
         others = [member.node_id for member in configuration.members]
-        return all(other == ourselves or self.takes_writes(other) for other in others)
+        return all(other == ourselves or self.supports_forwarding(other) for other in others)

@@ -15,65 +15,73 @@ Invariants:
 from typing import Final
 
 from leto.raft.types import Micros
-from leto.server.host.filling import Filling
+from leto.server.host.filling import DiskForecast
 from leto.server.host.turn import Turn
 
-WANTED_EVERY_US: Final = 2_000_000  # while snapshots do not help
-_REST_BYTES: Final = 64 << 10  # of the log, which remain after a snapshot
+SNAPSHOT_REQUEST_INTERVAL_US: Final = 2_000_000  # while snapshots do not help
+_RESIDUAL_LOG_BYTES: Final = 64 << 10  # of the log, which remain after a snapshot
 
 
-class DiskRoom:
+class DiskSpace:
     """The latest measurement, and the decisions that follow from it."""
 
     def __init__(self, turn: Turn, reserve_bytes: int) -> None:
-        self.has_room = True
+        self.has_space = True
         self.has_reserve = True  # for commands that delete data
         self.free_bytes: int | None = None  # not measured yet
         self._turn = turn
         self._reserve_bytes = reserve_bytes
         self._snapshot_bytes = 0  # the size of the next one
-        self._filling = Filling()
-        self._wanted_at: Micros = -WANTED_EVERY_US  # when `wants_snapshot` last said yes
+        self._forecast = DiskForecast()
+        self._snapshot_requested_at: Micros = (
+            -SNAPSHOT_REQUEST_INTERVAL_US
+        )  # when `wants_snapshot` last said yes
 
-    def measured(self, free_bytes: int, snapshot_bytes: int, log_bytes: int = 0) -> bool:
+    def update(self, free_bytes: int, snapshot_bytes: int, log_bytes: int = 0) -> bool:
         """Take in a measurement; return whether a decision has changed.
 
         `snapshot_bytes`: what the next snapshot has yet to write. `log_bytes`: what it will delete of the log.
         """
-        self._filling.measured(self._turn.now, free_bytes + log_bytes)
+        self._forecast.add_measurement(self._turn.now, free_bytes + log_bytes)
         self.free_bytes = free_bytes
-        before = self.has_room, self.has_reserve
+        before = self.has_space, self.has_reserve
         self._snapshot_bytes = snapshot_bytes
         self.has_reserve = free_bytes >= max(1, self._reserve_bytes // 4 + snapshot_bytes)
         needed_bytes = max(1, self._reserve_bytes + snapshot_bytes)
-        if self.has_room and free_bytes < needed_bytes:
-            self.has_room = False
+        if self.has_space and free_bytes < needed_bytes:
+            self.has_space = False
             self._turn.error(
                 "disk full: writes are refused", free_bytes=free_bytes, needed_bytes=needed_bytes
             )
-        elif not self.has_room and free_bytes >= needed_bytes + self._reserve_bytes // 4:
-            self.has_room = True
+        elif not self.has_space and free_bytes >= needed_bytes + self._reserve_bytes // 4:
+            self.has_space = True
             self._turn.info("disk has room again: writes are taken", free_bytes=free_bytes)
-        return before != (self.has_room, self.has_reserve)
+        return before != (self.has_space, self.has_reserve)
 
     @property
-    def full_in_us(self) -> Micros | None:
+    def time_until_full_us(self) -> Micros | None:
         """The time until writes are refused, if the disk continues to fill as in the last hours."""
-        if self.free_bytes is None or not self.has_room:
+        if self.free_bytes is None or not self.has_space:
             return None
-        return self._filling.full_in_us(
+        return self._forecast.time_until_full_us(
             self.free_bytes - self._reserve_bytes - self._snapshot_bytes
         )
 
     def wants_snapshot(self, freed_bytes: int) -> bool:
         """Whether to take a snapshot now because the disk is full, and the snapshot would free so many bytes."""
         now, reserve_bytes = self._turn.now, self._reserve_bytes
-        if self.has_room or self.free_bytes is None or now - self._wanted_at < WANTED_EVERY_US:
+        if (
+            self.has_space
+            or self.free_bytes is None
+            or now - self._snapshot_requested_at < SNAPSHOT_REQUEST_INTERVAL_US
+        ):
             return False
         missing_bytes = reserve_bytes + reserve_bytes // 4 + self._snapshot_bytes - self.free_bytes
         # A part of it helps, too: commands that delete data need some of the reserve.
-        worth_bytes = max(min(missing_bytes, reserve_bytes // 8), reserve_bytes // 64, _REST_BYTES)
+        worth_bytes = max(
+            min(missing_bytes, reserve_bytes // 8), reserve_bytes // 64, _RESIDUAL_LOG_BYTES
+        )
         if freed_bytes < worth_bytes or self.free_bytes <= self._snapshot_bytes:
             return False
-        self._wanted_at = now
+        self._snapshot_requested_at = now
         return True

@@ -9,43 +9,45 @@ from typing import TypeAlias
 
 from leto.server.host.switchboard import Endpoint
 from leto.server.world import ConnectionAccepted
-from leto.wire import FRAME_MARK
+from leto.wire import FRAME_MAGIC
 
 Acceptor: TypeAlias = Callable[[ConnectionAccepted], Endpoint]
 
 
-def accept_both(nodes: Acceptor, clients: Acceptor) -> Acceptor:
+def shared_port_acceptor(nodes: Acceptor, clients: Acceptor) -> Acceptor:
     """An acceptor that gives each connection to `nodes` or `clients`, by its first bytes."""
-    return lambda fact: UnknownCaller(fact, nodes, clients)
+    return lambda fact: ProtocolSniffer(fact, nodes, clients)
 
 
-class UnknownCaller:
+class ProtocolSniffer:
     """A connection whose first bytes decide which endpoint serves it."""
 
-    def __init__(self, fact: ConnectionAccepted, nodes: Acceptor, clients: Acceptor) -> None:
-        self._fact = fact
-        self._nodes = nodes
-        self._clients = clients
-        self._received = b""
+    def __init__(
+        self, accepted: ConnectionAccepted, accept_node: Acceptor, accept_client: Acceptor
+    ) -> None:
+        self._accepted = accepted
+        self._accept_node = accept_node
+        self._accept_client = accept_client
+        self._first_bytes = b""
         self._endpoint: Endpoint | None = None
 
-    def received(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         """Pass the bytes on, as soon as there are enough of them to choose the endpoint."""
         if self._endpoint is None:
-            self._received += data
-            if len(self._received) < len(FRAME_MARK):
+            self._first_bytes += data
+            if len(self._first_bytes) < len(FRAME_MAGIC):
                 return
-            is_node = self._received.startswith(FRAME_MARK)
-            self._endpoint = (self._nodes if is_node else self._clients)(self._fact)
-            data = self._received
-        self._endpoint.received(data)
+            is_node = self._first_bytes.startswith(FRAME_MAGIC)
+            self._endpoint = (self._accept_node if is_node else self._accept_client)(self._accepted)
+            data = self._first_bytes
+        self._endpoint.on_data(data)
 
-    def backlog(self, unsent_bytes: int) -> None:
+    def on_backlog(self, unsent_bytes: int) -> None:
         """Tell the endpoint how much output waits."""
         if self._endpoint is not None:
-            self._endpoint.backlog(unsent_bytes)
+            self._endpoint.on_backlog(unsent_bytes)
 
-    def closed(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         """Tell the endpoint that the connection has ended."""
         if self._endpoint is not None:
-            self._endpoint.closed(reason)
+            self._endpoint.on_closed(reason)

@@ -33,87 +33,87 @@ from leto.server.world import (
 class Endpoint(Protocol):
     """Serves a connection."""
 
-    def received(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         """Take in the next bytes."""
         ...
 
-    def backlog(self, unsent_bytes: int) -> None:
+    def on_backlog(self, unsent_bytes: int) -> None:
         """Learn how many bytes of the output have not left this machine yet."""
         ...
 
-    def closed(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         """Learn that the other side, or the world, has ended the connection."""
         ...
 
 
-Dialled: TypeAlias = Callable[[ConnectionDialled], Endpoint]
+ConnectCallback: TypeAlias = Callable[[ConnectionDialled], Endpoint]
 """Called when the connection is open; returns the endpoint that serves it."""
 
-Undialled: TypeAlias = Callable[[DialFailed], None]
+DialFailureCallback: TypeAlias = Callable[[DialFailed], None]
 """Called when the dial has failed."""
 
 
-class Switchboard:
+class ConnectionTable:
     """All connections of the node, and its dials."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
         # The open connections. None while the endpoint is being created: it may send already.
         self._endpoints: dict[ConnectionId, Endpoint | None] = {}
-        self._callers: dict[DialId, tuple[Dialled, Undialled]] = {}
+        self._dial_callbacks: dict[DialId, tuple[ConnectCallback, DialFailureCallback]] = {}
         self._acceptors: dict[Port, Callable[[ConnectionAccepted], Endpoint]] = {}
-        self._dials = 0
+        self._last_dial_id = 0
 
     def listen(self, port: Port, acceptor: Callable[[ConnectionAccepted], Endpoint]) -> None:
         """From now on, `acceptor` makes the endpoints of connections to this port."""
         self._acceptors[port] = acceptor
 
-    def dial(self, address: str, dialled: Dialled, failed: Undialled) -> DialId:
+    def dial(self, address: str, dialled: ConnectCallback, failed: DialFailureCallback) -> DialId:
         """Open a connection; later, one of the two functions is called."""
-        self._dials += 1
-        dial = DialId(self._dials)
-        self._callers[dial] = dialled, failed
-        self._turn.order(Dial(dial, address))
+        self._last_dial_id += 1
+        dial = DialId(self._last_dial_id)
+        self._dial_callbacks[dial] = dialled, failed
+        self._turn.emit(Dial(dial, address))
         return dial
 
-    def give_up(self, dial: DialId) -> None:
+    def cancel_dial(self, dial: DialId) -> None:
         """Close the connection as soon as it is open."""
-        self._callers.pop(dial, None)
+        self._dial_callbacks.pop(dial, None)
 
     def transmit(self, connection: ConnectionId, data: bytes, *, is_last: bool = False) -> None:
         """Send bytes, unless the connection is closed."""
         if connection in self._endpoints:
-            self._turn.order(Transmit(connection, data, is_last))
+            self._turn.emit(Transmit(connection, data, is_last))
 
     def pause_reading(self, connection: ConnectionId) -> None:
         """Stop reading from the connection, unless it is closed."""
         if connection in self._endpoints:
-            self._turn.order(PauseReading(connection))
+            self._turn.emit(PauseReading(connection))
 
     def resume_reading(self, connection: ConnectionId) -> None:
         """Read from the connection again, unless it is closed."""
         if connection in self._endpoints:
-            self._turn.order(ResumeReading(connection))
+            self._turn.emit(ResumeReading(connection))
 
     def close(self, connection: ConnectionId, *, abort: bool = False) -> None:
         """End a connection from this side."""
         if connection in self._endpoints:
             del self._endpoints[connection]
-            self._turn.order(Close(connection, abort))
+            self._turn.emit(Close(connection, abort))
 
-    def accepted(self, fact: ConnectionAccepted) -> None:
+    def on_accepted(self, fact: ConnectionAccepted) -> None:
         """Give an incoming connection to the acceptor of its port; close it if there is none yet."""
         acceptor = self._acceptors.get(fact.port)
         if acceptor is None:
-            self._turn.order(Close(fact.connection, abort=True))
+            self._turn.emit(Close(fact.connection, abort=True))
         else:
             self._attach(fact.connection, lambda: acceptor(fact))
 
-    def dialled(self, fact: ConnectionDialled) -> None:
+    def on_connected(self, fact: ConnectionDialled) -> None:
         """A dial succeeded."""
-        caller = self._callers.pop(fact.dial, None)
+        caller = self._dial_callbacks.pop(fact.dial, None)
         if caller is None:
-            self._turn.order(Close(fact.connection, abort=True))
+            self._turn.emit(Close(fact.connection, abort=True))
         else:
             dialled, _ = caller
             self._attach(fact.connection, lambda: dialled(fact))
@@ -124,27 +124,27 @@ class Switchboard:
         if connection in self._endpoints:  # the new endpoint may have closed it
             self._endpoints[connection] = endpoint
 
-    def dial_failed(self, fact: DialFailed) -> None:
+    def on_dial_failed(self, fact: DialFailed) -> None:
         """A dial failed."""
-        caller = self._callers.pop(fact.dial, None)
+        caller = self._dial_callbacks.pop(fact.dial, None)
         if caller is not None:
             _, failed = caller
             failed(fact)
 
-    def received(self, connection: ConnectionId, data: bytes) -> None:
+    def on_data(self, connection: ConnectionId, data: bytes) -> None:
         """Bytes arrived."""
         endpoint = self._endpoints.get(connection)
         if endpoint is not None:
-            endpoint.received(data)
+            endpoint.on_data(data)
 
-    def backlog(self, connection: ConnectionId, unsent_bytes: int) -> None:
+    def on_backlog(self, connection: ConnectionId, unsent_bytes: int) -> None:
         """The world tells how much of a connection's output waits."""
         endpoint = self._endpoints.get(connection)
         if endpoint is not None:
-            endpoint.backlog(unsent_bytes)
+            endpoint.on_backlog(unsent_bytes)
 
-    def closed(self, fact: ConnectionClosed) -> None:
+    def on_closed(self, fact: ConnectionClosed) -> None:
         """A connection ended."""
         endpoint = self._endpoints.pop(fact.connection, None)
         if endpoint is not None:
-            endpoint.closed(fact.reason)
+            endpoint.on_closed(fact.reason)

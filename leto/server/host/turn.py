@@ -5,7 +5,7 @@ One `Turn` serves all calls, one after the other.
 """
 
 from leto.raft.types import Micros
-from leto.server.world import Log, LogLevel, Order
+from leto.server.world import LogLevel, LogLine, Order
 
 
 class Turn:
@@ -26,11 +26,11 @@ class Turn:
         self.now = now
         self.unix_ms = unix_ms
 
-    def order(self, order: Order) -> None:
+    def emit(self, order: Order) -> None:
         """Give an order."""
         self._orders.append(order)
 
-    def order_last(self, order: Order) -> None:
+    def emit_last(self, order: Order) -> None:
         """Give an order that the world performs after all others of this call."""
         self._last_orders.append(order)
 
@@ -46,7 +46,7 @@ class Turn:
         """Tell the operator what needs their attention."""
         self._log(LogLevel.ERROR, event, fields)
 
-    def take(self) -> list[Order]:
+    def take_orders(self) -> list[Order]:
         """The orders of this call, which ends with it."""
         orders, self._orders = self._orders, []
         if self._last_orders:
@@ -55,4 +55,4 @@ class Turn:
         return orders
 
     def _log(self, level: LogLevel, event: str, fields: dict[str, str | int]) -> None:
-        self._orders.append(Log(level, event, tuple(fields.items())))
+        self._orders.append(LogLine(level, event, tuple(fields.items())))

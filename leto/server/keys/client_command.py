@@ -9,25 +9,28 @@ from typing import Final
 from leto.kv import errors, help_or_error
 from leto.resp import NULL_ARRAY, OK, ErrorReply, MapReply, Reply, Request, SetReply, parse_integer
 from leto.server.clients import client_command
-from leto.server.clients.access import Access
+from leto.server.clients.access import AccessControl
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.session import Tracked
-from leto.server.keys.key_clients import KeyClients
+from leto.server.clients.session import TrackingState
+from leto.server.keys.key_clients import KeyValueClientTable
 from leto.server.keys.waiting import UNBLOCKED
 from leto.server.world import ConnectionId
 
-_NO_CACHING: Final = ErrorReply(
+_CACHING_NEEDS_TRACKING: Final = ErrorReply(
     "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or"
     " OPTOUT mode enabled"
 )
-_SWITCHED: Final = (
+_MODE_SWITCH_ERROR: Final = (
     "You can't switch {} before disabling tracking for this client, and then re-enabling it with"
     " a different mode."
 )
 
 
 def client(
-    clients: KeyClients, access: Access, connection: ClientConnection, request: Request
+    clients: KeyValueClientTable,
+    access: AccessControl,
+    connection: ClientConnection,
+    request: Request,
 ) -> Reply:
     """CLIENT subcommand [argument ...]."""
     match request[1].upper(), request[2:]:
@@ -36,59 +39,61 @@ def client(
         case b"PAUSE", (timeout, *mode) if len(mode) <= 1:
             return _pause(clients, connection, timeout, *mode)
         case b"UNPAUSE", ():
-            clients.gate.end_pause()
+            clients.interceptors.end_pause()
             return OK
         case b"GETREDIR", ():
-            return -1 if connection.tracked is None else connection.tracked.redirect
+            return -1 if connection.tracking is None else connection.tracking.redirect_client_id
         case b"TRACKINGINFO", ():
-            return _tracking_info(connection.tracked)
+            return _tracking_info(connection.tracking)
         case b"TRACKING", (switch, *words):
-            return _track(clients, connection, switch, words)
+            return _set_tracking(clients, connection, switch, words)
         case b"CACHING", (answer,):
-            return _choose_caching(connection.tracked, answer)
+            return _set_caching(connection.tracking, answer)
         case ((b"CACHING" | b"PAUSE" | b"TRACKING" | b"UNBLOCK" | b"UNPAUSE"), _):
             return help_or_error(request)
     return client_command.client(clients, access, connection, request)
 
 
-def _track(
-    clients: KeyClients, connection: ClientConnection, switch: bytes, words: list[bytes]
+def _set_tracking(
+    clients: KeyValueClientTable, connection: ClientConnection, switch: bytes, words: list[bytes]
 ) -> Reply:
     """TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
-    wanted = _read_tracking(clients, words)
+    wanted = _parse_tracking_options(clients, words)
     if isinstance(wanted, ErrorReply):
         return wanted
     if switch.upper() == b"OFF":
-        clients.tracking.end(connection)
+        clients.tracking.disable(connection)
         return OK
     if switch.upper() != b"ON":
         return errors.SYNTAX
-    objection = _tracking_objection(connection.tracked, wanted)
-    if objection is not None:
-        return ErrorReply(f"ERR {objection}")
-    old = connection.tracked
+    rejection = _check_tracking_options(connection.tracking, wanted)
+    if rejection is not None:
+        return ErrorReply(f"ERR {rejection}")
+    old = connection.tracking
     if wanted.is_broadcast:
         wanted.prefixes = {**(old.prefixes if old else {}), **(wanted.prefixes or {b"": None})}
     if old is not None:
         wanted.keys = old.keys
-    clients.tracking.begin(connection, wanted)
+    clients.tracking.enable(connection, wanted)
     return OK
 
 
-def _read_tracking(clients: KeyClients, words: list[bytes]) -> Tracked | ErrorReply:
-    wanted = Tracked()
+def _parse_tracking_options(
+    clients: KeyValueClientTable, words: list[bytes]
+) -> TrackingState | ErrorReply:
+    wanted = TrackingState()
     rest = iter(words)
     for word in rest:
         match word.upper():
             case b"REDIRECT" if (text := next(rest, None)) is not None:
-                if wanted.redirect:
+                if wanted.redirect_client_id:
                     return ErrorReply("ERR A client can only redirect to a single other client")
                 number = parse_integer(text)
                 if number is None:
                     return errors.NOT_AN_INTEGER
                 if ConnectionId(number) not in clients.connected:
                     return ErrorReply("ERR The client ID you want redirect to does not exist")
-                wanted.redirect = number
+                wanted.redirect_client_id = number
             case b"PREFIX" if (prefix := next(rest, None)) is not None:
                 wanted.prefixes[prefix] = None
             case b"BCAST":
@@ -98,18 +103,18 @@ def _read_tracking(clients: KeyClients, words: list[bytes]) -> Tracked | ErrorRe
             case b"OPTOUT":
                 wanted.is_opt_out = True
             case b"NOLOOP":
-                wanted.skips_own = True
+                wanted.is_noloop = True
             case _:
                 return errors.SYNTAX
     return wanted
 
 
-def _tracking_objection(old: Tracked | None, wanted: Tracked) -> str | None:
+def _check_tracking_options(old: TrackingState | None, wanted: TrackingState) -> str | None:
     """Why a client cannot have that, beside what it has."""
     if wanted.prefixes and not wanted.is_broadcast:
         return "PREFIX option requires BCAST mode to be enabled"
     if old is not None and old.is_broadcast != wanted.is_broadcast:
-        return _SWITCHED.format("BCAST mode on/off")
+        return _MODE_SWITCH_ERROR.format("BCAST mode on/off")
     if wanted.is_broadcast and (wanted.is_opt_in or wanted.is_opt_out):
         return "OPTIN and OPTOUT are not compatible with BCAST"
     if wanted.is_opt_in and wanted.is_opt_out:
@@ -117,7 +122,7 @@ def _tracking_objection(old: Tracked | None, wanted: Tracked) -> str | None:
     if old is not None and (
         (wanted.is_opt_in and old.is_opt_out) or (wanted.is_opt_out and old.is_opt_in)
     ):
-        return _SWITCHED.format("OPTIN/OPTOUT mode")
+        return _MODE_SWITCH_ERROR.format("OPTIN/OPTOUT mode")
     given = list(wanted.prefixes)
     for number, prefix in enumerate(given):
         others = {"an existing": old.prefixes if old else (), "another provided": given[:number]}
@@ -133,10 +138,10 @@ def _tracking_objection(old: Tracked | None, wanted: Tracked) -> str | None:
     return None
 
 
-def _choose_caching(tracked: Tracked | None, answer: bytes) -> Reply:
+def _set_caching(tracked: TrackingState | None, answer: bytes) -> Reply:
     """CACHING YES | NO: the next command is not like the others."""
     if tracked is None:
-        return _NO_CACHING
+        return _CACHING_NEEDS_TRACKING
     modes = {b"YES": (tracked.is_opt_in, "OPTIN"), b"NO": (tracked.is_opt_out, "OPTOUT")}
     if answer.upper() not in modes:
         return errors.SYNTAX
@@ -146,47 +151,47 @@ def _choose_caching(tracked: Tracked | None, answer: bytes) -> Reply:
         return ErrorReply(
             f"ERR CLIENT CACHING {word} is only valid when tracking is enabled in {mode} mode."
         )
-    tracked.is_exceptional = True
+    tracked.has_caching_override = True
     return OK
 
 
-def _tracking_info(tracked: Tracked | None) -> Reply:
+def _tracking_info(tracked: TrackingState | None) -> Reply:
     if tracked is None:
         return MapReply.of({b"flags": SetReply((b"off",)), b"redirect": -1, b"prefixes": ()})
     flags = {
         b"on": True,
         b"bcast": tracked.is_broadcast,
         b"optin": tracked.is_opt_in,
-        b"caching-yes": tracked.is_opt_in and tracked.is_exceptional,
+        b"caching-yes": tracked.is_opt_in and tracked.has_caching_override,
         b"optout": tracked.is_opt_out,
-        b"caching-no": tracked.is_opt_out and tracked.is_exceptional,
-        b"noloop": tracked.skips_own,
-        b"broken_redirect": tracked.is_broken,
+        b"caching-no": tracked.is_opt_out and tracked.has_caching_override,
+        b"noloop": tracked.is_noloop,
+        b"broken_redirect": tracked.is_redirect_broken,
     }
     return MapReply.of(
         {
             b"flags": SetReply(tuple([flag for flag, is_so in flags.items() if is_so])),
-            b"redirect": tracked.redirect,
+            b"redirect": tracked.redirect_client_id,
             b"prefixes": tuple(tracked.prefixes),
         }
     )
 
 
-def _unblock(clients: KeyClients, client_id: bytes, reason: bytes = b"TIMEOUT") -> Reply:
+def _unblock(clients: KeyValueClientTable, client_id: bytes, reason: bytes = b"TIMEOUT") -> Reply:
     number = parse_integer(client_id)
     if reason.upper() not in {b"TIMEOUT", b"ERROR"}:
         return ErrorReply("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     if number is None:
         return errors.NOT_AN_INTEGER
     other = clients.connected.get(ConnectionId(number))
-    if other is None or other.waiter is None:
+    if other is None or other.blocked is None:
         return 0
-    other.waiter.end(NULL_ARRAY if reason.upper() == b"TIMEOUT" else UNBLOCKED)
+    other.blocked.unblock(NULL_ARRAY if reason.upper() == b"TIMEOUT" else UNBLOCKED)
     return 1
 
 
 def _pause(
-    clients: KeyClients, connection: ClientConnection, timeout: bytes, mode: bytes = b"ALL"
+    clients: KeyValueClientTable, connection: ClientConnection, timeout: bytes, mode: bytes = b"ALL"
 ) -> Reply:
     if mode.upper() not in {b"WRITE", b"ALL"}:
         return ErrorReply("ERR CLIENT PAUSE mode must be WRITE or ALL")
@@ -195,5 +200,5 @@ def _pause(
         return errors.TIMEOUT_NOT_AN_INTEGER
     if timeout_ms < 0:
         return errors.NEGATIVE_TIMEOUT
-    clients.gate.pause(connection, timeout_ms, with_reads=mode.upper() == b"ALL")
+    clients.interceptors.pause(connection, timeout_ms, with_reads=mode.upper() == b"ALL")
     return OK

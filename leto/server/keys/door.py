@@ -9,31 +9,31 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from leto.raft.actions import RoleName
-from leto.server.adjustable import Adjustable
-from leto.server.admin.door import AdminDoor
-from leto.server.clients.access import Access
-from leto.server.clients.channels import Channels
+from leto.server.adjustable import RuntimeConfig
+from leto.server.admin.door import AdminFrontend
+from leto.server.clients.access import AccessControl
+from leto.server.clients.channels import PubSub
 from leto.server.clients.connections import ClientConnection
 from leto.server.clients.statistics import Statistics
-from leto.server.groups.groups import Groups
+from leto.server.groups.groups import ShardManager
 from leto.server.keys.acl_command import AclCommands
 from leto.server.keys.client_command import client
-from leto.server.keys.comparison import Comparison
-from leto.server.keys.early_users import EarlyUsers
-from leto.server.keys.gate import Gate
-from leto.server.keys.key_clients import KeyClients
-from leto.server.keys.key_figures import KeyFigures
-from leto.server.keys.key_info import KeyInfo
-from leto.server.keys.memory_room import MemoryRoom
-from leto.server.keys.recordings import recordings
+from leto.server.keys.comparison import ConsistencyCheck
+from leto.server.keys.early_users import BootAcl
+from leto.server.keys.gate import Interceptors
+from leto.server.keys.key_clients import KeyValueClientTable
+from leto.server.keys.key_figures import KeyspaceStats
+from leto.server.keys.key_info import KeyspaceInfo
+from leto.server.keys.memory_room import MemoryLimit
+from leto.server.keys.recordings import diagnostics_reply
 from leto.server.keys.routing import Router
-from leto.server.keys.settings import SharedSettings
-from leto.server.keys.slow_commands import SlowCommands
-from leto.server.keys.through_leader import ASKED_FOR
-from leto.server.keys.tracking import Tracking
+from leto.server.keys.settings import ClusterConfig
+from leto.server.keys.slow_commands import SlowLog
+from leto.server.keys.through_leader import PROXIED_REQUEST
+from leto.server.keys.tracking import ClientTracking
 from leto.server.keys.transactions import Transactions
-from leto.server.keys.waiting import LEADS_NO_MORE, Waiting
-from leto.wire import ComparisonWord
+from leto.server.keys.waiting import UNBLOCKED_NOT_LEADER, BlockedClients
+from leto.wire import CheckMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,197 +42,217 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros, NodeId
     from leto.resp import ErrorReply
     from leto.server.host.host import Host
-    from leto.server.log.log import Log
-    from leto.server.log.member import ForDoors, Member
-    from leto.server.world import ConnectionId, ProcessUse
+    from leto.server.log.log import ReplicatedLog
+    from leto.server.log.member import FrontendMessage, LocalMember
+    from leto.server.world import ConnectionId, ProcessUsage
     from leto.steps import Steps
     from leto.wal import Opened
 
 
-class KeyDoor(AdminDoor):
+class KeyValueFrontend(AdminFrontend):
     """Serves clients of keys and values."""
 
     def __init__(
         self,
         host: Host,
-        log: Log,
+        log: ReplicatedLog,
         machine: KeyValueMachine,
-        process_use: Callable[[], ProcessUse] | None,
+        process_use: Callable[[], ProcessUsage] | None,
         clock: Callable[[], Micros] | None,
     ) -> None:
         turn, timers, limits = host.turn, host.timers, host.settings.limits
         self._host = host
         self._log = log
         self._machine = machine
-        self._comparison: Comparison | None = None  # once the node has booted, as is the next line
-        self._early_users: EarlyUsers | None = None
-        self._is_freeing = False  # memory, in the background
-        self._events = ""  # the classes of keyspace events that this node publishes
-        self._groups = groups = Groups(host, log, machine)
-        self._waiting = Waiting(
-            timers, machine, log.batches, log.reads.when_recent, limits.reply_within_us, groups
+        self._consistency_check: ConsistencyCheck | None = (
+            None  # once the node has booted, as is the next line
         )
-        adjustable = Adjustable.of(limits)
+        self._boot_acl: BootAcl | None = None
+        self._is_freeing = False  # memory, in the background
+        self._keyspace_events = ""  # the classes of keyspace events that this node publishes
+        self._shard_manager = groups = ShardManager(host, log, machine)
+        self._blocked_clients = BlockedClients(
+            timers,
+            machine,
+            log.batches,
+            log.reads.after_read_barrier,
+            limits.reply_within_us,
+            groups,
+        )
+        runtime_config = RuntimeConfig.from_limits(limits)
         connected: dict[ConnectionId, ClientConnection] = {}
-        channels = Channels()
-        statistics = Statistics(turn, KeyFigures(machine, host.background, clock))
+        channels = PubSub()
+        statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
-        router = Router(host, log, machine, self._waiting, channels, statistics, groups)
-        self._slow_commands = slow = SlowCommands(turn, adjustable, clock)
-        self._gate = Gate(host, router, slow, machine, log.deadlines)
-        self._tracking = Tracking(adjustable, connected, machine)
-        access = Access(host, connected, machine.users)
-        clients = KeyClients(
+        router = Router(host, log, machine, self._blocked_clients, channels, statistics, groups)
+        self._slowlog = slow = SlowLog(turn, runtime_config, clock)
+        self._interceptors = Interceptors(host, router, slow, machine, log.deadlines)
+        self._tracking = ClientTracking(runtime_config, connected, machine)
+        access = AccessControl(host, connected, machine.users)
+        clients = KeyValueClientTable(
             host,
-            adjustable,
+            runtime_config,
             connected,
             router,
             channels,
-            access.greet,
-            self._gate,
+            access.assign_default_user,
+            self._interceptors,
             self._tracking,
-            groups.passing,
+            groups.proxy,
         )
-        super().__init__(host, log, adjustable, clients, access, process_use)
-        self._show(machine)
-        self._memory_room = MemoryRoom(turn, self.status)
-        self._acl = AclCommands(self.status, timers, router, host.secrets)
-        settings = SharedSettings(self.status, machine, timers, log.objections, router, self._acl)
-        router.commands.update(
-            Transactions(router, log.objections, host.background, groups, settings).commands
+        super().__init__(host, log, runtime_config, clients, access, process_use)
+        self._register_status_hooks(machine)
+        self._memory_limit = MemoryLimit(turn, self.status)
+        self._acl = AclCommands(self.status, timers, router, host.secure_random)
+        settings = ClusterConfig(self.status, machine, timers, log.admission, router, self._acl)
+        router.handlers.update(
+            Transactions(router, log.admission, host.background, groups, settings).handlers
         )
-        router.commands.update(self._acl.commands)
-        router.commands["config"] = settings.config
-        router.commands["join"] = groups.before_join(router.commands["join"])
-        router.commands["raft"] = groups.before_raft(router.commands["raft"])
-        groups.hold_clients = self._gate.hold_for_division
-        groups.when_slots_changed = self._slots_changed
-        router.commands["monitor"] = self._gate.monitor
-        router.answers["client"] = lambda one, request: client(clients, access, one, request)
+        router.handlers.update(self._acl.handlers)
+        router.handlers["config"] = settings.serve_config
+        router.handlers["join"] = groups.wrap_join_handler(router.handlers["join"])
+        router.handlers["raft"] = groups.wrap_raft_handler(router.handlers["raft"])
+        groups.set_clients_paused = self._interceptors.set_split_pause
+        groups.on_slots_changed = self._on_slots_changed
+        router.handlers["monitor"] = self._interceptors.start_monitor
+        router.immediate_handlers["client"] = lambda one, request: client(
+            clients, access, one, request
+        )
         for name in ("slowlog", "latency", "module"):
-            router.answers[name] = lambda _, request: recordings(request, slow)
-        router.through_leader.ask_leader = self.orders.ask_leader
-        self.orders.answers[ASKED_FOR] = router.through_leader.serve
-        log.objections.fingerprint_of_users = lambda: machine.users.fingerprint
-        log.objections.memory_left = self._memory_room.left_bytes
-        log.applier.tell_changes(self._tracking.changed, self._tracking.tell)
-        log.applier.tell_vain(self._waiting.others_came_in_vain)
-        machine.tell_flushed(self._was_flushed)
-        machine.serve_clients(channels.publish, self._users_changed, settings.settings_changed)
+            router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slow)
+        router.leader_proxy.send_to_leader = self.leader_commands.send_to_leader
+        self.leader_commands.extra_handlers[PROXIED_REQUEST] = router.leader_proxy.serve
+        log.admission.users_fingerprint = lambda: machine.users.fingerprint
+        log.admission.available_memory_bytes = self._memory_limit.available_bytes
+        log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)
+        log.applier.set_empty_pop_hook(self._blocked_clients.on_remote_empty_pop)
+        machine.set_flush_hook(self._on_flush)
+        machine.set_client_hooks(
+            channels.publish, self._on_users_changed, settings.on_settings_changed
+        )
 
-    def _show(self, machine: KeyValueMachine) -> None:
+    def _register_status_hooks(self, machine: KeyValueMachine) -> None:
         """Add the keys to the node's status and to INFO."""
-        status, info = self.status, KeyInfo(machine, self._tracking)
-        groups = self._groups.describe(status)
-        status.store, status.groups, status.more_warnings = machine, groups.groups, groups.warnings
-        status.more_info = lambda section: chain(info.of(section), groups.fields(section))
-        self.leadership.own_slots = lambda: groups.own_slots
-        self.leadership.other_shards = groups.other_shards
-        status.was_adjusted = self._was_adjusted
+        status, info = self.status, KeyspaceInfo(machine, self._tracking)
+        groups = self._shard_manager.create_info(status)
+        status.store, status.shard_fields, status.extra_warnings = (
+            machine,
+            groups.shard_fields,
+            groups.warnings,
+        )
+        status.extra_info_fields = lambda section: chain(
+            info.info_fields(section), groups.info_fields(section)
+        )
+        self.topology.own_slots = lambda: groups.own_slots
+        self.topology.other_shards = groups.other_shards
+        status.on_config_change = self._on_config_change
 
         def reset() -> None:
             info.reset()
-            self._slow_commands.latencies.reset_counts()
+            self._slowlog.latencies.reset_histograms()
 
-        status.counts_were_reset = reset
+        status.on_stats_reset = reset
 
-    def _was_adjusted(self) -> None:
+    def _on_config_change(self) -> None:
         """Use the values that CONFIG SET has changed."""
-        events = self.status.adjustable.keyspace_events
-        if events != self._events:
-            self._events = events
-            self._log.applier.apply_to(self._machine.tell_events(events))
-        self._tracking.keep_bound()
-        self._gate.adjust()
+        events = self.status.runtime_config.keyspace_events
+        if events != self._keyspace_events:
+            self._keyspace_events = events
+            self._log.applier.set_target(self._machine.configure_keyspace_events(events))
+        self._tracking.enforce_key_limit()
+        self._interceptors.refresh_hooks()
 
     # --- the node ----------------------------------------------------------------------------
 
-    def booted(self, member: Member, opened: Opened) -> None:
+    def on_boot(self, member: LocalMember, opened: Opened) -> None:
         host, log, restored = self._host, self._log, opened.restored
-        self._comparison = Comparison(host, log, self._machine, member, self.status)
-        member.compare = self._comparison.begin
-        self._groups.booted(member, restored.entries)
+        self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
+        member.start_consistency_check = self._consistency_check.start
+        self._shard_manager.on_boot(member, restored.entries)
         users = self._machine.users
-        self._early_users = EarlyUsers(host, self.access, users, member.consensus, restored)
-        host.background.add(self._early_users.find(restored.entries))
-        self._acl.found()
+        self._boot_acl = BootAcl(host, self.access_control, users, member.cluster_view, restored)
+        host.background.add(self._boot_acl.scan_log(restored.entries))
+        self._acl.bootstrap_default_password()
         self._acl.warn_if_open()
 
-    def stood_still(self) -> None:
-        self._log.objections.wake()
+    def on_stall(self) -> None:
+        self._log.admission.on_stall()
 
-    def was_measured(self) -> None:
-        self._memory_room.measure()
-        super().was_measured()
+    def on_disk_measured(self) -> None:
+        self._memory_limit.update()
+        super().on_disk_measured()
 
     def wants_snapshot(self) -> bool:
         raft = self.status.raft
-        return raft is not None and self._memory_room.wants_snapshot(raft.log_memory_bytes)
+        return raft is not None and self._memory_limit.wants_snapshot(raft.log_memory_bytes)
 
-    def refuse_all(self, error: ErrorReply) -> None:
-        self._gate.end_pause()
-        self._waiting.end_all(error)
-        self._groups.passing.end_all(error)
+    def reject_all(self, error: ErrorReply) -> None:
+        self._interceptors.end_pause()
+        self._blocked_clients.unblock_all(error)
+        self._shard_manager.proxy.unblock_all(error)
 
     def end_turn(self) -> None:
-        if self._slow_commands.open:
-            self._slow_commands.look()
-        self._figures.end_turn(self._turn.now)
+        if self._slowlog.pending:
+            self._slowlog.record_completed()
+        self._command_stats.end_turn(self._turn.now)
 
     # --- the log -------------------------------------------------------------------------------
 
-    def applied(self) -> None:
-        self._waiting.keys_changed()
-        if self._machine.has_unfreed and not self._is_freeing:
+    def on_applied(self) -> None:
+        self._blocked_clients.serve_ready_keys()
+        if self._machine.has_unfreed_values and not self._is_freeing:
             self._is_freeing = True
-            self._host.background.add(self._free())
+            self._host.background.add(self._lazy_free())
 
-    def _free(self) -> Steps[None]:
+    def _lazy_free(self) -> Steps[None]:
         """Free the memory of large deleted values."""
         yield from self._machine.free_in_steps()
         self._is_freeing = False
 
-    def restored(self) -> None:
-        self._waiting.keys_changed()
-        self._tracking.tell(None)
-        if self._early_users is not None:
-            self._early_users.restored()
+    def on_restored(self) -> None:
+        self._blocked_clients.serve_ready_keys()
+        self._tracking.send_invalidations(None)
+        if self._boot_acl is not None:
+            self._boot_acl.on_restored()
 
-    def role_changed(self) -> None:
+    def on_role_change(self) -> None:
         raft = self.status.raft
-        if not self._log.objections.forwards and raft and raft.role is not RoleName.LEADER:
-            self._waiting.end_all(LEADS_NO_MORE)
-        if self._comparison is not None:
-            self._comparison.role_changed()
-        self._groups.role_changed()
-        super().role_changed()
+        if not self._log.admission.forwards_writes and raft and raft.role is not RoleName.LEADER:
+            self._blocked_clients.unblock_all(UNBLOCKED_NOT_LEADER)
+        if self._consistency_check is not None:
+            self._consistency_check.on_role_change()
+        self._shard_manager.on_role_change()
+        super().on_role_change()
 
-    def received(self, sender: NodeId, word: ForDoors) -> None:
-        if not isinstance(word, ComparisonWord):
-            super().received(sender, word)
-        elif self._comparison is not None:
-            self._comparison.receive(sender, word)
+    def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
+        if not isinstance(word, CheckMessage):
+            super().on_peer_message(sender, word)
+        elif self._consistency_check is not None:
+            self._consistency_check.on_message(sender, word)
 
-    def _slots_changed(self) -> None:
+    def _on_slots_changed(self) -> None:
         """No change of another group's key will be seen here: clients must not wait for one, or keep its value."""
-        self._waiting.end_foreign()
-        self._tracking.changed[None] = None
-        self._tracking.tell(None)
+        self._blocked_clients.unblock_moved_keys()
+        self._tracking.dirty_keys[None] = None
+        self._tracking.send_invalidations(None)
 
-    def _users_changed(self, stamp_ms: int | None) -> None:
+    def _on_users_changed(self, stamp_ms: int | None) -> None:
         """The log has changed users at that time; None: the users come from a snapshot."""
-        if self._early_users is not None:
-            self._early_users.look()
-        self.access.users_changed(stamp_ms)
-        self._log.batches.users_changed()
+        if self._boot_acl is not None:
+            self._boot_acl.switch_if_caught_up()
+        self.access_control.on_users_changed(stamp_ms)
+        self._log.batches.on_users_changed()
         if stamp_ms is None:
-            self.clients.channels.part_with_all()
+            self.clients.pubsub.close_all_subscribers()
 
-    def _was_flushed(self, command: str, key_count: int) -> None:
+    def _on_flush(self, command: str, key_count: int) -> None:
         """A command has deleted all keys: log which client has sent it."""
-        author = self._log.applier.author
+        author = self._log.applier.current_requester
         if isinstance(author, ClientConnection):
             user = author.identity.name.decode("utf-8", "backslashreplace")
             self._host.turn.info(
-                f"{command} has deleted all keys", keys=key_count, user=user, client=author.remote
+                f"{command} has deleted all keys",
+                keys=key_count,
+                user=user,
+                client=author.remote_address,
             )

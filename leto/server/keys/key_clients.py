@@ -3,54 +3,58 @@
 from collections.abc import Callable, Sequence
 
 from leto.resp import Reply, Request
-from leto.server.adjustable import Adjustable
-from leto.server.clients.channels import Channels
-from leto.server.clients.clients import Clients
+from leto.server.adjustable import RuntimeConfig
+from leto.server.clients.channels import PubSub
+from leto.server.clients.clients import ClientTable
 from leto.server.clients.connections import ClientConnection
-from leto.server.groups.passing import Passing
+from leto.server.groups.passing import ShardProxy
 from leto.server.host.host import Host
-from leto.server.keys.gate import Gate
+from leto.server.keys.gate import Interceptors
 from leto.server.keys.routing import Router
-from leto.server.keys.tracking import Tracking
-from leto.server.log.slots import ReadSlot, Slot
+from leto.server.keys.tracking import ClientTracking
+from leto.server.log.slots import PendingRead, PendingReply
 from leto.server.world import ConnectionId
 
 
-class KeyClients(Clients):
-    """The clients' connections, with `tracking` and the `gate` before the `router`."""
+class KeyValueClientTable(ClientTable):
+    """The clients' connections, with `tracking` and the `interceptors` before the `router`."""
 
     def __init__(
         self,
         host: Host,
-        adjustable: Adjustable,
+        runtime_config: RuntimeConfig,
         connected: dict[ConnectionId, ClientConnection],
         router: Router,
-        channels: Channels,
-        greet: Callable[[ClientConnection], None],
-        gate: Gate,
-        tracking: Tracking,
-        passing: Passing,
+        pubsub: PubSub,
+        assign_default_user: Callable[[ClientConnection], None],
+        interceptors: Interceptors,
+        tracking: ClientTracking,
+        proxy: ShardProxy,
     ) -> None:
-        super().__init__(host, adjustable, connected, router, channels, router.statistics, greet)
-        self.gate = gate
+        super().__init__(
+            host, runtime_config, connected, router, pubsub, router.statistics, assign_default_user
+        )
+        self.interceptors = interceptors
         self.tracking = tracking
         self._router = router
-        self._passing = passing
+        self._proxy = proxy
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
-        self.gate.serve(connection, requests)
+        self.interceptors.serve(connection, requests)
 
-    def read(self, slot: ReadSlot, bytes_max: int) -> bool:
-        return self._router.read(slot, bytes_max)
+    def execute_read(self, slot: PendingRead, bytes_max: int) -> bool:
+        return self._router.execute_read(slot, bytes_max)
 
-    def remember(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
-        self.tracking.remember(connection, requests)
+    def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
+        self.tracking.track_reads(connection, requests)
 
-    def passes_on(self, connection: ClientConnection, slot: Slot, replies: Sequence[Reply]) -> bool:
-        return self._passing.take_refused(connection, slot, replies)
+    def try_proxy(
+        self, connection: ClientConnection, slot: PendingReply, replies: Sequence[Reply]
+    ) -> bool:
+        return self._proxy.proxy_rejected(connection, slot, replies)
 
     def unsubscribe(self, connection: ClientConnection) -> None:
-        self.gate.forget(connection)
-        self.tracking.end(connection)
-        self._passing.forget(connection)
+        self.interceptors.stop_monitor(connection)
+        self.tracking.disable(connection)
+        self._proxy.close_session(connection)
         super().unsubscribe(connection)

@@ -2,22 +2,22 @@
 
 from collections.abc import Callable, Sequence
 
-from leto.kv import AS_USER, KeyValueMachine, Kind, command_in, find_command
+from leto.kv import AS_USER, KeyValueMachine, Kind, find_command, unwrap_envelope
 from leto.log_words import DATABASE
 from leto.raft.types import Micros
 from leto.resp import Request
-from leto.server.clients.figures import Figures
+from leto.server.clients.figures import CommandStats
 from leto.server.host.background import BackgroundJobs
-from leto.steps import ELEMENTS_AT_ONCE, Steps, finish, pieces
+from leto.steps import ELEMENTS_AT_ONCE, Steps, iter_chunks, run_steps
 
 
-class KeyFigures(Figures):
+class KeyspaceStats(CommandStats):
     """The figures of a node that has keys.
 
     Args:
         machine: tells which keys exist.
         background: counts the keys of very long reads.
-        clock: see `Figures`.
+        clock: see `CommandStats`.
     """
 
     def __init__(
@@ -30,10 +30,10 @@ class KeyFigures(Figures):
         self._machine = machine
         self._background = background
 
-    def look_up(self, requests: list[Request]) -> None:
+    def count_keyspace_hits(self, requests: list[Request]) -> None:
         for request in requests:
             number = int(request[1]) if request[0] == DATABASE else 0
-            inner = command_in(request)
+            inner = unwrap_envelope(request)
             command = find_command(inner[0])
             if command is None or command.kind is not Kind.READ or request[0] == AS_USER:
                 continue
@@ -41,11 +41,11 @@ class KeyFigures(Figures):
             if len(keys) > ELEMENTS_AT_ONCE:
                 self._background.add(self._count_hits(number, keys))
             else:
-                finish(self._count_hits(number, keys))
+                run_steps(self._count_hits(number, keys))
 
     def _count_hits(self, number: int, keys: Sequence[bytes]) -> Steps[None]:
         keyspace = self._machine.keyspace(number)
-        for piece in pieces(keys):
+        for piece in iter_chunks(keys):
             found = sum([keyspace.get(key) is not None for key in piece])
             self.hits += found
             self.misses += len(piece) - found

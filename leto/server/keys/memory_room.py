@@ -20,50 +20,50 @@ from leto.server.host.turn import Turn
 if TYPE_CHECKING:
     from leto.raft.types import Micros
 
-_SHARE_MAX: Final = 0.85  # of the process's memory: the rest is for sudden needs
+_USABLE_SHARE_MAX: Final = 0.85  # of the process's memory: the rest is for sudden needs
 _SNAPSHOT_SHARE: Final = 0.7  # above this share, snapshots free the memory of the log
-_SNAPSHOT_EVERY_US: Final = 10_000_000
+_SNAPSHOT_INTERVAL_US: Final = 10_000_000
 
 # The most memory that a process takes for the bytes that it counts. Measured with values of 100 bytes to 1 MB, with
 # overwrites during snapshots, and after a restart.
-_EMPTY_BYTES: Final = 48 << 20
-_OVERHEAD: Final = 1.35
+_BASELINE_BYTES: Final = 48 << 20
+_OVERHEAD_FACTOR: Final = 1.35
 
-_ROOM_SHARE: Final = 0.95  # of the limit: below it, the log says that there is room again
-_LOG_REST_BYTES: Final = 32 << 20  # a snapshot frees little of a shorter log
+_RECOVERED_SHARE: Final = 0.95  # of the limit: below it, the log says that there is room again
+_RESIDUAL_LOG_BYTES: Final = 32 << 20  # a snapshot frees little of a shorter log
 
 
-class MemoryRoom:
+class MemoryLimit:
     """The latest measurement, and the decisions that follow from it."""
 
     def __init__(self, turn: Turn, status: ServerStatus) -> None:
         self._turn = turn
         self._status = status
         self._is_full = False  # the last message in the log says so
-        self._wanted_at: Micros = -_SNAPSHOT_EVERY_US
-        self._taken_share = 0.0
+        self._snapshot_requested_at: Micros = -_SNAPSHOT_INTERVAL_US
+        self._used_share = 0.0
 
-    def measure(self) -> None:
+    def update(self) -> None:
         """Derive the limit anew, unless an operator has set one. Log when it is reached."""
         status = self._status
-        if status.adjustable.derives_memory_max and status.process_use is not None:
-            use = status.process_use()
+        if status.runtime_config.derives_memory_max and status.process_usage is not None:
+            use = status.process_usage()
             if use.memory_max_bytes:
-                self._derive(use.resident_bytes, use.memory_max_bytes)
-        self._tell()
+                self._derive_limit(use.resident_bytes, use.memory_max_bytes)
+        self._log_transitions()
 
     def wants_snapshot(self, log_bytes: int) -> bool:
         """Whether to take a snapshot now, because that frees the memory of the log."""
         now = self._turn.now
-        is_due = now - self._wanted_at >= _SNAPSHOT_EVERY_US
-        if not is_due or self._taken_share < _SNAPSHOT_SHARE or log_bytes < _LOG_REST_BYTES:
+        is_due = now - self._snapshot_requested_at >= _SNAPSHOT_INTERVAL_US
+        if not is_due or self._used_share < _SNAPSHOT_SHARE or log_bytes < _RESIDUAL_LOG_BYTES:
             return False
-        self._wanted_at = now
+        self._snapshot_requested_at = now
         return True
 
-    def left_bytes(self) -> int | None:
+    def available_bytes(self) -> int | None:
         """The most bytes that the value of a new key can have; None without a limit."""
-        most_bytes = self._status.adjustable.memory_max_bytes
+        most_bytes = self._status.runtime_config.memory_max_bytes
         return (
             most_bytes - self._status.machine.memory_bytes - KEY_OVERHEAD_BYTES
             if most_bytes
@@ -72,28 +72,28 @@ class MemoryRoom:
 
     # --- inside ------------------------------------------------------------------------------
 
-    def _derive(self, resident_bytes: int, process_max_bytes: int) -> None:
+    def _derive_limit(self, resident_bytes: int, process_max_bytes: int) -> None:
         status = self._status
         data_bytes = status.machine.memory_bytes
         log_bytes = status.raft.log_memory_bytes if status.raft is not None else 0
-        counted_bytes = data_bytes + log_bytes + status.clients.held_bytes
-        taken_bytes = min(resident_bytes, _EMPTY_BYTES + int(_OVERHEAD * counted_bytes))
-        self._taken_share = taken_bytes / process_max_bytes
-        left_bytes = int(_SHARE_MAX * process_max_bytes) - taken_bytes
-        status.adjustable.memory_max_bytes = max(1, data_bytes + left_bytes // 2)
+        counted_bytes = data_bytes + log_bytes + status.clients.buffered_bytes
+        taken_bytes = min(resident_bytes, _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes))
+        self._used_share = taken_bytes / process_max_bytes
+        left_bytes = int(_USABLE_SHARE_MAX * process_max_bytes) - taken_bytes
+        status.runtime_config.memory_max_bytes = max(1, data_bytes + left_bytes // 2)
 
-    def _tell(self) -> None:
+    def _log_transitions(self) -> None:
         """Log when the limit is reached, and when the data has become smaller again."""
         data_bytes = self._status.machine.memory_bytes
-        most_bytes = self._status.adjustable.memory_max_bytes
+        most_bytes = self._status.runtime_config.memory_max_bytes
         if is_memory_full(self._status) and not self._is_full:
             self._is_full = True
             self._turn.error(
                 "memory full: writes that add data are refused",
                 data_bytes=data_bytes,
                 maxmemory=most_bytes,
-                remedy=memory_remedy(derives=self._status.adjustable.derives_memory_max),
+                remedy=memory_remedy(derives=self._status.runtime_config.derives_memory_max),
             )
-        elif self._is_full and (not most_bytes or data_bytes < _ROOM_SHARE * most_bytes):
+        elif self._is_full and (not most_bytes or data_bytes < _RECOVERED_SHARE * most_bytes):
             self._is_full = False
             self._turn.info("memory has room again: writes are taken", data_bytes=data_bytes)

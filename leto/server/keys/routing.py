@@ -4,7 +4,7 @@ Responsible for cutting the requests of a connection into runs of one kind, for 
 possible, and for the order between the reads and the writes of one connection.
 
 A read waits for its connection's earlier writes, because replies leave in order, and a read is done when its reply is due. A
-*later* write must not overtake the read. So until a read is done, it is in its connection's `open_reads`, and the next write
+*later* write must not overtake the read. So until a read is done, it is in its connection's `unbatched_reads`, and the next write
 takes it along into its batch (see `leto.server.log.batches`). If that write is refused, the next one takes the read.
 
 This node may not know the newest users and settings yet. So before it refuses a request by users' rules, or shows these
@@ -25,19 +25,25 @@ from leto.kv import (
     KeyValueMachine,
     Kind,
     command_for,
-    command_in,
+    deny_growth,
     find_command,
-    has_to_wait,
     in_database,
-    lean,
-    level_of,
+    may_block,
     may_grow,
+    required_command_level,
+    unwrap_envelope,
 )
 from leto.kv.errors import too_many_arguments, unknown_command, unknown_subcommand
 from leto.kv.outcomes import has_script
 from leto.kv.requests.sessions import with_user
 from leto.kv.users import DEFAULT_USER
-from leto.log_words import COMMAND_LEVEL, LEVEL, SERVER_WORDS_LEVEL, SESSION_OWNERS_LEVEL, internal
+from leto.log_words import (
+    COMMAND_LEVEL,
+    CONTROL_COMMANDS_LEVEL,
+    LEVEL,
+    SESSION_OWNERS_LEVEL,
+    control_command,
+)
 from leto.raft.types import Micros, Term
 from leto.resp import (
     ErrorReply,
@@ -48,90 +54,98 @@ from leto.resp import (
     encode_requests,
 )
 from leto.ropes import Body
-from leto.server.clients.channels import Channels
-from leto.server.clients.commands import Commands
+from leto.server.clients.channels import PubSub
+from leto.server.clients.commands import CommandDispatcher
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.personas import READ_ONLY, Persona, in_its_words
-from leto.server.clients.session import Queue
+from leto.server.clients.personas import READ_ONLY, ClientMode, error_for_client
+from leto.server.clients.session import TransactionQueue
 from leto.server.clients.statistics import Statistics
-from leto.server.groups.groups import Groups
+from leto.server.groups.groups import ShardManager
 from leto.server.host.host import Host
-from leto.server.host.secret import is_between_nodes
-from leto.server.keys.long_writes import LongWrites
-from leto.server.keys.through_leader import ThroughLeader
-from leto.server.keys.waiting import Waiting
+from leto.server.host.secret import is_inter_node_command
+from leto.server.keys.long_writes import LargeWrites
+from leto.server.keys.through_leader import LeaderProxy
+from leto.server.keys.waiting import BlockedClients
 from leto.server.log import errors
 from leto.server.log.deadlines import ReplyDeadlines
-from leto.server.log.log import Log
-from leto.server.log.slots import NoClient, ReadSlot, Slot, Then, WriteSlot
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.slots import (
+    InternalRequester,
+    PendingRead,
+    PendingReply,
+    PendingWrite,
+    ReplyTransform,
+)
 from leto.server.settings import ReadMode
 from leto.steps import ELEMENTS_AT_ONCE
 
-_NAME: Final = itemgetter(0)
-_PLAIN_LENGTH: Final = 3  # of SET: no option makes a request so short a newer one
+_COMMAND_NAME_OF: Final = itemgetter(0)
+_BASIC_SET_ARGS: Final = 3  # of SET: no option makes a request so short a newer one
 _TERM_DIGITS_MAX: Final = 20
-_MESSAGES: Final = frozenset({"publish", "spublish"})
-_SCRIPT_WRITES: Final = ("not allowed from read-only scripts", "with write flag using *_ro")
+_PUBLISH_COMMANDS: Final = frozenset({"publish", "spublish"})
+_SCRIPT_WRITE_ERRORS: Final = ("not allowed from read-only scripts", "with write flag using *_ro")
 _QUEUED: Final = Simple("QUEUED")
 _NOT_QUEUED: Final = frozenset({"multi", "exec", "discard", "watch", "reset", "quit"})
-_SCRIPTS: Final = frozenset({"eval", "evalsha", "fcall"})
-_WITH_DUMP: Final = frozenset({"restore", "session"})
+_SCRIPT_COMMANDS: Final = frozenset({"eval", "evalsha", "fcall"})
+_DUMP_COMMANDS: Final = frozenset({"restore", "session"})
 _SERVED_SINGLY: Final = frozenset({"forwarded", "restore"})
-_NOT_SURE: Final = ErrorReply("CLUSTERDOWN users may have changed meanwhile, not applied")
-_ELSEWHERE: Final = ErrorReply("MOVED: this node passes the request on to another group")
-_GOING_TO_LEADER: Final = (Persona.CLUSTER, Persona.NODE)  # if another node leads
-_PROVING: Final = frozenset({"auth", "hello"})
-_SHOWING: Final = {  # subcommands that show users and settings, or depend on them
+_NEEDS_BARRIER: Final = ErrorReply("CLUSTERDOWN users may have changed meanwhile, not applied")
+_NEEDS_PROXY: Final = ErrorReply("MOVED: this node passes the request on to another group")
+_REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)  # if another node leads
+_AUTH_COMMANDS: Final = frozenset({"auth", "hello"})
+_BARRIER_SUBCOMMANDS: Final = {  # subcommands that show users and settings, or depend on them
     "acl": frozenset({b"DRYRUN", b"GETUSER", b"LIST", b"SETUSER", b"USERS"}),
     "config": frozenset({b"GET"}),
 }
 # Of commands that the node answers itself, at once. Clients name all their channels when they connect again.
 _ARGUMENTS_MAX: Final = 1_000
-_MORE_ARGUMENTS_MAX: Final = {
+_ARGUMENTS_MAX_BY_COMMAND: Final = {
     **dict.fromkeys(["psubscribe", "punsubscribe"], 10_000),
     **dict.fromkeys(
         ["pubsub", "ssubscribe", "subscribe", "sunsubscribe", "unsubscribe", "watch"], 100_000
     ),
 }
-_NOT_INSIDE: Final = ErrorReply("ERR Command not allowed inside a transaction")
+_NOT_ALLOWED_IN_MULTI: Final = ErrorReply("ERR Command not allowed inside a transaction")
 
 
-class _Doubt(Slot):
+class _BarrierWait(PendingReply):
     """Takes the place of a request that will be served again: a slot without a reply."""
 
     __slots__ = ("_client", "_deadlines")
 
-    def __init__(self, client: ClientConnection, since: Micros, deadlines: ReplyDeadlines) -> None:
-        super().__init__(client, [], since)
+    def __init__(
+        self, client: ClientConnection, received_at: Micros, deadlines: ReplyDeadlines
+    ) -> None:
+        super().__init__(client, [], received_at)
         self._client = client
         self._deadlines = deadlines
 
-    def end(self) -> None:
+    def retry(self) -> None:
         """Serve the request again, unless the client has disconnected."""
-        if self.encoded is None:
-            self.fill(())
-            self._client.go_on_serving()
-            self._deadlines.count_from(self.since, self._client)
+        if self.encoded_reply is None:
+            self.resolve(())
+            self._client.resume_requests()
+            self._deadlines.backdate_deadline(self.received_at, self._client)
 
-    def refuse(self, _error: ErrorReply) -> None:
+    def reject(self, _error: ErrorReply) -> None:
         """The wait took too long: serve the request by the rules that this node has."""
-        self.end()
+        self.retry()
 
 
-class Router(Commands):
+class Router(CommandDispatcher):
     """Serves the requests of clients."""
 
     def __init__(
         self,
         host: Host,
-        log: Log,
+        log: ReplicatedLog,
         machine: KeyValueMachine,
-        waiting: Waiting,
-        channels: Channels,
+        blocked_clients: BlockedClients,
+        pubsub: PubSub,
         statistics: Statistics,
-        groups: Groups,
+        groups: ShardManager,
     ) -> None:
-        super().__init__(log, channels, statistics)
+        super().__init__(log, pubsub, statistics)
         self._turn = host.turn
         self._timers = host.timers
         self._write_bytes_max = host.settings.limits.write_bytes_max
@@ -139,76 +153,83 @@ class Router(Commands):
         self._machine = machine
         self._batches = log.batches
         self._deadlines = log.deadlines
-        self._waiting = waiting
-        self._channels = channels
-        self._directing = groups.directing
-        self._passing = groups.passing
-        self._long_writes = LongWrites(host, log)
-        self.through_leader = ThroughLeader(host, log, groups.passing)
+        self._blocked_clients = blocked_clients
+        self._pubsub = pubsub
+        self._redirector = groups.redirector
+        self._proxy = groups.proxy
+        self._large_writes = LargeWrites(host, log)
+        self.leader_proxy = LeaderProxy(host, log, groups.proxy)
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Serve requests that have come together, in order."""
         is_early = self._machine.command_level < COMMAND_LEVEL
-        command = _common_command(requests) if connection.is_plain else None
+        command = _common_command(requests) if connection.can_use_fast_path else None
         if (
             command is None
             or self._script_needs_user(connection, command)
-            or (is_early and _may_be_newer(command, requests[0]))
+            or (is_early and _may_need_higher_level(command, requests[0]))
             or (
-                command.name in self._directing.names
-                and not self._directing.are_served_here(command.name, requests)
+                command.name in self._redirector.checked_commands
+                and not self._redirector.are_served_here(command.name, requests)
             )
         ):
-            self._serve_each(connection, requests, is_early=is_early)
-            connection.is_sure = True
+            self._serve_each(connection, requests, is_level_outdated=is_early)
+            connection.has_passed_barrier = True
         else:
-            called = command.asked(requests[0]) if command.subcommands else command
+            called = command.subcommand_of(requests[0]) if command.subcommands else command
             self.statistics.calls[called.name] += len(requests)
             kind = command.kind
             if command.group == "scripting" and kind is Kind.WRITE:
                 kinds = {self.kind_of(connection, command, request) for request in requests}
                 kind = Kind.READ if kinds == {Kind.READ} else kind
-            self._end_run(connection, kind, requests)
+            self._submit_run(connection, kind, requests)
 
     def _serve_each(
-        self, connection: ClientConnection, requests: list[Request], *, is_early: bool
+        self, connection: ClientConnection, requests: list[Request], *, is_level_outdated: bool
     ) -> None:
         run: list[Request] = []
         kind: Kind | None = None
         # Only a run that may make the data larger is refused when a disk is full. The leader runs scripts before it
         # proposes them.
         grows = is_scripted = False
-        rest, is_cut_off = iter(requests), self._objections.is_cut_off
+        rest, is_cut_off = iter(requests), self._admission.is_disk_full_follower
         for asked in rest:
-            connection.is_sure, connection.doubted = connection.doubted is asked, None
-            command, request = self._admit(connection, asked, is_early=is_early)
-            if command is _NOT_SURE:
-                self._end_run(connection, kind, run)
-                self._serve_when_recent(connection, [asked, *rest])
+            connection.has_passed_barrier, connection.barrier_request = (
+                connection.barrier_request is asked,
+                None,
+            )
+            command, request = self._admit(connection, asked, is_level_outdated=is_level_outdated)
+            if command is _NEEDS_BARRIER:
+                self._submit_run(connection, kind, run)
+                self._retry_after_barrier(connection, [asked, *rest])
                 return
-            if command is _ELSEWHERE:
-                self._end_run(connection, kind, run)
-                self._passing.begin(connection, in_database(connection.database, request))
-                connection.put_off(list(rest))
+            if command is _NEEDS_PROXY:
+                self._submit_run(connection, kind, run)
+                self._proxy.submit(connection, in_database(connection.db_index, request))
+                connection.defer(list(rest))
                 return
             if isinstance(command, Command):
-                called = command.asked(command_in(request)) if command.subcommands else command
+                called = (
+                    command.subcommand_of(unwrap_envelope(request))
+                    if command.subcommands
+                    else command
+                )
                 self.statistics.calls[called.name] += 1
             else:
-                command = self._rejected(connection, command, request)
-            if connection.queue is not None and not (
+                command = self._record_rejection(connection, command, request)
+            if connection.transaction is not None and not (
                 isinstance(command, Command) and command.name in _NOT_QUEUED
             ):
-                self._queue(connection, connection.queue, command, request)
+                self._queue_in_transaction(connection, connection.transaction, command, request)
                 continue
             has_dump = (
                 isinstance(command, Command)
-                and command.name in _WITH_DUMP
-                and self._long_writes.has_doubtful_dump([request])
+                and command.name in _DUMP_COMMANDS
+                and self._large_writes.may_exceed_memory([request])
             )
             if (
                 isinstance(command, Command)
-                and command.is_executed
+                and command.runs_in_machine
                 and not command.is_blocking
                 and not has_dump
                 and len(request) <= ELEMENTS_AT_ONCE
@@ -218,34 +239,34 @@ class Router(Commands):
                 does_grow = asked_kind is Kind.WRITE and may_grow(request)
                 may_run_script = _may_run_script(command)
                 if asked_kind is not kind or (does_grow, may_run_script) != (grows, is_scripted):
-                    self._end_run(connection, kind, run)
+                    self._submit_run(connection, kind, run)
                     run, kind = [], asked_kind
                     grows, is_scripted = does_grow, may_run_script
                 run.append(request)
                 continue
-            self._end_run(connection, kind, run)
+            self._submit_run(connection, kind, run)
             run, kind = [], None
             if isinstance(command, ErrorReply):
                 connection.reply(command)
-            elif command.is_blocking and has_to_wait(command_in(request)):
-                self._wait(connection, request)
+            elif command.is_blocking and may_block(unwrap_envelope(request)):
+                self._block_client(connection, request)
             elif has_dump:
-                self._restore(connection, request)
-            elif command.is_executed:
-                self._end_run(connection, self.kind_of(connection, command, request), [request])
-            elif command.name in self.commands:
-                self.commands[command.name](connection, request)
-            elif not self._answer_surely(connection, command, request):
-                self._serve_when_recent(connection, [asked, *rest])
+                self._submit_restore(connection, request)
+            elif command.runs_in_machine:
+                self._submit_run(connection, self.kind_of(connection, command, request), [request])
+            elif command.name in self.handlers:
+                self.handlers[command.name](connection, request)
+            elif not self._reply_unless_stale(connection, command, request):
+                self._retry_after_barrier(connection, [asked, *rest])
                 return
-            if connection.is_leaving:
+            if connection.close_after_reply:
                 return
             if not connection.is_serving:
-                connection.put_off(list(rest))
+                connection.defer(list(rest))
                 return
-        self._end_run(connection, kind, run)
+        self._submit_run(connection, kind, run)
 
-    def _rejected(
+    def _record_rejection(
         self, connection: ClientConnection, error: ErrorReply, request: Request
     ) -> ErrorReply:
         """Count a request that was not admitted; return its answer. A refused EXEC ends its transaction."""
@@ -254,94 +275,102 @@ class Router(Commands):
             self.statistics.rejected_calls[known.name] += 1
         if known is None or known.name != "exec":
             return error
-        connection.forget_transaction()
-        return errors.aborted(error)
+        connection.reset_transaction()
+        return errors.exec_aborted(error)
 
-    def _answer_surely(
+    def _reply_unless_stale(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> bool:
         """Answer a command; False if the answer is a refusal by users that may have changed."""
-        reply = self.answer(connection, command, request)
-        is_refusal = isinstance(reply, ErrorReply) and command.name in _PROVING
-        if is_refusal and self._may_be_outdated(connection):
+        reply = self.execute_immediate(connection, command, request)
+        is_refusal = isinstance(reply, ErrorReply) and command.name in _AUTH_COMMANDS
+        if is_refusal and self._needs_barrier(connection):
             self.statistics.calls[command.name] -= 1
             return False
         connection.reply(reply)
         return True
 
-    def _may_be_outdated(self, connection: ClientConnection) -> bool:
+    def _needs_barrier(self, connection: ClientConnection) -> bool:
         """Whether the leader may know newer rules than this node."""
-        consensus = self._objections.consensus
+        consensus = self._admission.cluster_view
         is_led = consensus is not None and consensus.raft.leader is not None
-        return is_led and not connection.is_sure and not self._objections.is_cut_off
+        return (
+            is_led
+            and not connection.has_passed_barrier
+            and not self._admission.is_disk_full_follower
+        )
 
-    def _serve_when_recent(self, connection: ClientConnection, requests: list[Request]) -> None:
+    def _retry_after_barrier(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Serve these requests once this node knows the newest users and settings."""
-        connection.doubted = requests[0]
-        doubt = _Doubt(connection, self._turn.now, self._deadlines)
-        connection.owe(doubt)
-        self._deadlines.owe(doubt)
-        connection.stop_serving()
-        connection.put_off(requests)
+        connection.barrier_request = requests[0]
+        doubt = _BarrierWait(connection, self._turn.now, self._deadlines)
+        connection.add_pending(doubt)
+        self._deadlines.add_pending(doubt)
+        connection.suspend_requests()
+        connection.defer(requests)
         # In a turn of its own, as `ConfigCommand` adopts what the log has changed.
-        self._reads.when_recent(partial(self._timers.call_in, 0, doubt.end))
+        self._reads.after_read_barrier(partial(self._timers.call_in, 0, doubt.retry))
 
-    def read(self, slot: ReadSlot, bytes_max: int) -> bool:
-        is_done = self._reads.do(slot, bytes_max)
-        if slot.rest is not None:
-            self._deadlines.owe(slot.rest)
+    def execute_read(self, slot: PendingRead, bytes_max: int) -> bool:
+        is_done = self._reads.execute(slot, bytes_max)
+        if slot.remainder is not None:
+            self._deadlines.add_pending(slot.remainder)
         return is_done
 
-    def objection_to(self, ticket: bytes) -> ErrorReply | None:
+    def check_ticket(self, ticket: bytes) -> ErrorReply | None:
         """Why a write that another node has forwarded with this ticket is refused, or None."""
-        consensus = self._objections.consensus
-        is_of_now = consensus is not None and _term_of(ticket) == consensus.raft.current_term
-        return None if is_of_now else errors.OTHER_TERM
+        consensus = self._admission.cluster_view
+        is_of_now = consensus is not None and _ticket_term(ticket) == consensus.raft.current_term
+        return None if is_of_now else errors.TERM_CHANGED
 
-    def ask(
+    def submit(
         self,
         connection: ClientConnection,
         request: Request,
-        then: Then,
+        transform: ReplyTransform,
         *,
         is_write: bool,
-        is_passed_on: bool = False,
+        force_forward: bool = False,
         is_tracked: bool = False,
-        level: int = SERVER_WORDS_LEVEL,
-        inner: Sequence[Request] = (),
+        level: int = CONTROL_COMMANDS_LEVEL,
+        inner_requests: Sequence[Request] = (),
     ) -> None:
         """Serve a request that the server has made from the client's.
 
-        `then`: turns the answer, or an error, into the client's reply. `is_passed_on`: see `Objections.to_writes`.
+        `transform`: turns the answer, or an error, into the client's reply. `is_passed_on`: see `AdmissionControl.check_write`.
         `level`: the command level that all nodes need for this write. `inner`: the commands of a transaction.
         `is_tracked`: the client caches what the request reads.
         """
-        objections, now = self._objections, self._turn.now
-        if is_passed_on:
-            objection = objections.to_writes(is_passed_on=True)
+        admission, now = self._admission, self._turn.now
+        if force_forward:
+            rejection = admission.check_write(force_forward=True)
         else:
-            objection = self._objection_to_write(connection) if is_write else objections.to_reads()
-        if objection is None and is_write:
-            objection = self._raise_level("exec" if request[2] == TRANSACTION else "acl", level)
+            rejection = self._check_write(connection) if is_write else admission.check_read()
+        if rejection is None and is_write:
+            rejection = self._ensure_level("exec" if request[2] == TRANSACTION else "acl", level)
         body: Body = encode_long_requests([request]) if is_write else b""
-        if objection is None and len(body) > self._write_bytes_max:
-            objection = errors.too_large(len(body), self._write_bytes_max)
-        if objection is not None:
-            connection.reply(then(in_its_words(connection.persona, objection, request)))
+        if rejection is None and len(body) > self._write_bytes_max:
+            rejection = errors.too_large(len(body), self._write_bytes_max)
+        if rejection is not None:
+            connection.reply(
+                transform(error_for_client(connection.client_mode, rejection, request))
+            )
         elif is_write:
-            write = WriteSlot(connection, [request], now)
-            write.then, write.is_tracked = then, is_tracked
-            write.has_scripts = any(map(has_script, inner or [request]))
-            if self._long_writes.has_doubtful_dump(inner):
-                self._long_writes.add_restoring(connection, write, inner)
+            write = PendingWrite(connection, [request], now)
+            write.transform, write.is_tracked = transform, is_tracked
+            write.has_scripts = any(map(has_script, inner_requests or [request]))
+            if self._large_writes.may_exceed_memory(inner_requests):
+                self._large_writes.add_restore(connection, write, inner_requests)
                 return
             # `Transactions` has already refused commands that may grow, if there is no room.
-            grows = objections.to_growth() is None and any(map(may_grow, inner))
-            self._owe_write(connection, write, body, may_grow=grows)
+            grows = admission.check_space() is None and any(map(may_grow, inner_requests))
+            self._submit_write(connection, write, body, may_grow=grows)
         else:
-            read = ReadSlot(connection, [request], now, is_local=self._is_local(connection))
-            read.then, read.is_tracked = then, is_tracked
-            self._owe_read(connection, read)
+            read = PendingRead(
+                connection, [request], now, is_local=self._reads_locally_for(connection)
+            )
+            read.transform, read.is_tracked = transform, is_tracked
+            self._submit_read(connection, read)
 
     def kind_of(self, connection: ClientConnection, command: Command, request: Request) -> Kind:
         """Whether a request is a read or a write. A script with the flag `no-writes` is a read.
@@ -350,22 +379,22 @@ class Router(Commands):
         writes.
         """
         kind, machine = command.kind_of(request), self._machine
-        if kind is Kind.WRITE and command.name in _SCRIPTS:
-            inner = command_in(request)
-            if machine.only_reads(inner) and (
-                machine.is_kept(inner) or self._objection_to_write(connection) is not None
+        if kind is Kind.WRITE and command.name in _SCRIPT_COMMANDS:
+            inner = unwrap_envelope(request)
+            if machine.is_read_only(inner) and (
+                machine.is_script_cached(inner) or self._check_write(connection) is not None
             ):
                 return Kind.READ
         return kind
 
-    def order(self, request: Request) -> None:
+    def submit_internal_write(self, request: Request) -> None:
         """Write a request of the node itself, if that is possible now."""
-        if self._objections.to_writes() is None and self._raise_level("acl") is None:
-            slot = WriteSlot(NoClient(), [request], self._turn.now)
+        if self._admission.check_write() is None and self._ensure_level("acl") is None:
+            slot = PendingWrite(InternalRequester(), [request], self._turn.now)
             self._batches.add(slot, encode_requests([request]))
 
     def _admit(
-        self, connection: ClientConnection, request: Request, *, is_early: bool
+        self, connection: ClientConnection, request: Request, *, is_level_outdated: bool
     ) -> tuple[Command | ErrorReply, Request]:
         """Return a request's command, or why it is refused; and the request, perhaps changed."""
         command, ticket = command_for(request), None
@@ -377,39 +406,45 @@ class Router(Commands):
         if connection.guard is not None:
             if isinstance(command, Command) and command.subcommands and len(request) > 1:
                 # Clients try subcommands of newer servers, and continue if these are unknown.
-                is_known = command.asked(request) is not command or is_between_nodes(request)
+                is_known = command.subcommand_of(request) is not command or is_inter_node_command(
+                    request
+                )
                 command = command if is_known else unknown_subcommand(command.name, request[1])
             judged, request = connection.guard(command, request)
-            if judged is not command and self._may_be_outdated(connection):
-                return _NOT_SURE, request
+            if judged is not command and self._needs_barrier(connection):
+                return _NEEDS_BARRIER, request
             command = judged
         if (
             isinstance(command, Command)
-            and command.name in _SHOWING
+            and command.name in _BARRIER_SUBCOMMANDS
             and len(request) > 1
-            and request[1].upper() in _SHOWING[command.name]
-            and connection.queue is None
-            and self._may_be_outdated(connection)
+            and request[1].upper() in _BARRIER_SUBCOMMANDS[command.name]
+            and connection.transaction is None
+            and self._needs_barrier(connection)
         ):
-            return _NOT_SURE, request
+            return _NEEDS_BARRIER, request
         if isinstance(command, Command) and command.subcommands:
-            asked = command.asked(request)
-            if command.is_executed and not asked.is_executed:
+            asked = command.subcommand_of(request)
+            if command.runs_in_machine and not asked.runs_in_machine:
                 command = asked  # MEMORY STATS is about the node, MEMORY USAGE about a key
-        if is_early and isinstance(command, Command):
-            is_newer = _may_be_newer(command, request)
-            objection = self._raise_level(command.name, level_of(request)) if is_newer else None
+        if is_level_outdated and isinstance(command, Command):
+            is_newer = _may_need_higher_level(command, request)
+            rejection = (
+                self._ensure_level(command.name, required_command_level(request))
+                if is_newer
+                else None
+            )
             # The leader's log may have a higher level already. CONFIG SET checks the level itself.
-            is_doubtful = objection is not None or sets_config(command, request)
-            if is_doubtful and self._objections.knows_level and self._may_be_outdated(connection):
-                return _NOT_SURE, request
-            command = objection or command
+            is_doubtful = rejection is not None or is_config_set(command, request)
+            if is_doubtful and self._admission.is_level_known and self._needs_barrier(connection):
+                return _NEEDS_BARRIER, request
+            command = rejection or command
         if len(request) > _ARGUMENTS_MAX and isinstance(command, Command):
-            command = _length_objection(command, request) or command
+            command = _check_argument_count(command, request) or command
         if connection.subscriptions and isinstance(command, Command):
-            command = self._channels.objection(connection, command) or command
-        if isinstance(command, Command) and command.name in self._directing.names:
-            command = self._direct(connection, command, request)
+            command = self._pubsub.check_subscribed_command(connection, command) or command
+        if isinstance(command, Command) and command.name in self._redirector.checked_commands:
+            command = self._route_to_shard(connection, command, request)
         if isinstance(command, ErrorReply):
             return command, request
         request = self._with_user(connection, command, request)
@@ -419,11 +454,11 @@ class Router(Commands):
             connection.ticket = ticket
         elif (
             command.kind_of(request) is Kind.WRITE
-            and connection.queue is None  # in a transaction, EXEC has the ticket
-            and not (command.is_blocking and has_to_wait(request))
+            and connection.transaction is None  # in a transaction, EXEC has the ticket
+            and not (command.is_blocking and may_block(request))
         ):
-            objection = self.objection_to(ticket) or self._raise_level("forwarded")
-            return objection or command, (FORWARDED, ticket, *request)
+            rejection = self.check_ticket(ticket) or self._ensure_level("forwarded")
+            return rejection or command, (FORWARDED, ticket, *request)
         return command, request
 
     def _with_user(
@@ -441,266 +476,292 @@ class Router(Commands):
         A connection with a guard has already named its user in every script.
         """
         return (
-            command.name in _SCRIPTS
+            command.name in _SCRIPT_COMMANDS
             and connection.guard is None
             and connection.identity.name != DEFAULT_USER
             and self._machine.command_level >= SESSION_OWNERS_LEVEL
         )
 
-    def _direct(
+    def _route_to_shard(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Command | ErrorReply:
         """The command if this group executes the request, or queues it for a transaction that is passed on."""
-        objection = self._directing.objection_to(command.name, request)
-        if objection is None or not self._passing.takes(connection, objection):
-            return objection or command
-        return _ELSEWHERE if connection.queue is None else command
+        rejection = self._redirector.check_request(command.name, request)
+        if rejection is None or not self._proxy.should_proxy(connection, rejection):
+            return rejection or command
+        return _NEEDS_PROXY if connection.transaction is None else command
 
-    def _queue(
+    def _queue_in_transaction(
         self,
         connection: ClientConnection,
-        queue: Queue,
+        queue: TransactionQueue,
         command: Command | ErrorReply,
         request: Request,
     ) -> None:
         """Keep a command for EXEC, or refuse it, and all that is queued with it."""
         queue.size_bytes += sum(map(len, request))
-        objection = (
+        rejection = (
             command
             if isinstance(command, ErrorReply)
-            else self._objection_inside(connection, command, request)
+            else self._check_in_transaction(connection, command, request)
         )
-        if objection is None and not queue.is_refused and queue.size_bytes > self._write_bytes_max:
-            objection = errors.too_large(queue.size_bytes, self._write_bytes_max)
-        if objection is not None:
-            queue.is_refused = True
+        if rejection is None and not queue.is_aborted and queue.size_bytes > self._write_bytes_max:
+            rejection = errors.too_large(queue.size_bytes, self._write_bytes_max)
+        if rejection is not None:
+            queue.is_aborted = True
             queue.commands.clear()
-            connection.refuse(request, objection)
+            connection.reject(request, rejection)
             return
-        if isinstance(command, Command) and not queue.is_refused:
+        if isinstance(command, Command) and not queue.is_aborted:
             queue.commands.append((command, request))
         connection.reply(_QUEUED)
 
-    def _objection_inside(
+    def _check_in_transaction(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> ErrorReply | None:
         """Why a command cannot be part of a transaction, or None."""
-        if "no_multi" in command.flags or command.name in self._channels.commands:
-            return _NOT_INSIDE
+        if "no_multi" in command.flags or command.name in self._pubsub.handlers:
+            return _NOT_ALLOWED_IN_MULTI
         kind = self.kind_of(connection, command, request)
         if kind is Kind.WRITE:
-            objection = self._objections.to_writes()
-            if objection is None and may_grow(request):
-                objection = self._objections.to_growth()
-            return objection
-        return self._objections.to_reads() if kind is Kind.READ else None
+            rejection = self._admission.check_write()
+            if rejection is None and may_grow(request):
+                rejection = self._admission.check_space()
+            return rejection
+        return self._admission.check_read() if kind is Kind.READ else None
 
-    def _end_run(self, connection: ClientConnection, kind: Kind | None, run: list[Request]) -> None:
-        if connection.tracked is not None and len(run) > 1 and any(map(has_script, run)):
-            for request in run:  # see `Tracking.remember`
-                self._end_run(connection, kind, [request])
+    def _submit_run(
+        self, connection: ClientConnection, kind: Kind | None, run: list[Request]
+    ) -> None:
+        if connection.tracking is not None and len(run) > 1 and any(map(has_script, run)):
+            for request in run:  # see `ClientTracking.track_reads`
+                self._submit_run(connection, kind, [request])
             return
-        if connection.database:
-            objection = self._raise_level("select") if kind is Kind.WRITE else None
-            if objection is not None:
-                _refuse(connection, run, objection)
+        if connection.db_index:
+            rejection = self._ensure_level("select") if kind is Kind.WRITE else None
+            if rejection is not None:
+                _reject_all(connection, run, rejection)
                 return
-            run = [in_database(connection.database, request) for request in run]
+            run = [in_database(connection.db_index, request) for request in run]
         if kind is Kind.WRITE:
-            self._write(connection, run)
+            self._route_writes(connection, run)
         elif kind is Kind.READ:
-            self._read(connection, run)
+            self._route_reads(connection, run)
 
-    def _raise_level(
-        self, command: str, needed: int = SERVER_WORDS_LEVEL, *, is_passed_on: bool = False
+    def _ensure_level(
+        self, command: str, needed: int = CONTROL_COMMANDS_LEVEL, *, force_forward: bool = False
     ) -> ErrorReply | None:
         """Raise the log's command level if every member knows the new one; otherwise name those that do not."""
-        consensus, machine = self._objections.consensus, self._machine
+        consensus, machine = self._admission.cluster_view, self._machine
         if consensus is None or machine.command_level >= needed:
             return None
-        if self._objections.to_writes(is_passed_on=is_passed_on) is not None:
+        if self._admission.check_write(force_forward=force_forward) is not None:
             return None  # the write is refused for another reason
-        level = consensus.level_to_reach(machine, needed)
+        level = consensus.target_level(machine, needed)
         lagging = consensus.members_below(needed) if level == needed else []
-        if lagging and not consensus.has_read_its_log:
+        if lagging and not consensus.has_replayed_log:
             return errors.LOADING  # the log may already have the level
         if lagging:
-            old = consensus.members_below(needed, unheard=needed)
-            return errors.needs_upgrade(command, needed, old) if old else errors.unheard(lagging)
-        if needed > SERVER_WORDS_LEVEL and not consensus.begins_anew(machine):
-            is_known = self._objections.knows_level
-            return errors.needs_agreement(command) if is_known else errors.LOADING
-        self._write_level(level)
+            old = consensus.members_below(needed, unknown_level=needed)
+            return (
+                errors.needs_upgrade(command, needed, old)
+                if old
+                else errors.peer_versions_unknown(lagging)
+            )
+        if needed > CONTROL_COMMANDS_LEVEL and not consensus.can_start_at_newest_level(machine):
+            is_known = self._admission.is_level_known
+            return errors.needs_raft_upgrade(command) if is_known else errors.LOADING
+        self._propose_level(level)
         return None
 
-    def _write_level(self, level: int) -> None:
-        request = internal(LEVEL, b"%d" % level)
+    def _propose_level(self, level: int) -> None:
+        request = control_command(LEVEL, b"%d" % level)
         self._batches.add(
-            WriteSlot(NoClient(), [request], self._turn.now),
+            PendingWrite(InternalRequester(), [request], self._turn.now),
             encode_requests([request]),
             may_grow=False,
         )
 
-    def _objection_to_write(self, connection: ClientConnection) -> ErrorReply | None:
+    def _check_write(self, connection: ClientConnection) -> ErrorReply | None:
         """Why this node takes no writes of this client now, or None."""
-        persona = connection.persona
-        if persona in _GOING_TO_LEADER and self._objections.is_elsewhere:
-            leader = self._objections.who_leads()
+        client_mode = connection.client_mode
+        if client_mode in _REDIRECTABLE_MODES and self._admission.is_not_leader:
+            leader = self._admission.redirect_to_leader()
             # Clients that follow MOVED should go to the leader themselves, if it is known.
-            if persona is Persona.NODE or leader != errors.NO_LEADER:
+            if client_mode is ClientMode.NODE or leader != errors.NO_LEADER:
                 return leader
-        return self._objections.to_writes()
+        return self._admission.check_write()
 
-    def _write(self, connection: ClientConnection, run: list[Request]) -> None:
-        objection = self._objection_to_write(connection)
-        if objection is errors.DISK_FULL_HERE and self.through_leader.takes(connection):
+    def _route_writes(self, connection: ClientConnection, run: list[Request]) -> None:
+        rejection = self._check_write(connection)
+        if rejection is errors.LOCAL_DISK_FULL and self.leader_proxy.can_proxy(connection):
             for request in run:
                 if may_grow(request):
-                    connection.refuse(request, objection)
+                    connection.reject(request, rejection)
                 else:
-                    asked = lean(request, objection)
-                    self.through_leader.ask(connection, asked, is_write=True)
+                    asked = deny_growth(request, rejection)
+                    self.leader_proxy.submit(connection, asked, is_write=True)
             return
-        if objection is not None:
+        if rejection is not None:
             for request in run:
-                if not self._do_as_replica(connection, request):
-                    connection.refuse(request, objection)
+                if not self._try_serve_as_replica(connection, request):
+                    connection.reject(request, rejection)
             return
-        objection = self._objections.to_growth()
-        if objection is None:
-            self._write_run(connection, run, may_grow=any(map(may_grow, run)))
+        rejection = self._admission.check_space()
+        if rejection is None:
+            self._encode_and_submit_writes(connection, run, may_grow=any(map(may_grow, run)))
             return
         for request in run:
             if may_grow(request):
-                connection.refuse(request, objection)
+                connection.reject(request, rejection)
             else:
-                self._write_run(connection, [lean(request, objection)], may_grow=False)
+                self._encode_and_submit_writes(
+                    connection, [deny_growth(request, rejection)], may_grow=False
+                )
 
-    def _restore(self, connection: ClientConnection, request: Request) -> None:
+    def _submit_restore(self, connection: ClientConnection, request: Request) -> None:
         """Write a request with a dump that may be too large, which is unpacked first."""
-        objection = self._objection_to_write(connection) or self._objections.to_growth()
-        if objection is None and connection.database:
-            objection = self._raise_level("select")
-            request = in_database(connection.database, request)
-        if objection is None:
-            slot = self._slot_for(connection, [request])
-            self._long_writes.add_restoring(connection, slot, [request])
+        rejection = self._check_write(connection) or self._admission.check_space()
+        if rejection is None and connection.db_index:
+            rejection = self._ensure_level("select")
+            request = in_database(connection.db_index, request)
+        if rejection is None:
+            slot = self._new_pending_write(connection, [request])
+            self._large_writes.add_restore(connection, slot, [request])
         else:
-            connection.refuse(request, objection)
+            connection.reject(request, rejection)
 
-    def _do_as_replica(self, connection: ClientConnection, request: Request) -> bool:
+    def _try_serve_as_replica(self, connection: ClientConnection, request: Request) -> bool:
         """Serve the writes that a replica of Redis accepts; False if it would refuse this one.
 
         These are messages to subscribers, and scripts that only read.
         """
-        inner = command_in(request)
+        inner = unwrap_envelope(request)
         command = find_command(inner[0])
-        if connection.persona is not Persona.SENTINEL or command is None:
+        if connection.client_mode is not ClientMode.SENTINEL or command is None:
             return False
-        if command.name in _MESSAGES and self._objections.to_writes(is_passed_on=True) is None:
-            objection = self._raise_level(command.name, level_of(inner), is_passed_on=True)
-            if objection is None:
-                self._write_run(connection, [request], may_grow=False)
+        if (
+            command.name in _PUBLISH_COMMANDS
+            and self._admission.check_write(force_forward=True) is None
+        ):
+            rejection = self._ensure_level(
+                command.name, required_command_level(inner), force_forward=True
+            )
+            if rejection is None:
+                self._encode_and_submit_writes(connection, [request], may_grow=False)
             else:
-                connection.refuse(request, objection)
+                connection.reject(request, rejection)
             return True
-        if command.name not in _SCRIPTS:
+        if command.name not in _SCRIPT_COMMANDS:
             return False
         before = request[: len(request) - len(inner)]
         reading = (*before, f"{command.name}_ro".encode(), *inner[1:])
-        is_tracked = connection.tracked is not None and connection.tracked.remembers_next()
-        self.ask(connection, reading, _as_replica_says, is_write=False, is_tracked=is_tracked)
+        is_tracked = (
+            connection.tracking is not None and connection.tracking.consume_tracking_decision()
+        )
+        self.submit(
+            connection, reading, _translate_to_readonly, is_write=False, is_tracked=is_tracked
+        )
         return True
 
-    def _slot_for(self, connection: ClientConnection, run: list[Request]) -> WriteSlot:
-        slot = WriteSlot(connection, run, self._turn.now)
-        command = command_for(command_in(run[0]))  # a run has only scripts, or none
+    def _new_pending_write(self, connection: ClientConnection, run: list[Request]) -> PendingWrite:
+        slot = PendingWrite(connection, run, self._turn.now)
+        command = command_for(unwrap_envelope(run[0]))  # a run has only scripts, or none
         if isinstance(command, Command) and _may_run_script(command):
             slot.has_scripts = any(map(has_script, run))
-        if connection.tracked is not None:
-            slot.is_tracked = connection.tracked.remembers_next()  # scripts may read
+        if connection.tracking is not None:
+            slot.is_tracked = connection.tracking.consume_tracking_decision()  # scripts may read
         return slot
 
-    def _write_run(
+    def _encode_and_submit_writes(
         self, connection: ClientConnection, run: list[Request], *, may_grow: bool
     ) -> None:
         # Runs were cut by the length of the bare command, so only that tells a long write.
-        if len(run[0]) > ELEMENTS_AT_ONCE and len(command_in(run[0])) > ELEMENTS_AT_ONCE:
-            self._long_writes.add(connection, self._slot_for(connection, run), may_grow=may_grow)
+        if len(run[0]) > ELEMENTS_AT_ONCE and len(unwrap_envelope(run[0])) > ELEMENTS_AT_ONCE:
+            self._large_writes.add(
+                connection, self._new_pending_write(connection, run), may_grow=may_grow
+            )
             return
-        body = connection.encoded(run)
+        body = connection.encode_for_log(run)
         if len(body) <= self._write_bytes_max:
-            slot = self._slot_for(connection, run)
-            self._owe_write(connection, slot, body, may_grow=may_grow)
+            slot = self._new_pending_write(connection, run)
+            self._submit_write(connection, slot, body, may_grow=may_grow)
         elif len(run) == 1:
             connection.reply(errors.too_large(len(body), self._write_bytes_max))
         else:
             for request in run:
-                self._write_run(connection, [request], may_grow=may_grow)
+                self._encode_and_submit_writes(connection, [request], may_grow=may_grow)
 
-    def _read(self, connection: ClientConnection, run: list[Request]) -> None:
-        objection = self._objections.to_reads()
-        if objection is not None:
-            _refuse(connection, run, objection)
+    def _route_reads(self, connection: ClientConnection, run: list[Request]) -> None:
+        rejection = self._admission.check_read()
+        if rejection is not None:
+            _reject_all(connection, run, rejection)
             return
-        tracked, is_local = connection.tracked, self._is_local(connection)
-        if self._objections.is_cut_off and not is_local and self.through_leader.takes(connection):
+        tracked, is_local = connection.tracking, self._reads_locally_for(connection)
+        if (
+            self._admission.is_disk_full_follower
+            and not is_local
+            and self.leader_proxy.can_proxy(connection)
+        ):
             for request in run:
-                self.through_leader.ask(connection, request, is_write=False)
+                self.leader_proxy.submit(connection, request, is_write=False)
             return
-        if tracked is not None and tracked.is_exceptional and len(run) > 1:
-            self._read(connection, run[:1])  # CLIENT CACHING concerns only the first
+        if tracked is not None and tracked.has_caching_override and len(run) > 1:
+            self._route_reads(connection, run[:1])  # CLIENT CACHING concerns only the first
             run = run[1:]
-        slot = ReadSlot(connection, run, self._turn.now, is_local=is_local)
-        slot.is_tracked = tracked is not None and tracked.remembers_next()
-        self._owe_read(connection, slot)
+        slot = PendingRead(connection, run, self._turn.now, is_local=is_local)
+        slot.is_tracked = tracked is not None and tracked.consume_tracking_decision()
+        self._submit_read(connection, slot)
 
-    def _wait(self, connection: ClientConnection, request: Request) -> None:
-        objection = self._objection_to_write(connection)
-        if connection.persona is Persona.SENTINEL and command_in(request)[0].upper() == b"XREAD":
+    def _block_client(self, connection: ClientConnection, request: Request) -> None:
+        rejection = self._check_write(connection)
+        if (
+            connection.client_mode is ClientMode.SENTINEL
+            and unwrap_envelope(request)[0].upper() == b"XREAD"
+        ):
             # A replica of Redis accepts XREAD.
-            objection = self._objections.to_writes(is_passed_on=True)
-        if objection is None and may_grow(request):
-            objection = self._objections.to_growth()
-        if objection is not None:
-            connection.refuse(request, objection)
+            rejection = self._admission.check_write(force_forward=True)
+        if rejection is None and may_grow(request):
+            rejection = self._admission.check_space()
+        if rejection is not None:
+            connection.reject(request, rejection)
         else:
-            self._waiting.begin(connection, request)
+            self._blocked_clients.block(connection, request)
 
-    def _is_local(self, connection: ClientConnection) -> bool:
-        return self._reads_locally or (connection.reads_locally and not connection.is_ahead)
+    def _reads_locally_for(self, connection: ClientConnection) -> bool:
+        return self._reads_locally or (connection.reads_locally and not connection.is_ahead_of_node)
 
-    def _owe_write(
-        self, connection: ClientConnection, slot: WriteSlot, body: Body, *, may_grow: bool
+    def _submit_write(
+        self, connection: ClientConnection, slot: PendingWrite, body: Body, *, may_grow: bool
     ) -> None:
-        connection.owe(slot)
+        connection.add_pending(slot)
         self._batches.add(slot, body, may_grow=may_grow)
-        self._deadlines.owe(slot)
+        self._deadlines.add_pending(slot)
 
-    def _owe_read(self, connection: ClientConnection, slot: ReadSlot) -> None:
-        connection.owe(slot)
-        connection.open_reads.append(slot)
+    def _submit_read(self, connection: ClientConnection, slot: PendingRead) -> None:
+        connection.add_pending(slot)
+        connection.unbatched_reads.append(slot)
         if slot.is_local:
-            self._reads.expect_old()
+            self._reads.expect_stale_reads()
         else:
             self._reads.add(slot)
-        self._deadlines.owe(slot)
+        self._deadlines.add_pending(slot)
 
 
-def _length_objection(command: Command, request: Request) -> ErrorReply | None:
+def _check_argument_count(command: Command, request: Request) -> ErrorReply | None:
     """Why the node would take too long for a command of its own."""
-    most = _MORE_ARGUMENTS_MAX.get(command.name, _ARGUMENTS_MAX)
-    if command.is_executed or len(request) <= most:
+    most = _ARGUMENTS_MAX_BY_COMMAND.get(command.name, _ARGUMENTS_MAX)
+    if command.runs_in_machine or len(request) <= most:
         return None
     return too_many_arguments(command.name, most)
 
 
-def _as_replica_says(reply: Reply) -> Reply:
+def _translate_to_readonly(reply: Reply) -> Reply:
     """Translate the reply to a script that may only read here; also errors that it has caught."""
     if isinstance(reply, tuple):
-        return tuple([_as_replica_says(one) for one in reply])
+        return tuple([_translate_to_readonly(one) for one in reply])
     is_refused = isinstance(reply, ErrorReply) and any(
-        reason in reply.message for reason in _SCRIPT_WRITES
+        reason in reply.message for reason in _SCRIPT_WRITE_ERRORS
     )
     return READ_ONLY if is_refused else reply
 
@@ -709,12 +770,12 @@ def _may_run_script(command: Command) -> bool:
     return command.group == "scripting" or command.name == "session"
 
 
-def _may_be_newer(command: Command, request: Request) -> bool:
+def _may_need_higher_level(command: Command, request: Request) -> bool:
     """Whether nodes of the first release may not know the command or an option."""
-    return command.level > 1 or len(request) > _PLAIN_LENGTH
+    return command.level > 1 or len(request) > _BASIC_SET_ARGS
 
 
-def sets_config(command: Command, request: Request) -> bool:
+def is_config_set(command: Command, request: Request) -> bool:
     """Whether the request is CONFIG SET."""
     return command.name == "config" and len(request) > 1 and request[1].upper() == b"SET"
 
@@ -723,14 +784,14 @@ def _common_command(requests: list[Request]) -> Command | None:
     """The command of all these requests, if they can be one run: usually they can."""
     first = requests[0]
     if len(requests) > 1 and (
-        list(map(_NAME, requests)).count(first[0]) < len(requests)
+        list(map(_COMMAND_NAME_OF, requests)).count(first[0]) < len(requests)
         or list(map(len, requests)).count(len(first)) < len(requests)
     ):
         return None
     command = command_for(first)
     if (
         isinstance(command, ErrorReply)
-        or not command.is_executed
+        or not command.runs_in_machine
         or command.is_blocking
         or len(first) > ELEMENTS_AT_ONCE
         or command.name in _SERVED_SINGLY
@@ -741,12 +802,12 @@ def _common_command(requests: list[Request]) -> Command | None:
     return command
 
 
-def _term_of(ticket: bytes) -> Term:
+def _ticket_term(ticket: bytes) -> Term:
     """The term in which a leader may take a write with this ticket; 0 if the bytes are not a ticket."""
     term = ticket.partition(b".")[0]
     return int(term) if term.isdigit() and len(term) < _TERM_DIGITS_MAX else 0
 
 
-def _refuse(connection: ClientConnection, run: list[Request], objection: ErrorReply) -> None:
+def _reject_all(connection: ClientConnection, run: list[Request], rejection: ErrorReply) -> None:
     for request in run:
-        connection.refuse(request, objection)
+        connection.reject(request, rejection)

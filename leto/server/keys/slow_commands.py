@@ -12,145 +12,149 @@ from typing import Final
 
 import attrs
 
-from leto.kv import TRANSACTION, command_in, find_command, requests_in
+from leto.kv import TRANSACTION, decode_requests, find_command, unwrap_envelope
 from leto.raft.types import Micros
 from leto.resp import Reply
-from leto.server.adjustable import Adjustable
+from leto.server.adjustable import RuntimeConfig
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.description import UNKNOWN, command_of
+from leto.server.clients.description import UNKNOWN_COMMAND_NAME, full_command_name
 from leto.server.host.turn import Turn
-from leto.server.keys.latencies import Latencies
-from leto.server.log.slots import Slot
+from leto.server.keys.latencies import LatencyMonitor
+from leto.server.log.slots import PendingReply
 
-_WORDS_MAX: Final = 32  # of a command; Redis's
-_WORD_BYTES_MAX: Final = 128
+_ARGS_MAX: Final = 32  # of a command; Redis's
+_ARG_BYTES_MAX: Final = 128
 
 
 @attrs.frozen
-class _Asked:
+class _TimedRequest:
     """A request that waits for its reply, or is in the list."""
 
     command: str
-    words: tuple[bytes, ...]
+    args: tuple[bytes, ...]
     unix_s: int
-    client: bytes
+    client_address: bytes
     client_name: bytes
 
 
-class _Progress:
+class _TransactionTimer:
     """The time of each command of a transaction so far."""
 
     def __init__(self) -> None:
-        self.took_us: dict[int, Micros] = defaultdict(int)
-        self._number = -1  # of the command that is being done
-        self._since: Micros = 0
+        self.durations_us: dict[int, Micros] = defaultdict(int)
+        self._command_index = -1  # of the command that is being done
+        self._started_at: Micros = 0
 
-    def go_on(self, number: int, now: Micros) -> None:
+    def start_command(self, number: int, now: Micros) -> None:
         """The transaction continues with the command of that number."""
-        if self._number >= 0:
-            self.took_us[self._number] += now - self._since
-        self._number, self._since = number, now
+        if self._command_index >= 0:
+            self.durations_us[self._command_index] += now - self._started_at
+        self._command_index, self._started_at = number, now
 
 
-class SlowCommands:
+class SlowLog:
     """The slow commands of this node's clients, the latest first."""
 
     def __init__(
-        self, turn: Turn, adjustable: Adjustable, clock: Callable[[], Micros] | None = None
+        self, turn: Turn, runtime_config: RuntimeConfig, clock: Callable[[], Micros] | None = None
     ) -> None:
         self._turn = turn
         self._clock = clock  # the time within a turn
         # The transactions under way, by their encoded commands.
-        self._transactions: dict[bytes, _Progress] = {}
-        self._adjustable = adjustable
-        self.latencies = Latencies(adjustable)
-        self._found: deque[tuple[int, Micros, _Asked]] = deque()  # number, duration, request
-        self._count = 0  # of all slow commands so far
-        self.open: list[tuple[Slot, _Asked]] = []  # requests without a reply
+        self._transactions: dict[bytes, _TransactionTimer] = {}
+        self._runtime_config = runtime_config
+        self.latencies = LatencyMonitor(runtime_config)
+        self._entries: deque[tuple[int, Micros, _TimedRequest]] = (
+            deque()
+        )  # number, duration, request
+        self._next_entry_id = 0  # of all slow commands so far
+        self.pending: list[tuple[PendingReply, _TimedRequest]] = []  # requests without a reply
 
     def __len__(self) -> int:
-        return len(self._found)
+        return len(self._entries)
 
     @property
-    def is_on(self) -> bool:
+    def is_enabled(self) -> bool:
         """Whether SLOWLOG or LATENCY needs the time of each answer."""
-        return self._is_logging or self.latencies.is_on
+        return self._is_logging or self.latencies.is_enabled
 
     @property
     def _is_logging(self) -> bool:
-        return self._adjustable.slow_us >= 0 and self._adjustable.slow_commands_max > 0
+        return self._runtime_config.slow_us >= 0 and self._runtime_config.slow_commands_max > 0
 
-    def note(self, connection: ClientConnection, words: list[bytes]) -> None:
+    def start_timing(self, connection: ClientConnection, words: list[bytes]) -> None:
         """Measure a request that the router has just taken."""
-        asked = _Asked(
-            command_of(tuple(words[:2])),
-            _short(words),
+        asked = _TimedRequest(
+            full_command_name(tuple(words[:2])),
+            _truncate_args(words),
             self._turn.unix_ms // 1000,
-            connection.remote.encode(),
+            connection.remote_address.encode(),
             connection.client_name,
         )
-        last = connection.owed[-1] if connection.owed else None
-        if isinstance(last, Slot) and last.encoded is None:
-            self.open.append((last, asked))
+        last = connection.pending[-1] if connection.pending else None
+        if isinstance(last, PendingReply) and last.encoded_reply is None:
+            self.pending.append((last, asked))
             transaction = _transaction_in(last)
             if transaction:
-                self._transactions[transaction] = _Progress()
-        elif not _was_not_done(words, last):
-            self._keep(asked, 0)
+                self._transactions[transaction] = _TransactionTimer()
+        elif not _was_rejected_or_queued(words, last):
+            self._record(asked, 0)
 
-    def show_progress(self, transaction: bytes, number: int) -> None:
-        """See `KeyValueMachine.show_progress`."""
+    def on_transaction_progress(self, transaction: bytes, number: int) -> None:
+        """See `KeyValueMachine.on_transaction_progress`."""
         progress = self._transactions.get(transaction) if self._transactions else None
         if progress is not None:
-            progress.go_on(number, self._turn.now if self._clock is None else self._clock())
+            progress.start_command(number, self._turn.now if self._clock is None else self._clock())
 
-    def look(self) -> None:
+    def record_completed(self) -> None:
         """Look for answers in this turn, and list the slow ones."""
-        waiting, self.open = self.open, []
+        waiting, self.pending = self.pending, []
         for slot, asked in waiting:
-            if slot.encoded is None:
-                self.open.append((slot, asked))
+            if slot.encoded_reply is None:
+                self.pending.append((slot, asked))
                 continue
             transaction = _transaction_in(slot)
             progress = self._transactions.pop(transaction, None) if transaction else None
-            if progress is None or not progress.took_us:
-                self._keep(asked, self._turn.now - slot.since)
+            if progress is None or not progress.durations_us:
+                self._record(asked, self._turn.now - slot.received_at)
                 continue
-            for number, request in enumerate(requests_in(transaction)):
-                words = command_in(request)
-                one = attrs.evolve(asked, command=command_of(words), words=_short(list(words)))
-                self._keep(one, progress.took_us[number])
+            for number, request in enumerate(decode_requests(transaction)):
+                words = unwrap_envelope(request)
+                one = attrs.evolve(
+                    asked, command=full_command_name(words), args=_truncate_args(list(words))
+                )
+                self._record(one, progress.durations_us[number])
 
-    def _keep(self, asked: _Asked, took_us: Micros) -> None:
-        if self.latencies.is_on and asked.command != UNKNOWN:
-            self.latencies.count(asked.command, took_us, asked.unix_s)
-        if self._is_logging and took_us >= self._adjustable.slow_us:
-            self._found.appendleft((self._count, took_us, asked))
-            self._count += 1
-            while len(self._found) > self._adjustable.slow_commands_max:
-                self._found.pop()
+    def _record(self, asked: _TimedRequest, took_us: Micros) -> None:
+        if self.latencies.is_enabled and asked.command != UNKNOWN_COMMAND_NAME:
+            self.latencies.record(asked.command, took_us, asked.unix_s)
+        if self._is_logging and took_us >= self._runtime_config.slow_us:
+            self._entries.appendleft((self._next_entry_id, took_us, asked))
+            self._next_entry_id += 1
+            while len(self._entries) > self._runtime_config.slow_commands_max:
+                self._entries.pop()
 
-    def last(self, count: int) -> Reply:
+    def latest_entries(self, count: int) -> Reply:
         """The latest slow commands, as SLOWLOG GET returns them; -1: all."""
-        shown = list(self._found)[: count if count >= 0 else None]
+        shown = list(self._entries)[: count if count >= 0 else None]
         return tuple(
-            (number, asked.unix_s, took_us, asked.words, asked.client, asked.client_name)
+            (number, asked.unix_s, took_us, asked.args, asked.client_address, asked.client_name)
             for number, took_us, asked in shown
         )
 
     def reset(self) -> None:
         """Empty the list."""
-        self._found.clear()
+        self._entries.clear()
 
 
-def _was_not_done(words: list[bytes], answer: Slot | bytes | None) -> bool:
+def _was_rejected_or_queued(words: list[bytes], answer: PendingReply | bytes | None) -> bool:
     """Whether a command for the state machine was refused or queued."""
     command = find_command(words[0])
     is_at_once = isinstance(answer, bytes) and answer.startswith((b"-", b"+QUEUED"))
-    return is_at_once and command is not None and command.is_executed
+    return is_at_once and command is not None and command.runs_in_machine
 
 
-def _transaction_in(slot: Slot) -> bytes:
+def _transaction_in(slot: PendingReply) -> bytes:
     """The encoded commands of the transaction in a slot; empty if there is none."""
     for request in slot.requests:
         if TRANSACTION in request[:3]:
@@ -158,13 +162,13 @@ def _transaction_in(slot: Slot) -> bytes:
     return b""
 
 
-def _short(words: list[bytes]) -> tuple[bytes, ...]:
+def _truncate_args(words: list[bytes]) -> tuple[bytes, ...]:
     """The words of a request, as SLOWLOG shows them: only the first ones, and only the beginning of long ones."""
-    shown = words if len(words) <= _WORDS_MAX else words[: _WORDS_MAX - 1]
+    shown = words if len(words) <= _ARGS_MAX else words[: _ARGS_MAX - 1]
     cut = [
         word
-        if len(word) <= _WORD_BYTES_MAX
-        else b"%b... (%d more bytes)" % (word[:_WORD_BYTES_MAX], len(word) - _WORD_BYTES_MAX)
+        if len(word) <= _ARG_BYTES_MAX
+        else b"%b... (%d more bytes)" % (word[:_ARG_BYTES_MAX], len(word) - _ARG_BYTES_MAX)
         for word in shown
     ]
     if len(shown) < len(words):

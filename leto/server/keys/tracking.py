@@ -17,74 +17,74 @@ import attrs
 from leto.kv import (
     TRANSACTION,
     Command,
+    DirtyKeys,
     KeyValueMachine,
     Kind,
-    Noted,
     command_for,
-    command_in,
+    decode_requests,
     keys_with_flags,
-    requests_in,
+    unwrap_envelope,
 )
 from leto.resp import RESP3, Push, Reply, Request, encode_reply
-from leto.server.adjustable import Adjustable
+from leto.server.adjustable import RuntimeConfig
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.session import Tracked
+from leto.server.clients.session import TrackingState
 from leto.server.world import ConnectionId
 
-_CHANNEL: Final = b"__redis__:invalidate"
+_INVALIDATION_CHANNEL: Final = b"__redis__:invalidate"
 
 
 @attrs.define(eq=False)
-class Tracking:
+class ClientTracking:
     """The clients of this node that use tracking."""
 
-    _adjustable: Adjustable
+    _runtime_config: RuntimeConfig
     _connected: Mapping[ConnectionId, ClientConnection]
     _machine: KeyValueMachine
     # Written by the state machine. The key None means that all keys were deleted.
-    changed: Noted = attrs.field(factory=dict)
-    clients: dict[ClientConnection, Tracked] = attrs.field(factory=dict)
-    _readers: dict[bytes, dict[ClientConnection, None]] = attrs.field(factory=dict)
+    dirty_keys: DirtyKeys = attrs.field(factory=dict)
+    clients: dict[ClientConnection, TrackingState] = attrs.field(factory=dict)
+    _clients_by_key: dict[bytes, dict[ClientConnection, None]] = attrs.field(factory=dict)
 
-    def counts(self) -> dict[str, int]:
+    def info_fields(self) -> dict[str, int]:
         """The fields about tracking in INFO."""
         prefixes = {prefix for tracked in self.clients.values() for prefix in tracked.prefixes}
         return {
-            "tracking_total_keys": len(self._readers),
-            "tracking_total_items": sum(map(len, self._readers.values())),
+            "tracking_total_keys": len(self._clients_by_key),
+            "tracking_total_items": sum(map(len, self._clients_by_key.values())),
             "tracking_total_prefixes": len(prefixes),
         }
 
-    def begin(self, connection: ClientConnection, tracked: Tracked) -> None:
+    def enable(self, connection: ClientConnection, tracked: TrackingState) -> None:
         """Begin to tell a client of changes."""
         if not self.clients:
-            self._machine.note_changes(self.changed)
-        self.clients[connection] = connection.tracked = tracked
+            self._machine.track_dirty_keys(self.dirty_keys)
+        self.clients[connection] = connection.tracking = tracked
 
-    def end(self, connection: ClientConnection) -> None:
+    def disable(self, connection: ClientConnection) -> None:
         """End tracking for a client."""
-        tracked, connection.tracked = connection.tracked, None
+        tracked, connection.tracking = connection.tracking, None
         if tracked is None:
             return
         for key in tracked.keys:
-            self._forget(key, connection)
+            self._untrack_key(key, connection)
         del self.clients[connection]
         if not self.clients:
-            self._machine.note_changes(None)
-            self.changed.clear()
+            self._machine.track_dirty_keys(None)
+            self.dirty_keys.clear()
 
     # --- what clients read ------------------------------------------------------------
 
-    def remember(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
+    def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
         """Remember the keys that a client has just read (invariant 1).
 
         The state machine only tells whether any script has read keys. So the router gives each
         script a slot of its own, and the scripts of one transaction are tracked all or none.
         """
-        tracked = connection.tracked
+        tracked = connection.tracking
         if tracked is None:
             return
-        scripts_have_read = self._machine.take_script_reads()
+        scripts_have_read = self._machine.pop_script_read_flag()
         for request in _commands_in(requests):
             command = command_for(request)
             if isinstance(command, Command) and (
@@ -92,72 +92,74 @@ class Tracking:
             ):
                 for key, _ in keys_with_flags(command, request) or ():
                     tracked.keys[key] = None
-                    self._readers.setdefault(key, {})[connection] = None
-        self.keep_bound()
+                    self._clients_by_key.setdefault(key, {})[connection] = None
+        self.enforce_key_limit()
 
-    def keep_bound(self) -> None:
+    def enforce_key_limit(self) -> None:
         """Forget the keys that were read first, if there are too many (invariant 2)."""
-        keys_max = self._adjustable.tracked_keys_max
-        while keys_max and len(self._readers) > keys_max:
-            self._tell_readers(next(iter(self._readers)), None)
+        keys_max = self._runtime_config.tracked_keys_max
+        while keys_max and len(self._clients_by_key) > keys_max:
+            self._invalidate_key(next(iter(self._clients_by_key)), None)
 
-    def _forget(self, key: bytes, connection: ClientConnection) -> None:
-        readers = self._readers[key]
+    def _untrack_key(self, key: bytes, connection: ClientConnection) -> None:
+        readers = self._clients_by_key[key]
         del readers[connection]
         if not readers:
-            del self._readers[key]
+            del self._clients_by_key[key]
 
     # --- what has changed --------------------------------------------------------------
 
-    def tell(self, author: object) -> None:
+    def send_invalidations(self, author: object) -> None:
         """Send messages about all noted changes; `author`: the connection of the client that has made them."""
-        changed = list(self.changed)
-        self.changed.clear()
+        changed = list(self.dirty_keys)
+        self.dirty_keys.clear()
         if None in changed:
-            self._readers.clear()
+            self._clients_by_key.clear()
             for connection, tracked in self.clients.items():
                 tracked.keys.clear()
-                self._send(connection, tracked, None)
+                self._send_invalidation(connection, tracked, None)
         keys = [key for key in changed if key is not None]
         for key in keys:
-            if key in self._readers:
-                self._tell_readers(key, author)
+            if key in self._clients_by_key:
+                self._invalidate_key(key, author)
         for connection, tracked in self.clients.items():
-            if tracked.skips_own and connection is author:
+            if tracked.is_noloop and connection is author:
                 continue
             for prefix in tracked.prefixes:
                 fitting = tuple([key for key in keys if key.startswith(prefix)])
                 if fitting:
-                    self._send(connection, tracked, fitting)
+                    self._send_invalidation(connection, tracked, fitting)
 
-    def _tell_readers(self, key: bytes, author: object) -> None:
-        for connection in self._readers.pop(key):
+    def _invalidate_key(self, key: bytes, author: object) -> None:
+        for connection in self._clients_by_key.pop(key):
             tracked = self.clients[connection]
             del tracked.keys[key]
-            if not (tracked.skips_own and connection is author):
-                self._send(connection, tracked, (key,))
+            if not (tracked.is_noloop and connection is author):
+                self._send_invalidation(connection, tracked, (key,))
 
-    def _send(self, connection: ClientConnection, tracked: Tracked, keys: Reply) -> None:
+    def _send_invalidation(
+        self, connection: ClientConnection, tracked: TrackingState, keys: Reply
+    ) -> None:
         """Tell a client that these keys have changed; None: all keys."""
         hearer: ClientConnection | None = connection
-        if tracked.redirect:
-            hearer = self._connected.get(ConnectionId(tracked.redirect))
+        if tracked.redirect_client_id:
+            hearer = self._connected.get(ConnectionId(tracked.redirect_client_id))
         if hearer is None:
-            tracked.is_broken = True
+            tracked.is_redirect_broken = True
             if connection.protocol == RESP3:
-                broken = Push((b"tracking-redir-broken", tracked.redirect))
+                broken = Push((b"tracking-redir-broken", tracked.redirect_client_id))
                 connection.push(encode_reply(broken, RESP3))
         elif hearer.protocol == RESP3:
             hearer.push(encode_reply(Push((b"invalidate", keys)), RESP3))
-        elif tracked.redirect and hearer.subscriptions:
-            hearer.push(encode_reply((b"message", _CHANNEL, keys), hearer.protocol))
+        elif tracked.redirect_client_id and hearer.subscriptions:
+            hearer.push(encode_reply((b"message", _INVALIDATION_CHANNEL, keys), hearer.protocol))
 
 
 def _commands_in(requests: Sequence[Request]) -> Iterator[Request]:
     """Yield the commands without their envelopes, including those inside transactions."""
     for request in requests:
-        command = command_in(request)
+        command = unwrap_envelope(request)
         if command[0] == TRANSACTION:
-            yield from map(command_in, requests_in(command[2]))
+            yield from map(unwrap_envelope, decode_requests(command[2]))
         else:
             yield command

@@ -18,31 +18,31 @@ from leto.kv import (
     TRANSACTION,
     WATCH,
     Kind,
+    deny_growth,
+    encode_transaction,
     in_database,
-    lean,
     may_grow,
-    transaction,
 )
-from leto.kv.requests.transactions import Watched, transaction_in_steps
-from leto.log_words import DATABASE, internal
+from leto.kv.requests.transactions import WatchTokens, encode_transaction_in_steps
+from leto.log_words import DATABASE, control_command
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
-from leto.server.clients.access import checked_again
-from leto.server.clients.connections import ClientConnection, Serve
-from leto.server.clients.session import Checked, Queue
-from leto.server.groups.groups import Groups
+from leto.server.clients.access import recheck_permissions
+from leto.server.clients.connections import ClientConnection, CommandHandler
+from leto.server.clients.session import CheckedRequest, TransactionQueue
+from leto.server.groups.groups import ShardManager
 from leto.server.host.background import BackgroundJobs
 from leto.server.keys.routing import Router
-from leto.server.keys.settings import SharedSettings
+from leto.server.keys.settings import ClusterConfig
 from leto.server.log import errors
-from leto.server.log.objections import Objections
+from leto.server.log.objections import AdmissionControl
 from leto.server.log.slots import unchanged
 from leto.steps import ELEMENTS_AT_ONCE, Steps
 
-_NESTED: Final = ErrorReply("ERR MULTI calls can not be nested")
-_EXEC_ALONE: Final = ErrorReply("ERR EXEC without MULTI")
-_DISCARD_ALONE: Final = ErrorReply("ERR DISCARD without MULTI")
-_WATCH_INSIDE: Final = ErrorReply("ERR WATCH inside MULTI is not allowed")
-_MOVED_AWAY: Final = b"moved"  # no value has this token, so EXEC will answer null
+_NESTED_MULTI: Final = ErrorReply("ERR MULTI calls can not be nested")
+_EXEC_WITHOUT_MULTI: Final = ErrorReply("ERR EXEC without MULTI")
+_DISCARD_WITHOUT_MULTI: Final = ErrorReply("ERR DISCARD without MULTI")
+_WATCH_INSIDE_MULTI: Final = ErrorReply("ERR WATCH inside MULTI is not allowed")
+_MOVED_KEY_TOKEN: Final = b"moved"  # no value has this token, so EXEC will answer null
 _ABORTED: Final = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
 
 
@@ -52,18 +52,18 @@ class Transactions:
     def __init__(
         self,
         router: Router,
-        objections: Objections,
+        admission: AdmissionControl,
         background: BackgroundJobs,
-        groups: Groups,
-        settings: SharedSettings,
+        groups: ShardManager,
+        cluster_config: ClusterConfig,
     ) -> None:
         self._router = router
-        self._directing = groups.directing
-        self._passing = groups.passing
+        self._redirector = groups.redirector
+        self._proxy = groups.proxy
         self._background = background
-        self._settings = settings
-        self._objections = objections
-        self.commands: Final[dict[str, Serve]] = {
+        self._cluster_config = cluster_config
+        self._admission = admission
+        self.handlers: Final[dict[str, CommandHandler]] = {
             "multi": self._multi,
             "exec": self._exec,
             "discard": self._discard,
@@ -71,29 +71,29 @@ class Transactions:
         }
 
     def _multi(self, connection: ClientConnection, _request: Request) -> None:
-        if connection.queue is not None:
-            connection.reply(_NESTED)
+        if connection.transaction is not None:
+            connection.reply(_NESTED_MULTI)
             return
-        connection.queue = Queue()
+        connection.transaction = TransactionQueue()
         connection.reply(OK)
 
     def _discard(self, connection: ClientConnection, _request: Request) -> None:
-        connection.reply(_DISCARD_ALONE if connection.queue is None else OK)
-        if connection.queue is not None:
-            connection.forget_transaction()
+        connection.reply(_DISCARD_WITHOUT_MULTI if connection.transaction is None else OK)
+        if connection.transaction is not None:
+            connection.reset_transaction()
 
     def _watch(self, connection: ClientConnection, request: Request) -> None:
         """Keep the current tokens of the keys, except for keys that are watched already."""
-        if connection.queue is not None:
-            connection.reply(_WATCH_INSIDE)
+        if connection.transaction is not None:
+            connection.reply(_WATCH_INSIDE_MULTI)
             return
-        number, watched = connection.database, connection.watched
+        number, watched = connection.db_index, connection.watched_keys
         keys = [key for key in dict.fromkeys(request[1:]) if (number, key) not in watched]
 
         def seen(reply: Reply) -> Reply:
-            connection.go_on_serving()
-            if self._passing.takes(connection, reply):  # the group has divided meanwhile
-                reply = (_MOVED_AWAY,) * len(keys)
+            connection.resume_requests()
+            if self._proxy.should_proxy(connection, reply):  # the group has divided meanwhile
+                reply = (_MOVED_KEY_TOKEN,) * len(keys)
             if not isinstance(reply, tuple):
                 return reply
             tokens = [token for token in reply if isinstance(token, bytes)]
@@ -101,40 +101,44 @@ class Transactions:
             return OK
 
         asked = (DATABASE, b"%d" % number, WATCH, *keys)
-        objection = self._directing.objection_to_transaction([(number, key) for key in keys], ())
-        if objection is None:
-            connection.stop_serving()
-            self._router.ask(connection, asked, seen, is_write=False)
-        elif self._passing.takes(connection, objection):
-            self._passing.begin(connection, asked)
+        rejection = self._redirector.check_transaction([(number, key) for key in keys], ())
+        if rejection is None:
+            connection.suspend_requests()
+            self._router.submit(connection, asked, seen, is_write=False)
+        elif self._proxy.should_proxy(connection, rejection):
+            self._proxy.submit(connection, asked)
         else:
-            connection.reply(objection)
+            connection.reply(rejection)
 
     def _exec(self, connection: ClientConnection, _request: Request) -> None:
-        queue, watched = connection.queue, connection.watched
+        queue, watched = connection.transaction, connection.watched_keys
         if queue is None:
-            connection.reply(_EXEC_ALONE)
+            connection.reply(_EXEC_WITHOUT_MULTI)
             return
-        connection.forget_transaction()
+        connection.reset_transaction()
         ticket, connection.ticket = connection.ticket, None
-        stale = self._router.objection_to(ticket) if ticket is not None else None
-        if stale is not None or queue.is_refused:
+        stale = self._router.check_ticket(ticket) if ticket is not None else None
+        if stale is not None or queue.is_aborted:
             connection.reply(stale or _ABORTED)
             return
-        objection = self._objections.to_growth()
-        if objection is not None and any(
+        rejection = self._admission.check_space()
+        if rejection is not None and any(
             self._router.kind_of(connection, command, request) is Kind.WRITE and may_grow(request)
             for command, request in queue.commands
         ):
-            connection.reply(errors.aborted(objection))
+            connection.reply(errors.exec_aborted(rejection))
             return
-        commands = checked_again(connection, queue.commands)
-        requests = _in_databases(connection.database, commands)
-        if objection is not None:
-            requests = [lean(request, objection) for request in requests]
-        shared = self._settings.for_transaction(commands) if len(requests) < len(commands) else []
+        commands = recheck_permissions(connection, queue.commands)
+        requests = _with_selected_databases(connection.db_index, commands)
+        if rejection is not None:
+            requests = [deny_growth(request, rejection) for request in requests]
+        shared = (
+            self._cluster_config.control_commands_for_transaction(commands)
+            if len(requests) < len(commands)
+            else []
+        )
         if isinstance(shared, ErrorReply):
-            connection.reply(errors.aborted(shared))
+            connection.reply(errors.exec_aborted(shared))
             return
         logged = requests + shared  # `done` leaves out the replies to the settings
         words = len(watched) + sum([len(request) for request in requests])
@@ -142,16 +146,16 @@ class Transactions:
         holds_up = is_long or len(requests) < len(commands)  # the client's next commands
 
         def done(reply: Reply) -> Reply:
-            connection.go_on_serving()
+            connection.resume_requests()
             if not isinstance(reply, tuple):
                 return reply  # an error, or a watched key has changed
             replies = iter(reply)
-            answer = self._router.answer
+            answer = self._router.execute_immediate
             return tuple(
                 command
                 if isinstance(command, ErrorReply)
                 else next(replies)
-                if command.is_executed
+                if command.runs_in_machine
                 else answer(connection, command, request)
                 for command, request in commands
             )
@@ -159,69 +163,76 @@ class Transactions:
         if not logged and not watched:
             connection.reply(done(()))
             return
-        if self._is_elsewhere(
-            connection, watched, requests, may_pass=len(requests) == len(commands)
+        if self._redirect_or_proxy(
+            connection, watched, requests, may_proxy=len(requests) == len(commands)
         ):
             return
         if holds_up:
-            connection.stop_serving()
-        is_tracked = connection.tracked is not None and connection.tracked.remembers_next()
+            connection.suspend_requests()
+        is_tracked = (
+            connection.tracking is not None and connection.tracking.consume_tracking_decision()
+        )
         is_write = any(
             self._router.kind_of(connection, command, request) is Kind.WRITE
             for command, request in queue.commands
         )
 
         def ask(arguments: tuple[bytes, bytes]) -> None:
-            request = *internal(TRANSACTION, *arguments), *(() if ticket is None else (ticket,))
-            self._router.ask(
+            request = (
+                *control_command(TRANSACTION, *arguments),
+                *(() if ticket is None else (ticket,)),
+            )
+            self._router.submit(
                 connection,
                 request,
                 done if holds_up else unchanged,
                 is_write=is_write or bool(shared),
-                is_passed_on=bool(shared) and not is_write,
+                force_forward=bool(shared) and not is_write,
                 is_tracked=is_tracked,
-                inner=requests,
+                inner_requests=requests,
             )
 
         def ask_in_steps() -> Steps[None]:
-            arguments = yield from transaction_in_steps(watched, logged)
-            if not connection.is_leaving:  # otherwise no client waits for the answer
+            arguments = yield from encode_transaction_in_steps(watched, logged)
+            if not connection.close_after_reply:  # otherwise no client waits for the answer
                 ask(arguments)
 
         if is_long:
             self._background.add(ask_in_steps())
         else:
-            ask(transaction(watched, logged))
+            ask(encode_transaction(watched, logged))
 
-    def _is_elsewhere(
+    def _redirect_or_proxy(
         self,
         connection: ClientConnection,
-        watched: Watched,
+        watched: WatchTokens,
         requests: list[Request],
         *,
-        may_pass: bool,
+        may_proxy: bool,
     ) -> bool:
         """Refuse a transaction for another group, or pass it on; False if this group executes it.
 
         `may_pass`: the transaction has no commands for this connection, such as SELECT.
         """
-        objection = self._directing.objection_to_transaction(watched, requests)
-        if objection is None:
+        rejection = self._redirector.check_transaction(watched, requests)
+        if rejection is None:
             return False
-        if may_pass and self._passing.takes(connection, objection):
-            self._passing.begin(connection, internal(TRANSACTION, *transaction(watched, requests)))
+        if may_proxy and self._proxy.should_proxy(connection, rejection):
+            self._proxy.submit(
+                connection, control_command(TRANSACTION, *encode_transaction(watched, requests))
+            )
         else:
-            connection.reply(objection)
+            connection.reply(rejection)
         return True
 
 
-def _in_databases(number: int, commands: Sequence[Checked]) -> list[Request]:
+def _with_selected_databases(number: int, commands: Sequence[CheckedRequest]) -> list[Request]:
     """The requests for the state machine, each with the database that is selected at its place."""
     requests: list[Request] = []
     for command, request in commands:
         if isinstance(command, ErrorReply):
             continue
-        if command.is_executed:
+        if command.runs_in_machine:
             requests.append(in_database(number, request))
         elif command.name == "select":
             index = parse_integer(request[1])

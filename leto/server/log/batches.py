@@ -31,101 +31,101 @@ from leto.resp import ErrorReply, encode_requests
 from leto.ropes import Body, Rope
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.entries import ticket
-from leto.server.log.returning import WRITES, Returning
-from leto.server.log.slots import ReadSlot, Requester, Slot, WriteSlot
+from leto.server.log.entries import encode_ticket
+from leto.server.log.returning import WRITES, BatchLinger
+from leto.server.log.slots import PendingRead, PendingReply, PendingWrite, Requester
 from leto.server.settings import Limits
 
-FOR_EVER: Final = 1 << 62
+FAR_FUTURE_US: Final = 1 << 62
 """Later than the time of any run."""
 
-GROWS_US: Final = 500
+LINGER_MAX_US: Final = 500
 """How long a batch grows at most, though it could be sent: less than an entry takes."""
 
-PLACED_WITHIN_MS: Final = 8_000
+APPEND_TIMEOUT_MS: Final = 8_000
 """The time from a batch's first sending until the log has it, or never will.
 
 The manual promises ten seconds. After that, a write with an unknown result cannot overwrite a newer one.
 """
 
-_SCRIPTS_TAKE_US: Final = 100_000  # scripts that are younger have not blocked a lost leader
+_SCRIPT_SUSPECT_AGE_US: Final = 100_000  # scripts that are younger have not blocked a lost leader
 
-Judge: TypeAlias = Callable[[WriteSlot], ErrorReply | None]
+WriteCheck: TypeAlias = Callable[[PendingWrite], ErrorReply | None]
 """Says why a run must not be sent again, or None."""
 
 
-def now_forbidden(slot: WriteSlot) -> ErrorReply | None:
+def check_current_permissions(slot: PendingWrite) -> ErrorReply | None:
     """Check the run against today's rules for its user."""
-    return slot.connection.objection_to(slot)
+    return slot.connection.check_permissions(slot)
 
 
-def _none(_slot: WriteSlot) -> None:
+def _accept_all(_slot: PendingWrite) -> None:
     """There is no objection."""
 
 
-def _not_again(slot: WriteSlot) -> ErrorReply | None:
+def _reject_scripts(slot: PendingWrite) -> ErrorReply | None:
     """Do not send scripts to the next leader that may have blocked the last one."""
-    return errors.LOST_WITH_LEADER if slot.has_scripts else None
+    return errors.SCRIPT_LOST_WITH_LEADER if slot.has_scripts else None
 
 
 class Batch:
     """Runs of commands, in the order in which they will be applied."""
 
     __slots__ = (
+        "batch_id",
         "bodies",
-        "commands",
+        "closed_loop_count",
+        "command_count",
         "has_scripts",
         "may_grow",
-        "number",
-        "quick",
+        "pending_replies",
         "sent_at",
         "size_bytes",
-        "slots",
         "term",
-        "unweighed_bytes",
+        "unpacked_bytes_max",
     )
 
     def __init__(self) -> None:
-        self.slots: list[Slot] = []
+        self.pending_replies: list[PendingReply] = []
         self.bodies: list[Body] = []  # of each; empty for a read
         self.size_bytes = 0
-        self.commands = 0
+        self.command_count = 0
         self.may_grow = False  # a command may make the data larger
         self.has_scripts = False  # the log may hold other requests in their place
-        self.quick = 0  # runs of clients that are likely to write again at once
-        self.unweighed_bytes = 0  # the most by which dumps in it can add to the data
+        self.closed_loop_count = 0  # runs of clients that are likely to write again at once
+        self.unpacked_bytes_max = 0  # the most by which dumps in it can add to the data
         # These three are set when the batch is sent.
-        self.number = 0
+        self.batch_id = 0
         self.term: Term = 0  # the only one in which it may be proposed
         self.sent_at: Micros = 0
 
-    def hold(self, slot: Slot, body: Body) -> None:
+    def append(self, slot: PendingReply, body: Body) -> None:
         """Add a run with its encoded commands."""
-        self.slots.append(slot)
+        self.pending_replies.append(slot)
         self.bodies.append(body)
         self.size_bytes += len(body)
-        if isinstance(slot, WriteSlot):
-            self.commands += len(slot.requests)
-            self.quick += slot.connection.is_quick[WRITES]
+        if isinstance(slot, PendingWrite):
+            self.command_count += len(slot.requests)
+            self.closed_loop_count += slot.connection.is_closed_loop[WRITES]
             self.may_grow = self.may_grow or slot.may_grow
             self.has_scripts = self.has_scripts or slot.has_scripts
 
-    def cut(self, bytes_max: int) -> "Batch":
+    def split_off(self, bytes_max: int) -> "Batch":
         """Keep as many runs as one batch may have, at least one; return the rest."""
         rest = Batch()
         if self.size_bytes <= bytes_max:
             return rest
-        slots, bodies = self.slots, self.bodies
-        self.slots, self.bodies, self.size_bytes, self.commands = [], [], 0, 0
+        slots, bodies = self.pending_replies, self.bodies
+        self.pending_replies, self.bodies, self.size_bytes, self.command_count = [], [], 0, 0
         self.may_grow = self.has_scripts = False
-        self.quick = 0
+        self.closed_loop_count = 0
         for slot, body in zip(slots, bodies, strict=True):
-            batch = self if self.size_bytes < bytes_max and not rest.slots else rest
-            batch.hold(slot, body)
+            batch = self if self.size_bytes < bytes_max and not rest.pending_replies else rest
+            batch.append(slot, body)
         return rest
 
 
-class Batches:
+class WriteBatcher:
     """The batch that waits, and the batches that were sent.
 
     Args:
@@ -134,217 +134,230 @@ class Batches:
         life: a random number that names this process.
     """
 
-    def __init__(self, turn: Turn, limits: Limits, life: int) -> None:
-        self.life = life
+    def __init__(self, turn: Turn, limits: Limits, incarnation: int) -> None:
+        self.incarnation = incarnation
         self._turn = turn
         self._limits = limits
-        self.waiting = Batch()
-        self._sent: dict[int, Batch] = {}  # those without a result, by number, in order
-        self._unticketed: deque[int] = deque()  # the numbers of sent batches without tickets
-        self._count = 0  # of all sent batches
+        self.open_batch = Batch()
+        self._in_flight: dict[int, Batch] = {}  # those without a result, by number, in order
+        self._unticketed_ids: deque[int] = deque()  # the numbers of sent batches without tickets
+        self._last_batch_id = 0  # of all sent batches
         self.applied_term: Term = 0  # of the last applied entry
-        self._returning = Returning(WRITES)
-        self._grows_since: Micros | None = None  # since when the batch could have been sent
+        self._linger = BatchLinger(WRITES)
+        self._lingering_since: Micros | None = None  # since when the batch could have been sent
 
     @property
-    def has_sent(self) -> bool:
+    def has_in_flight(self) -> bool:
         """Whether the result of a sent batch is open."""
-        return bool(self._sent)
+        return bool(self._in_flight)
 
     @property
-    def unweighed_bytes(self) -> int:
+    def unpacked_bytes_max(self) -> int:
         """The most by which all dumps that are under way can add to the data."""
-        sent = sum([batch.unweighed_bytes for batch in self._sent.values()])
-        return self.waiting.unweighed_bytes + sent
+        sent = sum([batch.unpacked_bytes_max for batch in self._in_flight.values()])
+        return self.open_batch.unpacked_bytes_max + sent
 
     @property
     def is_full(self) -> bool:
         """Whether to send the waiting batch even if the disk is busy."""
-        waiting = self.waiting
+        waiting = self.open_batch
         return (
             waiting.size_bytes >= self._limits.batch_bytes_max
-            or waiting.commands >= self._limits.batch_commands_max
+            or waiting.command_count >= self._limits.batch_commands_max
         )
 
-    def add(self, slot: WriteSlot, body: Body, *, may_grow: bool = True) -> None:
+    def add(self, slot: PendingWrite, body: Body, *, may_grow: bool = True) -> None:
         """Add a run of writes with its encoded commands, after the open reads of its connection."""
-        waiting = self.waiting
-        open_reads = slot.connection.open_reads
-        if open_reads:
-            for read in open_reads:
-                waiting.hold(read, b"")
-            open_reads.clear()
+        waiting = self.open_batch
+        unbatched_reads = slot.connection.unbatched_reads
+        if unbatched_reads:
+            for read in unbatched_reads:
+                waiting.append(read, b"")
+            unbatched_reads.clear()
         slot.may_grow = may_grow
-        self._returning.come(slot.connection, self._turn.now)
-        waiting.hold(slot, body)
+        self._linger.on_request(slot.connection, self._turn.now)
+        waiting.append(slot, body)
 
-    def add_first(self, slot: WriteSlot) -> None:
+    def add_first(self, slot: PendingWrite) -> None:
         """Add writes of the node itself, before all others."""
         first, slot.may_grow = Batch(), False
-        first.hold(slot, encode_requests(slot.requests))
-        self._wait_anew(_none, first, self.waiting)
+        first.append(slot, encode_requests(slot.requests))
+        self._rebuild_open_batch(_accept_all, first, self.open_batch)
 
-    def expect_none_of(self, client: Requester) -> None:
+    def stop_expecting(self, client: Requester) -> None:
         """A client waits for something else: do not wait for its next write."""
-        self._returning.stay_away(client)
+        self._linger.stop_expecting(client)
 
-    def wait_until(self, now: Micros) -> Micros | None:
+    def linger_deadline(self, now: Micros) -> Micros | None:
         """The time until which the waiting batch should grow; None: send it now."""
-        on_their_way = sum([batch.quick for batch in self._sent.values()]) if self._sent else 0
-        if self._returning.misses_many(len(self.waiting.slots), on_their_way) and not self.is_full:
-            if self._grows_since is None:
-                self._grows_since = now
-            if now < self._grows_since + GROWS_US:
-                return self._grows_since + GROWS_US
-        self._grows_since = None
+        on_their_way = (
+            sum([batch.closed_loop_count for batch in self._in_flight.values()])
+            if self._in_flight
+            else 0
+        )
+        if (
+            self._linger.should_linger(len(self.open_batch.pending_replies), on_their_way)
+            and not self.is_full
+        ):
+            if self._lingering_since is None:
+                self._lingering_since = now
+            if now < self._lingering_since + LINGER_MAX_US:
+                return self._lingering_since + LINGER_MAX_US
+        self._lingering_since = None
         return None
 
     # --- sent batches --------------------------------------------------------------------
 
-    def send(self, term: Term) -> Batch:
+    def seal(self, term: Term) -> Batch:
         """Take the waiting batch: the leader may propose it in this term only."""
-        batch = self.waiting
-        self.waiting = batch.cut(self._limits.batch_bytes_max)
-        self._count += 1
-        batch.number, batch.term, batch.sent_at = self._count, term, self._turn.now
-        self._sent[batch.number] = batch
+        batch = self.open_batch
+        self.open_batch = batch.split_off(self._limits.batch_bytes_max)
+        self._last_batch_id += 1
+        batch.batch_id, batch.term, batch.sent_at = self._last_batch_id, term, self._turn.now
+        self._in_flight[batch.batch_id] = batch
         return batch
 
-    def sent(self, number: int) -> Batch | None:
+    def find_in_flight(self, number: int) -> Batch | None:
         """The sent batch of that number; None if its result is known."""
-        return self._sent.get(number)
+        return self._in_flight.get(number)
 
-    def has_given_up(self, batch: Batch) -> bool:
+    def has_abandoned_write(self, batch: Batch) -> bool:
         """Whether a write of this batch must not be sent again."""
-        asked_by = self._given_up_by
-        return any(slot.is_given_up(asked_by) for slot in batch.slots)
+        asked_by = self._abandon_cutoff
+        return any(slot.is_abandoned(asked_by) for slot in batch.pending_replies)
 
     @property
-    def _given_up_by(self) -> Micros:
+    def _abandon_cutoff(self) -> Micros:
         """Clients whose requests came by then would have an answer by now."""
         return self._turn.now - self._limits.reply_within_us
 
-    def encoded(self, batch: Batch) -> Rope:
+    def encode(self, batch: Batch) -> Rope:
         """The bytes of a batch for the log."""
-        return Rope((ticket(self.life, batch.number, batch.size_bytes), *batch.bodies))
+        return Rope(
+            (encode_ticket(self.incarnation, batch.batch_id, batch.size_bytes), *batch.bodies)
+        )
 
-    def encoded_plainly(self, batch: Batch) -> Rope:
+    def encode_without_ticket(self, batch: Batch) -> Rope:
         """The bytes of a batch without its ticket, for nodes whose machines do not know tickets.
 
         In this term only this node, as the leader, puts such batches into entries, so their order identifies them.
         """
-        self._unticketed.append(batch.number)
+        self._unticketed_ids.append(batch.batch_id)
         return Rope(batch.bodies)
 
-    def take(self, number: int) -> Batch | None:
+    def take_committed(self, number: int) -> Batch | None:
         """The log has this batch, and its commands are being applied."""
-        batch = self._sent.pop(number, None)
+        batch = self._in_flight.pop(number, None)
         if batch is not None:
-            self._returning.answer([slot.connection for slot in batch.slots], self._turn.now)
+            self._linger.on_replies_sent(
+                [slot.connection for slot in batch.pending_replies], self._turn.now
+            )
         return batch
 
     def take_unticketed(self, term: Term) -> Batch | None:
         """The log has a batch without a ticket, of this term: return it if this node has sent it."""
-        while self._unticketed:
-            batch = self._sent.get(self._unticketed[0])
+        while self._unticketed_ids:
+            batch = self._in_flight.get(self._unticketed_ids[0])
             if batch is not None and batch.term != term:
                 return None
-            number = self._unticketed.popleft()
+            number = self._unticketed_ids.popleft()
             if batch is not None:
-                return self.take(number)
+                return self.take_committed(number)
         return None
 
-    def follow(self, term: Term) -> None:
+    def on_term_applied(self, term: Term) -> None:
         """An entry of a new term has been applied: batches of earlier terms were not done."""
         self.applied_term = term
-        lost = [batch for batch in self._sent.values() if batch.term < term]
-        suspects_by = self._turn.now - _SCRIPTS_TAKE_US
+        lost = [batch for batch in self._in_flight.values() if batch.term < term]
+        suspects_by = self._turn.now - _SCRIPT_SUSPECT_AGE_US
         for batch in reversed(lost):
-            self.put_back(batch, _not_again if batch.sent_at <= suspects_by else _none)
+            self.requeue(batch, _reject_scripts if batch.sent_at <= suspects_by else _accept_all)
 
-    def put_back(self, batch: Batch, objection_to: Judge = _none) -> None:
+    def requeue(self, batch: Batch, check: WriteCheck = _accept_all) -> None:
         """The log will never have this batch: send it again, before all others.
 
         Runs to which there is an objection are refused instead.
         """
-        del self._sent[batch.number]
-        self._wait_anew(objection_to, batch, self.waiting)
+        del self._in_flight[batch.batch_id]
+        self._rebuild_open_batch(check, batch, self.open_batch)
 
-    def put_all_back(self) -> None:
+    def requeue_all(self) -> None:
         """The log will never have any of the sent batches: send them again, in their order."""
-        for batch in reversed(list(self._sent.values())):
-            self.put_back(batch)
+        for batch in reversed(list(self._in_flight.values())):
+            self.requeue(batch)
 
-    def drop_given_up(self) -> None:
+    def drop_abandoned(self) -> None:
         """Take the writes out of the waiting batch that have an answer, so that they are never sent."""
-        self._wait_anew(_none, self.waiting)
+        self._rebuild_open_batch(_accept_all, self.open_batch)
 
-    def refuse(self, batch: Batch, error: ErrorReply) -> None:
+    def reject(self, batch: Batch, error: ErrorReply) -> None:
         """The log will never have this batch: tell its clients why."""
-        self.put_back(batch, lambda _slot: error)
+        self.requeue(batch, lambda _slot: error)
 
-    def withdraw(self, error: ErrorReply, asked_by: int = FOR_EVER) -> None:
+    def reject_unsent(self, error: ErrorReply, cutoff: int = FAR_FUTURE_US) -> None:
         """Refuse the waiting writes that came by then."""
-        self._wait_anew(lambda slot: error if slot.since <= asked_by else None, self.waiting)
+        self._rebuild_open_batch(
+            lambda slot: error if slot.received_at <= cutoff else None, self.open_batch
+        )
 
-    def users_changed(self) -> None:
+    def on_users_changed(self) -> None:
         """Refuse the waiting writes that their users may not send any more."""
-        self._wait_anew(now_forbidden, self.waiting)
+        self._rebuild_open_batch(check_current_permissions, self.open_batch)
 
-    def _wait_anew(self, objection_to: Judge, *batches: Batch) -> None:
+    def _rebuild_open_batch(self, objection_to: WriteCheck, *batches: Batch) -> None:
         """Make a new waiting batch from the runs of these, without those that were given up.
 
         The objection concerns only the first batch: runs to which there is one are refused.
         """
-        self.waiting = waiting = Batch()
-        given_up_by = self._given_up_by
+        self.open_batch = waiting = Batch()
+        given_up_by = self._abandon_cutoff
         for batch in batches:
-            for slot, body in zip(batch.slots, batch.bodies, strict=True):
-                if slot.is_given_up(given_up_by):
-                    slot.refuse(errors.NOT_PROPOSED)
+            for slot, body in zip(batch.pending_replies, batch.bodies, strict=True):
+                if slot.is_abandoned(given_up_by):
+                    slot.reject(errors.NOT_PROPOSED)
                     continue
-                error = objection_to(slot) if isinstance(slot, WriteSlot) else None
+                error = objection_to(slot) if isinstance(slot, PendingWrite) else None
                 if error is not None:
-                    slot.refuse(error)
+                    slot.reject(error)
                 else:
-                    waiting.hold(slot, body)
-            objection_to = _none
+                    waiting.append(slot, body)
+            objection_to = _accept_all
         self._release_reads()
-        self.waiting.unweighed_bytes = sum([batch.unweighed_bytes for batch in batches])
+        self.open_batch.unpacked_bytes_max = sum([batch.unpacked_bytes_max for batch in batches])
 
     def _release_reads(self) -> None:
         """Return reads to their connection if no later write of it is left in the waiting batch."""
-        batch, self.waiting = self.waiting, Batch()
-        # A blocking pop writes under another requester, which shares the connection's `open_reads`.
+        batch, self.open_batch = self.open_batch, Batch()
+        # A blocking pop writes under another requester, which shares the connection's `unbatched_reads`.
         last_writes = {
-            id(slot.connection.open_reads): place
-            for place, slot in enumerate(batch.slots)
-            if isinstance(slot, WriteSlot)
+            id(slot.connection.unbatched_reads): place
+            for place, slot in enumerate(batch.pending_replies)
+            if isinstance(slot, PendingWrite)
         }
-        released: dict[Requester, list[ReadSlot]] = {}
-        for place, (slot, body) in enumerate(zip(batch.slots, batch.bodies, strict=True)):
-            last_write = last_writes.get(id(slot.connection.open_reads), -1)
-            if isinstance(slot, ReadSlot) and place > last_write:
+        released: dict[Requester, list[PendingRead]] = {}
+        for place, (slot, body) in enumerate(zip(batch.pending_replies, batch.bodies, strict=True)):
+            last_write = last_writes.get(id(slot.connection.unbatched_reads), -1)
+            if isinstance(slot, PendingRead) and place > last_write:
                 released.setdefault(slot.connection, []).append(slot)
             else:
-                self.waiting.hold(slot, body)
+                self.open_batch.append(slot, body)
         for reader, reads in released.items():
-            reader.reopen_reads(reads)
+            reader.restore_unbatched_reads(reads)
 
     # --- unknown results -------------------------------------------------------------------
 
-    def lose_overdue(self, asked_by: int) -> None:
+    def time_out_in_flight(self, asked_by: int) -> None:
         """There is no leader: answer the sent writes that came by then, whose result is unknown."""
-        for batch in self._sent.values():
-            for slot in batch.slots:
-                if slot.since <= asked_by:
-                    slot.refuse(slot.late)
+        for batch in self._in_flight.values():
+            for slot in batch.pending_replies:
+                if slot.received_at <= asked_by:
+                    slot.reject(slot.timeout_error)
 
-    def lose_track(self, term: Term) -> None:
+    def on_snapshot_restored(self, term: Term) -> None:
         """A snapshot has replaced entries up to this term: the result of sent batches is unknown."""
         self.applied_term = term
-        sent, self._sent = self._sent, {}
-        self._unticketed.clear()
+        sent, self._in_flight = self._in_flight, {}
+        self._unticketed_ids.clear()
         for batch in sent.values():
-            for slot in batch.slots:
-                slot.refuse(slot.late)
+            for slot in batch.pending_replies:
+                slot.reject(slot.timeout_error)

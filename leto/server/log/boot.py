@@ -16,22 +16,22 @@ import attrs
 
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, Member
 from leto.raft.entries import Restored, SnapshotMark
-from leto.raft.types import Dice, NodeId
-from leto.server.host.disk_lane import Jobs
-from leto.server.host.identity import Identity
-from leto.server.host.randomness import born_id
+from leto.raft.types import NodeId, Rng
+from leto.server.host.disk_lane import DiskJobs
+from leto.server.host.identity import NodeIdentity
+from leto.server.host.randomness import generate_id
 from leto.server.host.turn import Turn
 from leto.server.settings import Settings
 from leto.server.world import FileFound
 from leto.wal import Corrupt, Opened, Owner, Recovered, Recovery, create_log, open_log
 from leto.wire import NO_CLUSTER, ClusterId
 
-_NOTHING: Final = SnapshotMark(configuration=EMPTY_CONFIGURATION)
+_EMPTY_SNAPSHOT: Final = SnapshotMark(configuration=EMPTY_CONFIGURATION)
 
 
 def boot(
-    turn: Turn, settings: Settings, dice: Dice, files: tuple[FileFound, ...]
-) -> Jobs[tuple[Opened, Identity] | str]:
+    turn: Turn, settings: Settings, dice: Rng, files: tuple[FileFound, ...]
+) -> DiskJobs[tuple[Opened, NodeIdentity] | str]:
     """Read the directory; return the node's log and identity, or a line for the operator: why it cannot start."""
     recovery = Recovery(
         ((file.name, file.size_bytes) for file in files),
@@ -52,30 +52,30 @@ def boot(
             f"the data directory belongs to node {owner!r}, not to {settings.name!r}:"
             f" start it with -id {owner}, or give another -raftdir"
         )
-    opened = _open(outcome, settings, dice)
+    opened = _open_or_create_log(outcome, settings, dice)
     restored, log = opened.restored, opened.log
     if not has_configuration(restored) and settings.join is None:
         return (
             "the data directory belongs to a node that has not joined a cluster yet:"
             " say which with -join, or give another -raftdir"
         )
-    _announce(turn, restored, log.cluster_id)
+    _log_startup(turn, restored, log.cluster_id)
     yield opened.steps
     log.synced(log.end)
-    return opened, Identity(settings, restored.node_id, restored.incarnation, log.cluster_id)
+    return opened, NodeIdentity(settings, restored.node_id, restored.incarnation, log.cluster_id)
 
 
-def _open(recovered: Recovered, settings: Settings, dice: Dice) -> Opened:
+def _open_or_create_log(recovered: Recovered, settings: Settings, dice: Rng) -> Opened:
     segment_bytes = settings.limits.segment_bytes
     if recovered.head is not None:
         return open_log(recovered, segment_bytes=segment_bytes)
     if settings.join is None:
-        return founded_log(recovered, settings, dice)
-    owner = Owner(NodeId(born_id(dice)), settings.name)
+        return bootstrap_log(recovered, settings, dice)
+    owner = Owner(NodeId(generate_id(dice)), settings.name)
     return create_log(recovered, owner, segment_bytes=segment_bytes)
 
 
-def _announce(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
+def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
     node = f"{restored.node_id:016x}"
     if cluster_id == NO_CLUSTER:
         turn.info("node new: looking for its cluster", node=node)
@@ -89,20 +89,20 @@ def _announce(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
     )
 
 
-def founded_log(
-    recovered: Recovered, settings: Settings, dice: Dice, content: SnapshotMark = _NOTHING
+def bootstrap_log(
+    recovered: Recovered, settings: Settings, dice: Rng, content: SnapshotMark = _EMPTY_SNAPSHOT
 ) -> Opened:
     """The log of a new cluster of one, in a directory that holds no node.
 
     The log begins with a snapshot of this `content`; the configuration in it is replaced.
     """
-    node_id = NodeId(born_id(dice))
-    address = Identity(settings, node_id, incarnation=0).peer_address
+    node_id = NodeId(generate_id(dice))
+    address = NodeIdentity(settings, node_id, incarnation=0).peer_address
     member = Member(node_id=node_id, name=settings.name, address=str(address))
     return create_log(
         recovered,
         Owner(node_id, settings.name),
-        cluster_id=ClusterId(born_id(dice)),
+        cluster_id=ClusterId(generate_id(dice)),
         founding=attrs.evolve(content, configuration=Configuration((member,))),
         segment_bytes=settings.limits.segment_bytes,
     )

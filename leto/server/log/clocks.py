@@ -17,49 +17,49 @@ from leto.server.host.turn import Turn
 _UNKNOWN: Final = -(1 << 62)
 
 
-class Clocks:
+class PeerClocks:
     """The clocks of the members, this node's among them."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
         self._configuration = EMPTY_CONFIGURATION
-        self._ourselves = NodeId(0)
-        self._ahead_ms: dict[NodeId, int] = {}  # the distance from this node's monotonic clock
+        self._own_id = NodeId(0)
+        self._offsets_ms: dict[NodeId, int] = {}  # the distance from this node's monotonic clock
 
-    def follow(self, configuration: Configuration, ourselves: NodeId) -> None:
+    def set_configuration(self, configuration: Configuration, ourselves: NodeId) -> None:
         """Count the clocks of these members from now on."""
-        self._configuration, self._ourselves = configuration, ourselves
+        self._configuration, self._own_id = configuration, ourselves
 
-    def told(self, node_id: NodeId, unix_ms: int) -> None:
+    def record(self, node_id: NodeId, unix_ms: int) -> None:
         """Take in the time of a peer's clock."""
-        self._ahead_ms[node_id] = unix_ms - self._turn.now // 1000
+        self._offsets_ms[node_id] = unix_ms - self._turn.now // 1000
 
-    def of(self, node_id: NodeId) -> int | None:
+    def time_of(self, node_id: NodeId) -> int | None:
         """The time of a member's clock now; None if the member has never told it."""
-        if node_id == self._ourselves:
+        if node_id == self._own_id:
             return self._turn.unix_ms
-        ahead_ms = self._ahead_ms.get(node_id)
+        ahead_ms = self._offsets_ms.get(node_id)
         return None if ahead_ms is None else self._turn.now // 1000 + ahead_ms
 
-    def nearest(self, unix_ms: int) -> int | None:
+    def clamp_to_majority(self, unix_ms: int) -> int | None:
         """The time nearest to this one that no majority of clocks contradicts.
 
         None if this node knows the clocks of fewer than a majority.
         """
         quorum_value = self._configuration.quorum_value
-        least = quorum_value(lambda voter: _or_unknown(self.of(voter)))
-        most = -quorum_value(lambda voter: _or_unknown(self.of(voter), -1))
+        least = quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter)))
+        most = -quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter), -1))
         if not self._configuration.voters or _UNKNOWN in {least, -most}:
             return None
         return min(max(unix_ms, least), most)
 
-    def members(self) -> Iterator[tuple[str, int]]:
+    def member_times(self) -> Iterator[tuple[str, int]]:
         """The names of the members whose clocks are known, each with its time."""
         for member in self._configuration.members:
-            unix_ms = self.of(member.node_id)
+            unix_ms = self.time_of(member.node_id)
             if unix_ms is not None:
                 yield member.name, unix_ms
 
 
-def _or_unknown(unix_ms: int | None, sign: int = 1) -> int:
+def _signed_or_unknown(unix_ms: int | None, sign: int = 1) -> int:
     return _UNKNOWN if unix_ms is None else sign * unix_ms

@@ -5,41 +5,41 @@ import attrs
 from leto.raft.actions import RoleName
 from leto.raft.status import Status
 from leto.raft.types import Index
-from leto.server.host.identity import Identity
+from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
 from leto.server.log.machine import LoggedMachine
-from leto.server.log.members.other_cluster import OtherCluster
+from leto.server.log.members.other_cluster import ClusterMismatch
 from leto.server.log.members.own_membership import OwnMembership
 from leto.server.log.storage import Storage
 from leto.wire import NO_CLUSTER
 
 
 @attrs.frozen(kw_only=True)
-class Consensus:
+class ClusterView:
     """The parts that can be asked, and the questions that need several of them."""
 
     raft: Status
-    identity: Identity
+    identity: NodeIdentity
     own_membership: OwnMembership
-    other_cluster: OtherCluster
+    cluster_mismatch: ClusterMismatch
     storage: Storage
     links: Links
-    log_end: Index  # as this process found it
+    boot_last_index: Index  # as this process found it
 
     @property
-    def has_read_its_log(self) -> bool:
+    def has_replayed_log(self) -> bool:
         """Whether the state machine has applied all entries that the log had when this process began.
 
         A node needs a leader for that. Until then, writes may be missing that were acknowledged to clients.
         """
         raft = self.raft
         # A leader may have cut entries off the log.
-        return raft.last_applied >= min(self.log_end, raft.last_log.index)
+        return raft.last_applied >= min(self.boot_last_index, raft.last_log.index)
 
     @property
     def is_master(self) -> bool:
         """Whether clients and proxies that look for a master should write to this node."""
-        return self.raft.role is RoleName.LEADER and self.identity.rival == NO_CLUSTER
+        return self.raft.role is RoleName.LEADER and self.identity.other_cluster_id == NO_CLUSTER
 
     @property
     def leader_name(self) -> str:
@@ -53,41 +53,47 @@ class Consensus:
         """The leader's address for clients, if a leader is known."""
         leader = self.raft.leader
         if leader == self.identity.node_id:
-            return str(self.identity.announced) if self.is_master else None
-        return self.links.client_addresses.of(leader) if leader is not None else None
+            return str(self.identity.announced_address) if self.is_master else None
+        return self.links.client_addresses.public_address(leader) if leader is not None else None
 
-    def members_below(self, level: int, *, unheard: int = 1) -> list[str]:
+    def members_below(self, level: int, *, unknown_level: int = 1) -> list[str]:
         """The names of the members that do not speak this command level, as far as is known.
 
         `unheard` is the level of members that this process has not heard yet.
         """
         configuration, us = self.raft.configuration, self.identity.node_id
-        return self.links.releases.below(level, configuration, us, unheard)
+        return self.links.peer_versions.members_below(level, configuration, us, unknown_level)
 
     @property
-    def programs(self) -> dict[str, int | None]:
+    def program_versions(self) -> dict[str, int | None]:
         """The version of the program of each other member, by name; None if the member was never heard."""
-        return self.links.releases.programs(self.raft.configuration, self.identity.node_id)
+        return self.links.peer_versions.program_versions(
+            self.raft.configuration, self.identity.node_id
+        )
 
-    def begins_anew(self, machine: LoggedMachine) -> bool:
+    def can_start_at_newest_level(self, machine: LoggedMachine) -> bool:
         """Whether a new log can begin with the newest command level.
 
         A cluster without data never has to go back to an earlier release.
         """
-        below = self.links.releases.below
+        below = self.links.peer_versions.members_below
         configuration, us = self.raft.configuration, self.identity.node_id
-        is_new = machine.stamp_ms == 0 and self.has_read_its_log
+        is_new = machine.stamp_ms == 0 and self.has_replayed_log
         return (
             is_new
-            and machine.takes_levels
-            and not below(machine.newest_level, configuration, us, unheard=machine.newest_level)
+            and machine.supports_levels
+            and not below(
+                machine.newest_level, configuration, us, unknown_level=machine.newest_level
+            )
         )
 
-    def level_to_reach(self, machine: LoggedMachine, needed: int) -> int:
+    def target_level(self, machine: LoggedMachine, needed: int) -> int:
         """The level to which the log changes when a command needs the level `needed`."""
-        return machine.newest_level if self.begins_anew(machine) else needed
+        return machine.newest_level if self.can_start_at_newest_level(machine) else needed
 
     @property
-    def all_take_writes(self) -> bool:
+    def all_support_forwarding(self) -> bool:
         """Whether every member, if it leads, takes writes from other nodes."""
-        return self.links.releases.all_take_writes(self.raft.configuration, self.identity.node_id)
+        return self.links.peer_versions.all_support_forwarding(
+            self.raft.configuration, self.identity.node_id
+        )

@@ -3,93 +3,95 @@
 Responsible for the open slots, oldest first, and for the answer when their time is up. redis-py and other clients give up
 after five seconds, and would never learn whether a write was done.
 
-Invariant: the queue holds at most as many answered slots as open ones, plus `ANSWERED_MAX`. So a client that reads slowly
+Invariant: the queue holds at most as many answered slots as open ones, plus `COMPLETED_KEPT_MAX`. So a client that reads slowly
 does not keep the answers of all other clients in memory.
 """
 
 from typing import Final
 
 from leto.raft.types import Micros
-from leto.server.host.timers import Alarm, Timers
+from leto.server.host.timers import Timer, Timers
 from leto.server.log import errors
-from leto.server.log.batches import Batches
-from leto.server.log.slots import Requester, Slot
+from leto.server.log.batches import WriteBatcher
+from leto.server.log.slots import PendingReply, Requester
 
-ANSWERED_MAX: Final = 100
+COMPLETED_KEPT_MAX: Final = 100
 """Answered slots that are kept even if no slot is open."""
 
-_LOOK_US: Final = 1_000_000  # for writes that wait though their clients have left
+_POLL_INTERVAL_US: Final = 1_000_000  # for writes that wait though their clients have left
 
 
 class ReplyDeadlines:
     """All open slots, in the order of their requests."""
 
-    def __init__(self, timers: Timers, reply_within_us: Micros, batches: Batches) -> None:
-        self._reply_within_us = reply_within_us
-        self._alarm = Alarm(timers, lambda: self._end_overdue(timers.now))
+    def __init__(self, timers: Timers, reply_timeout_us: Micros, batches: WriteBatcher) -> None:
+        self._reply_timeout_us = reply_timeout_us
+        self._timer = Timer(timers, lambda: self._time_out_overdue(timers.now))
         self._timers = timers
         self._batches = batches
-        # The first `_answered` places are empty, and some of the others are answered. A deque would be simpler,
+        # The first `_head_index` places are empty, and some of the others are answered. A deque would be simpler,
         # but in compiled code a list takes a sixth of the time.
-        self._owed: list[Slot | None] = []
-        self._answered = 0
-        self._sweep_at = ANSWERED_MAX  # the length at which answered slots are removed
+        self._pending: list[PendingReply | None] = []
+        self._head_index = 0
+        self._sweep_threshold = COMPLETED_KEPT_MAX  # the length at which answered slots are removed
 
-    def owe(self, slot: Slot) -> None:
+    def add_pending(self, slot: PendingReply) -> None:
         """Answer this slot in time."""
-        self._forget_answered()  # nearly all slots are answered in this order, so few are ever kept
-        self._owed.append(slot)
-        if self._alarm.at is None:
-            self._alarm.set(slot.since + self._reply_within_us)
-        if len(self._owed) >= self._sweep_at:
-            self._owed = [slot for slot in self._owed if slot is not None and slot.encoded is None]
-            self._answered, self._sweep_at = 0, 2 * len(self._owed) + ANSWERED_MAX
+        self._trim_to_oldest_pending()  # nearly all slots are answered in this order, so few are ever kept
+        self._pending.append(slot)
+        if self._timer.deadline is None:
+            self._timer.set(slot.received_at + self._reply_timeout_us)
+        if len(self._pending) >= self._sweep_threshold:
+            self._pending = [
+                slot for slot in self._pending if slot is not None and slot.encoded_reply is None
+            ]
+            self._head_index, self._sweep_threshold = 0, 2 * len(self._pending) + COMPLETED_KEPT_MAX
 
-    def count_from(self, since: Micros, connection: Requester) -> None:
+    def backdate_deadline(self, since: Micros, connection: Requester) -> None:
         """The requests that a client brings forward in this turn came at `since`, and have had to wait."""
         now = self._timers.now
 
         def end() -> None:
-            for held in list(self._owed):
-                if held is not None and held.connection is connection and held.since <= now:
-                    held.refuse(held.late)
-            self._batches.drop_given_up()
+            for held in list(self._pending):
+                if held is not None and held.connection is connection and held.received_at <= now:
+                    held.reject(held.timeout_error)
+            self._batches.drop_abandoned()
 
-        self._timers.call_in(max(0, since + self._reply_within_us - now), end)
+        self._timers.call_in(max(0, since + self._reply_timeout_us - now), end)
 
     @property
-    def is_owing(self) -> bool:
+    def has_pending(self) -> bool:
         """Whether a client waits for an answer."""
-        return self._forget_answered() is not None
+        return self._trim_to_oldest_pending() is not None
 
-    def end(self, asked_by: Micros) -> None:
+    def time_out_until(self, asked_by: Micros) -> None:
         """Answer every open slot whose request came by then."""
         # Writes that were never proposed are certainly not applied. They must not be proposed later.
-        if self._batches.waiting.commands:
-            self._batches.withdraw(errors.NOT_PROPOSED, asked_by)
-        while (slot := self._forget_answered()) is not None and slot.since <= asked_by:
-            self._owed[self._answered] = None
-            slot.refuse(slot.late)
+        if self._batches.open_batch.command_count:
+            self._batches.reject_unsent(errors.NOT_PROPOSED, asked_by)
+        while (slot := self._trim_to_oldest_pending()) is not None and slot.received_at <= asked_by:
+            self._pending[self._head_index] = None
+            slot.reject(slot.timeout_error)
 
-    def _end_overdue(self, now: Micros) -> None:
+    def _time_out_overdue(self, now: Micros) -> None:
         """Answer every slot that has waited for too long; look again when the next one's time is up."""
-        self.end(now - self._reply_within_us)
-        oldest = self._forget_answered()
+        self.time_out_until(now - self._reply_timeout_us)
+        oldest = self._trim_to_oldest_pending()
         if oldest is not None:
-            self._alarm.set(oldest.since + self._reply_within_us)
-        elif self._batches.waiting.commands:
-            # Not later than the deadline of the next slot: `owe` does not set an alarm anew.
-            self._alarm.set_in(min(_LOOK_US, self._reply_within_us))
+            self._timer.set(oldest.received_at + self._reply_timeout_us)
+        elif self._batches.open_batch.command_count:
+            # Not later than the deadline of the next slot: `add_pending` does not set an alarm anew.
+            self._timer.set_in(min(_POLL_INTERVAL_US, self._reply_timeout_us))
 
-    def _forget_answered(self) -> Slot | None:
+    def _trim_to_oldest_pending(self) -> PendingReply | None:
         """Remove the answered slots before the oldest open one; return that one."""
-        owed = self._owed
-        while self._answered < len(owed):
-            oldest = owed[self._answered]
-            if oldest is not None and oldest.encoded is None:
+        owed = self._pending
+        while self._head_index < len(owed):
+            oldest = owed[self._head_index]
+            if oldest is not None and oldest.encoded_reply is None:
                 return oldest
-            owed[self._answered] = None
-            self._answered += 1
+            owed[self._head_index] = None
+            self._head_index += 1
         owed.clear()
-        self._answered = 0
+        self._head_index = 0
         return None

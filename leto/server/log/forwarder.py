@@ -16,13 +16,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from leto.checksums import Summed
+from leto.checksums import Checksummed
 from leto.resp import ErrorReply
-from leto.server.host.timers import Alarm
+from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.batches import PLACED_WITHIN_MS, now_forbidden
+from leto.server.log.batches import APPEND_TIMEOUT_MS, check_current_permissions
 from leto.server.log.members.takeover import Takeover
-from leto.wire import BatchRefused, ForwardedBatch, RefusalCode
+from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:
     from leto.checksums import Part
@@ -32,128 +32,144 @@ if TYPE_CHECKING:
     from leto.server.host.host import Host
     from leto.server.host.links import Links
     from leto.server.log.batches import Batch
-    from leto.server.log.log import Log
+    from leto.server.log.log import ReplicatedLog
     from leto.server.world import ConnectionId
     from leto.steps import Steps
 
 _RETRY_US: Final = 20_000
-_LOOK_US: Final = 100_000  # while there is no leader
+_LEADER_POLL_US: Final = 100_000  # while there is no leader
 
 
 class Forwarder:
     """Sends batches while another node leads."""
 
-    def __init__(self, host: Host, log: Log, status: Status, links: Links) -> None:
+    def __init__(self, host: Host, log: ReplicatedLog, status: Status, links: Links) -> None:
         self._turn = host.turn
-        self._room = host.room
+        self._disk_space = host.disk_space
         self._leader_wait_us = host.settings.limits.leader_wait_us
-        self._reply_within_us = host.settings.limits.reply_within_us
+        self._reply_timeout_us = host.settings.limits.reply_within_us
         self._batches = log.batches
-        self._timekeeper = log.timekeeper
+        self._log_clock = log.log_clock
         self._status = status
         self._links = links
-        self._objections = log.objections
+        self._admission = log.admission
         self._takeover = Takeover(host)
-        self._alarm = Alarm(host.timers, self.run)
-        self._grown = Alarm(host.timers, lambda: None)  # the next batch has waited long enough
+        self._retry_timer = Timer(host.timers, self.run)
+        self._linger_timer = Timer(
+            host.timers, lambda: None
+        )  # the next batch has waited long enough
         self._background = host.background
-        self._number = 0  # of the last sent batch
-        self._users = 0  # the fingerprint of the users whose rules have allowed it
-        self._until_ms = 0  # the log's time until which the leader may propose it
-        self._sent_on: ConnectionId | None = None
+        self._batch_id = 0  # of the last sent batch
+        self._users_fingerprint = 0  # the fingerprint of the users whose rules have allowed it
+        self._append_deadline_ms = 0  # the log's time until which the leader may propose it
+        self._sent_on_connection: ConnectionId | None = None
 
     def run(self) -> None:
         """Send the waiting batch, if that is possible now."""
         batches, status = self._batches, self._status
-        if not (batches.waiting.commands or batches.has_sent):
+        if not (batches.open_batch.command_count or batches.has_in_flight):
             return
         leader = status.leader
-        link = self._links.link_to(leader) if leader is not None else None
+        link = self._links.connection_to(leader) if leader is not None else None
         if leader is None or link is None:
             self._wait_for_leader()
             return
         if batches.applied_term != status.current_term:
             return
-        if not batches.has_sent:
-            if not (self._may_send() and self._takes_writes(leader)):
+        if not batches.has_in_flight:
+            if not (self._may_send() and self._ensure_leader_supports_forwarding(leader)):
                 return
-            if (until := batches.wait_until(self._turn.now)) is not None:
-                self._grown.set_earlier(until)
+            if (until := batches.linger_deadline(self._turn.now)) is not None:
+                self._linger_timer.set_earlier(until)
                 return
-            self._number, self._sent_on = batches.send(status.current_term).number, None
-            self._users = self._objections.fingerprint_of_users()
-            self._until_ms = self._timekeeper.log_ms() + PLACED_WITHIN_MS
-        if link != self._sent_on and (batch := batches.sent(self._number)) is not None:
-            is_new, self._sent_on = self._sent_on is None, link
+            self._batch_id, self._sent_on_connection = (
+                batches.seal(status.current_term).batch_id,
+                None,
+            )
+            self._users_fingerprint = self._admission.users_fingerprint()
+            self._append_deadline_ms = self._log_clock.log_time_ms() + APPEND_TIMEOUT_MS
+        if (
+            link != self._sent_on_connection
+            and (batch := batches.find_in_flight(self._batch_id)) is not None
+        ):
+            is_new, self._sent_on_connection = self._sent_on_connection is None, link
             if not is_new and self._must_withdraw(leader, batch):
-                self._links.send(leader, self._word_for(batch, b"", is_withdrawn=True))
+                self._links.send(leader, self._build_message(batch, b"", is_withdrawn=True))
                 return
-            data = batches.encoded(batch)
+            data = batches.encode(batch)
             if data.is_long:
-                self._background.add(self._send_long(leader, link, batch, data))
+                self._background.add(self._send_large_batch(leader, link, batch, data))
             else:
-                self._links.send(leader, self._word_for(batch, data.joined()))
+                self._links.send(leader, self._build_message(batch, data.joined()))
 
-    def _send_long(
+    def _send_large_batch(
         self, leader: NodeId, link: ConnectionId, batch: Batch, rope: Rope
     ) -> Steps[None]:
-        data = yield from rope.joined_in_steps()
-        if link == self._sent_on and self._batches.sent(batch.number) is batch:
-            self._links.send(leader, self._word_for(batch, data))
+        data = yield from rope.join_in_steps()
+        if (
+            link == self._sent_on_connection
+            and self._batches.find_in_flight(batch.batch_id) is batch
+        ):
+            self._links.send(leader, self._build_message(batch, data))
 
     def _must_withdraw(self, leader: NodeId, batch: Batch) -> bool:
-        return self._batches.has_given_up(batch) and self._links.releases.lets_withdraw(leader)
+        return self._batches.has_abandoned_write(
+            batch
+        ) and self._links.peer_versions.supports_withdrawal(leader)
 
     def _wait_for_leader(self) -> None:
         now, batches = self._turn.now, self._batches
-        batches.withdraw(errors.NO_LEADER, now - self._leader_wait_us)
-        batches.lose_overdue(now - self._reply_within_us)
-        if batches.waiting.commands or batches.has_sent:
-            self._alarm.set_earlier(now + _LOOK_US)
+        batches.reject_unsent(errors.NO_LEADER, now - self._leader_wait_us)
+        batches.time_out_in_flight(now - self._reply_timeout_us)
+        if batches.open_batch.command_count or batches.has_in_flight:
+            self._retry_timer.set_earlier(now + _LEADER_POLL_US)
 
-    def _takes_writes(self, leader: NodeId) -> bool:
+    def _ensure_leader_supports_forwarding(self, leader: NodeId) -> bool:
         """Whether the leader takes forwarded writes; if its release is too old, ask it to hand over to this node."""
-        if self._links.releases.takes_writes(leader):
+        if self._links.peer_versions.supports_forwarding(leader):
             return True
-        address = self._links.client_addresses.for_nodes(leader)
+        address = self._links.client_addresses.internal_address(leader)
         if address is not None:
-            self._takeover.ask(address)
+            self._takeover.request_transfer(address)
         return False
 
-    def refused(self, refused: BatchRefused) -> None:
+    def on_batch_rejected(self, refused: BatchRejected) -> None:
         """The leader has refused a batch."""
-        batch = self._batches.sent(refused.number)
+        batch = self._batches.find_in_flight(refused.batch_id)
         if batch is None:
             return  # the leader has repeated its answer
         error = ErrorReply(refused.reason)
         match refused.code:
-            case RefusalCode.FINAL:
-                self._batches.refuse(batch, error)
-            case RefusalCode.LATER:
-                self._alarm.set_in(_RETRY_US)
-                self._batches.put_back(batch, now_forbidden)
-            case RefusalCode.GROWTH:
-                self._objections.leader_is_full(error)
-                self._batches.put_back(batch, lambda slot: error if slot.may_grow else None)
+            case RejectionCode.FINAL:
+                self._batches.reject(batch, error)
+            case RejectionCode.LATER:
+                self._retry_timer.set_in(_RETRY_US)
+                self._batches.requeue(batch, check_current_permissions)
+            case RejectionCode.GROWTH:
+                self._admission.on_leader_full(error)
+                self._batches.requeue(batch, lambda slot: error if slot.may_grow else None)
 
     def _may_send(self) -> bool:
         return (
-            self._batches.waiting.commands > 0
-            and self._alarm.at is None  # else the leader has refused a batch a moment ago
-            and self._room.has_room
+            self._batches.open_batch.command_count > 0
+            and self._retry_timer.deadline
+            is None  # else the leader has refused a batch a moment ago
+            and self._disk_space.has_space
             and not self._status.disk_has_hung
         )
 
-    def _word_for(self, batch: Batch, data: Part, *, is_withdrawn: bool = False) -> ForwardedBatch:
+    def _build_message(
+        self, batch: Batch, data: Part, *, is_withdrawn: bool = False
+    ) -> ForwardedBatch:
         return ForwardedBatch(
             term=batch.term,
-            life=self._batches.life,
-            number=batch.number,
-            users=self._users,
+            incarnation=self._batches.incarnation,
+            batch_id=batch.batch_id,
+            acl_fingerprint=self._users_fingerprint,
             may_grow=batch.may_grow,
             has_scripts=batch.has_scripts,
-            until_ms=self._until_ms,
+            until_ms=self._append_deadline_ms,
             is_withdrawn=is_withdrawn,
-            data=data.data if isinstance(data, Summed) else data,
-            checksum=data.checksum if isinstance(data, Summed) else None,
+            data=data.data if isinstance(data, Checksummed) else data,
+            checksum=data.checksum if isinstance(data, Checksummed) else None,
         )

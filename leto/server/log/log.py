@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 import attrs
 
 from leto.raft.events import ReadPolicy
-from leto.server.log.applier import Applier, ShowAnswer
-from leto.server.log.batches import Batches
-from leto.server.log.commit_times import CommitTimes
+from leto.server.log.applier import Applier, ReplyObserver
+from leto.server.log.batches import WriteBatcher
+from leto.server.log.commit_times import CommitLatency
 from leto.server.log.deadlines import ReplyDeadlines
-from leto.server.log.objections import Objections
-from leto.server.log.reads import Reads
-from leto.server.log.timekeeping import Timekeeper
+from leto.server.log.objections import AdmissionControl
+from leto.server.log.reads import ReadBatcher
+from leto.server.log.timekeeping import LogClock
 from leto.server.settings import ReadMode
 
 if TYPE_CHECKING:
@@ -22,40 +22,40 @@ if TYPE_CHECKING:
 
 
 @attrs.frozen(kw_only=True)
-class Log:
+class ReplicatedLog:
     """A request goes to `batches` or `reads`; the `applier` or `reads` fills its slot with the result."""
 
     machine: LoggedMachine
-    batches: Batches
+    batches: WriteBatcher
     applier: Applier
-    commits: CommitTimes
-    timekeeper: Timekeeper
-    reads: Reads
+    commit_latency: CommitLatency
+    log_clock: LogClock
+    reads: ReadBatcher
     deadlines: ReplyDeadlines
-    objections: Objections
+    admission: AdmissionControl
 
     @classmethod
-    def of(
+    def create(
         cls,
         host: Host,
         machine: LoggedMachine,
         *,
         forwards: bool,
-        show_answer: ShowAnswer | None = None,
-    ) -> Log:
+        on_reply: ReplyObserver | None = None,
+    ) -> ReplicatedLog:
         """Make the log of a machine; `forwards`: a follower sends its clients' writes to the leader."""
         settings, turn, timers = host.settings, host.turn, host.timers
         limits = settings.limits
-        batches = Batches(turn, limits, host.dice.getrandbits(64))
-        timekeeper = Timekeeper(turn, timers, machine, limits)
+        batches = WriteBatcher(turn, limits, host.rng.getrandbits(64))
+        log_clock = LogClock(turn, timers, machine, limits)
         policy = ReadPolicy.LEASE if settings.reads is ReadMode.LEASE else ReadPolicy.INDEX
         return cls(
             machine=machine,
             batches=batches,
-            applier=Applier(machine, batches, settings.pass_over, show_answer),
-            commits=CommitTimes(),
-            timekeeper=timekeeper,
-            reads=Reads(turn, timers, machine, timekeeper, host.background, policy),
+            applier=Applier(machine, batches, settings.pass_over, on_reply),
+            commit_latency=CommitLatency(),
+            log_clock=log_clock,
+            reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy),
             deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches),
-            objections=Objections(turn, machine, batches, forwards=forwards),
+            admission=AdmissionControl(turn, machine, batches, forwards_writes=forwards),
         )

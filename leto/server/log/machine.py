@@ -10,9 +10,9 @@ from typing import Protocol, TypeAlias
 from leto.raft.errors import LetoError
 from leto.raft.types import Index
 from leto.resp import Reply, Request
-from leto.steps import Long, Steps
+from leto.steps import Incremental, Steps
 
-Execute: TypeAlias = Callable[[Request, int], Reply | Long[Reply]]
+Execute: TypeAlias = Callable[[Request, int], Reply | Incremental[Reply]]
 """Executes a request at a stamp; what takes long is left to be done in steps."""
 
 
@@ -30,7 +30,7 @@ class CannotApply(LetoError):
 class Preparation(Protocol):
     """Prepares the requests of one entry before the leader proposes it."""
 
-    def decide(self, requests: Iterable[Request], /) -> Steps[list[Request]]:
+    def rewrite_requests(self, requests: Iterable[Request], /) -> Steps[list[Request]]:
         """Return what the entry holds in place of these requests."""
         ...
 
@@ -61,7 +61,7 @@ class LoggedMachine(Protocol):
         ...
 
     @property
-    def takes_levels(self) -> bool:
+    def supports_levels(self) -> bool:
         """Whether the log may tell this machine that every node follows a command level."""
         ...
 
@@ -93,19 +93,19 @@ class LoggedMachine(Protocol):
         ...
 
     @property
-    def next_due_ms(self) -> int | None:
+    def next_expiry_ms(self) -> int | None:
         """The Unix time at which the content changes next without a request; None if it does not."""
         ...
 
-    def advance_time(self, stamp_ms: int, /) -> Long[None] | None:
+    def advance_time(self, stamp_ms: int, /) -> Incremental[None] | None:
         """Set the time to this stamp, perhaps in steps. Stamps never go back."""
         ...
 
     # --- requests ----------------------------------------------------------------------------
 
     @property
-    def prepares(self) -> bool:
-        """Whether the leader calls `prepare` for entries with scripts (`WriteSlot.has_scripts`)."""
+    def needs_preparation(self) -> bool:
+        """Whether the leader calls `prepare` for entries with scripts (`PendingWrite.has_scripts`)."""
         ...
 
     def prepare(self, stamp_ms: int, bytes_max: int, /) -> Preparation:
@@ -116,15 +116,15 @@ class LoggedMachine(Protocol):
         """The following requests belong to this entry."""
         ...
 
-    def begin(self, request: Request, stamp_ms: int, /) -> Reply | Long[Reply]:
+    def begin(self, request: Request, stamp_ms: int, /) -> Reply | Incremental[Reply]:
         """Execute a committed request at the log's time. No request of a client makes this raise."""
         ...
 
-    def begin_read(self, request: Request, unix_ms: int, /) -> Reply | Long[Reply]:
+    def begin_read(self, request: Request, unix_ms: int, /) -> Reply | Incremental[Reply]:
         """Answer a read at the reader's time."""
         ...
 
-    def begin_stale_read(self, request: Request, unix_ms: int, /) -> Reply | Long[Reply]:
+    def begin_stale_read(self, request: Request, unix_ms: int, /) -> Reply | Incremental[Reply]:
         """Answer a read that accepts old data: keys that have expired by that time are not shown."""
         ...
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto.raft.actions import RoleName
 from leto.server.log import errors
-from leto.wire import NO_CLUSTER, BatchRefused, ForwardedBatch, RefusalCode
+from leto.wire import NO_CLUSTER, BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,15 +18,17 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros, NodeId
     from leto.resp import ErrorReply
     from leto.server.host.turn import Turn
-    from leto.server.log.batches import Batches
-    from leto.server.log.consensus import Consensus
+    from leto.server.log.batches import WriteBatcher
+    from leto.server.log.consensus import ClusterView
     from leto.server.log.machine import LoggedMachine
 
-_FULL_FOR_US: Final = 1_000_000
-_WAKES_FOR_US: Final = 200_000  # by then the node has read what clients sent while it stood still
+_LEADER_FULL_BACKOFF_US: Final = 1_000_000
+_STALL_RECOVERY_US: Final = (
+    200_000  # by then the node has read what clients sent while it stood still
+)
 
 
-class Objections:
+class AdmissionControl:
     """Judges whether this node takes reads and writes.
 
     Args:
@@ -34,143 +36,148 @@ class Objections:
     """
 
     def __init__(
-        self, turn: Turn, machine: LoggedMachine, batches: Batches, *, forwards: bool
+        self, turn: Turn, machine: LoggedMachine, batches: WriteBatcher, *, forwards_writes: bool
     ) -> None:
-        self.consensus: Consensus | None = None  # None while the node boots
+        self.cluster_view: ClusterView | None = None  # None while the node boots
         self.is_stopping = False
-        self.forwards = forwards
+        self.forwards_writes = forwards_writes
         self._turn = turn
         self._machine = machine
         self._batches = batches
-        self._is_distrusted = False
-        self._wakes_until: Micros = 0  # see `wake`
-        self._full_until: Micros = 0  # the leader's disk is full; then this node asks again
-        self._full = errors.DISK_FULL
+        self._has_diverged = False
+        self._stall_recovery_until: Micros = 0  # see `on_stall`
+        self._leader_full_until: Micros = 0  # the leader's disk is full; then this node asks again
+        self._leader_full_error = errors.DISK_FULL
         # Given by a door that judges requests by users' rules, or keeps to a limit of memory.
-        self.fingerprint_of_users: Callable[[], int] = _no_users
-        self.memory_left: Callable[[], int | None] = _no_limit
+        self.users_fingerprint: Callable[[], int] = _no_users
+        self.available_memory_bytes: Callable[[], int | None] = _no_limit
 
-    def booted(self, consensus: Consensus) -> None:
+    def on_boot(self, consensus: ClusterView) -> None:
         """The node has booted."""
-        self.consensus = consensus
+        self.cluster_view = consensus
 
-    def wake(self) -> None:
+    def on_stall(self) -> None:
         """The process stood still for so long that clients have given up the requests that arrive now."""
-        self._wakes_until = self._turn.now + _WAKES_FOR_US
+        self._stall_recovery_until = self._turn.now + _STALL_RECOVERY_US
 
     def stop(self) -> None:
         """Refuse all requests from now on: the node stops."""
         self.is_stopping = True
 
-    def distrust(self, *, is_wrong: bool) -> None:
+    def set_diverged(self, *, has_diverged: bool) -> None:
         """Refuse all requests while this node's data differs from that of a majority."""
-        self._is_distrusted = is_wrong
+        self._has_diverged = has_diverged
 
     @property
-    def holds_what_others_do(self) -> bool:
+    def is_state_usable(self) -> bool:
         """Whether the state machine is complete, and is not known to differ from those of a majority."""
-        consensus = self.consensus
+        consensus = self.cluster_view
         is_whole = consensus is not None and not consensus.storage.is_restoring
-        return is_whole and not self._is_distrusted
+        return is_whole and not self._has_diverged
 
     @property
-    def knows_level(self) -> bool:
+    def is_level_known(self) -> bool:
         """Whether the state machine has its command level: not while it loads the log or a snapshot."""
-        consensus = self.consensus
-        return consensus is not None and consensus.has_read_its_log and self.holds_what_others_do
+        consensus = self.cluster_view
+        return consensus is not None and consensus.has_replayed_log and self.is_state_usable
 
-    def to_reads(self) -> ErrorReply | None:
+    def check_read(self) -> ErrorReply | None:
         """Why this node takes no reads now, or None."""
         if self.is_stopping:
             return errors.STOPPING
-        return None if self.holds_what_others_do else errors.LOADING
+        return None if self.is_state_usable else errors.LOADING
 
-    def to_orders(self) -> ErrorReply | None:
+    def check_leader_command(self) -> ErrorReply | None:
         """Why this node cannot act as the leader now, or None."""
-        return self.who_leads() if self.is_elsewhere else self.to_writes()
+        return self.redirect_to_leader() if self.is_not_leader else self.check_write()
 
     @property
-    def is_elsewhere(self) -> bool:
+    def is_not_leader(self) -> bool:
         """Whether this node has booted and does not lead."""
-        consensus = self.consensus
+        consensus = self.cluster_view
         return consensus is not None and consensus.raft.role is not RoleName.LEADER
 
     @property
-    def is_cut_off(self) -> bool:
+    def is_disk_full_follower(self) -> bool:
         """Whether this node gets no new entries: it is a follower, and its disk is full."""
-        raft = self.consensus.raft if self.consensus is not None else None
-        return raft is not None and not raft.has_disk_room and raft.role is not RoleName.LEADER
+        raft = self.cluster_view.raft if self.cluster_view is not None else None
+        return raft is not None and not raft.has_disk_space and raft.role is not RoleName.LEADER
 
-    def who_leads(self) -> ErrorReply:
+    def redirect_to_leader(self) -> ErrorReply:
         """The error that sends a client to the leader, or says that none is known."""
-        return errors.not_leader(self.consensus.leader_address if self.consensus else None)
+        return errors.not_leader(self.cluster_view.leader_address if self.cluster_view else None)
 
-    def to_writes(self, *, is_passed_on: bool = False) -> ErrorReply | None:
+    def check_write(self, *, force_forward: bool = False) -> ErrorReply | None:
         """Why this node takes no writes now, or None.
 
         `is_passed_on`: the node forwards this write even if it refuses others.
         """
-        consensus = self.consensus
+        consensus = self.cluster_view
         if consensus is None:
             return errors.STOPPING if self.is_stopping else errors.LOADING
         raft = consensus.raft
-        if raft.role is not RoleName.LEADER and not (self.forwards or is_passed_on):
-            return self.who_leads()
+        if raft.role is not RoleName.LEADER and not (self.forwards_writes or force_forward):
+            return self.redirect_to_leader()
         if self.is_stopping:
             return errors.STOPPING
-        if self._turn.now < self._wakes_until:
-            return errors.STOOD_STILL
-        if self.is_cut_off and raft.leader is not None:
-            return errors.DISK_FULL_HERE
-        if consensus.identity.rival != NO_CLUSTER:
-            return errors.two_clusters(consensus.identity.cluster_id, consensus.identity.rival)
-        if self._is_distrusted:
+        if self._turn.now < self._stall_recovery_until:
+            return errors.STALLED
+        if self.is_disk_full_follower and raft.leader is not None:
+            return errors.LOCAL_DISK_FULL
+        if consensus.identity.other_cluster_id != NO_CLUSTER:
+            return errors.two_clusters(
+                consensus.identity.cluster_id, consensus.identity.other_cluster_id
+            )
+        if self._has_diverged:
             return errors.LOADING
         # A batch is full and the disk hangs: more writes would only pile up.
-        return errors.TOO_MUCH if self._batches.is_full and raft.disk_has_hung else None
+        return errors.TOO_MUCH_UNCOMMITTED if self._batches.is_full and raft.disk_has_hung else None
 
-    def to_growth(self) -> ErrorReply | None:
+    def check_space(self) -> ErrorReply | None:
         """Why this node takes no writes now that may make the data larger, or None."""
-        full = self.consensus.raft.growth_refusal if self.consensus is not None else None
+        full = self.cluster_view.raft.growth_refusal if self.cluster_view is not None else None
         if full is not None:
-            return errors.of_refusal(full)
-        if self._turn.now < self._full_until:
-            return self._full
-        bytes_left = self.memory_left()
+            return errors.from_refusal(full)
+        if self._turn.now < self._leader_full_until:
+            return self._leader_full_error
+        bytes_left = self.available_memory_bytes()
         return errors.OUT_OF_MEMORY if bytes_left is not None and bytes_left < 0 else None
 
     # --- writes that come from another node, or go there --------------------------------
 
     @property
-    def knows_tickets(self) -> bool:
+    def all_support_tickets(self) -> bool:
         """Whether every member's state machine knows tickets."""
         if self._machine.command_level >= self._machine.tickets_level:
             return True
-        return self.consensus is not None and self.consensus.all_take_writes
+        return self.cluster_view is not None and self.cluster_view.all_support_forwarding
 
-    def to_forwarded(self, sender: NodeId, batch: ForwardedBatch) -> BatchRefused | None:
+    def check_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> BatchRejected | None:
         """Why this leader does not take a batch of another node now, or None."""
-        consensus, number = self.consensus, batch.number
+        consensus, number = self.cluster_view, batch.batch_id
         assert consensus is not None, "it has links"
         if consensus.raft.configuration.member(sender) is None:
-            return BatchRefused(number, RefusalCode.FINAL, errors.NOT_A_MEMBER.message)
-        if not self.knows_tickets:
-            return BatchRefused(number, RefusalCode.FINAL, self.who_leads().message)
-        objection = self.to_writes()
-        if objection is not None:
-            is_final = consensus.identity.rival != NO_CLUSTER
-            code = RefusalCode.FINAL if is_final else RefusalCode.LATER
-            return BatchRefused(number, code, objection.message)
-        if batch.users != self.fingerprint_of_users():
-            return BatchRefused(number, RefusalCode.LATER, errors.USERS_CHANGED.message)
-        objection = self.to_growth() if batch.may_grow else None
-        if objection is None:
+            return BatchRejected(number, RejectionCode.FINAL, errors.NOT_A_MEMBER.message)
+        if not self.all_support_tickets:
+            return BatchRejected(number, RejectionCode.FINAL, self.redirect_to_leader().message)
+        rejection = self.check_write()
+        if rejection is not None:
+            is_final = consensus.identity.other_cluster_id != NO_CLUSTER
+            code = RejectionCode.FINAL if is_final else RejectionCode.LATER
+            return BatchRejected(number, code, rejection.message)
+        if batch.acl_fingerprint != self.users_fingerprint():
+            return BatchRejected(number, RejectionCode.LATER, errors.USERS_CHANGED.message)
+        rejection = self.check_space() if batch.may_grow else None
+        if rejection is None:
             return None
-        return BatchRefused(number, RefusalCode.GROWTH, objection.message)
+        return BatchRejected(number, RejectionCode.GROWTH, rejection.message)
 
-    def leader_is_full(self, error: ErrorReply) -> None:
+    def on_leader_full(self, error: ErrorReply) -> None:
         """The leader's disk is full: refuse writes here for a while, then forward them again."""
-        self._full, self._full_until = error, self._turn.now + _FULL_FOR_US
+        self._leader_full_error, self._leader_full_until = (
+            error,
+            self._turn.now + _LEADER_FULL_BACKOFF_US,
+        )
 
 
 def _no_users() -> int:

@@ -20,47 +20,47 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from leto.checksums import Part
-from leto.log_words import reach_level
+from leto.log_words import level_command
 from leto.raft.actions import Committed, Outcome, Refusal, Refused
 from leto.raft.types import Micros, NodeId, Term
 from leto.resp import ErrorReply
 from leto.ropes import Body, Rope
 from leto.server.host.host import Host
 from leto.server.host.links import Links
-from leto.server.host.timers import Alarm
+from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.batches import PLACED_WITHIN_MS, Batch
-from leto.server.log.entries import encode_entry, requests_in, with_requests
-from leto.server.log.log import Log
-from leto.server.log.replica import Replica
-from leto.server.log.slots import NoClient, WriteSlot
+from leto.server.log.batches import APPEND_TIMEOUT_MS, Batch
+from leto.server.log.entries import decode_requests, encode_entry, replace_requests
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.replica import RaftDriver
+from leto.server.log.slots import InternalRequester, PendingWrite
 from leto.server.log.storage import Storage
 from leto.steps import Steps
-from leto.wire import BatchRefused, ForwardedBatch, RefusalCode
+from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
-_PASSING: Final = frozenset({Refusal.NOT_LEADER, Refusal.TRANSFER_PENDING})
+_TRANSIENT_REFUSALS: Final = frozenset({Refusal.NOT_LEADER, Refusal.TRANSFER_PENDING})
 _NEVER_MS: Final = 1 << 62
-_FULL: Final = frozenset({Refusal.DISK_FULL, Refusal.DISKS_FULL})
+_DISK_FULL_REFUSALS: Final = frozenset({Refusal.DISK_FULL, Refusal.DISKS_FULL})
 
 
-class Draft(NamedTuple):
+class EntryBuilder(NamedTuple):
     """The batches of the next entry."""
 
     term: Term
-    own: Batch | None
-    forwarded: list[tuple[NodeId, ForwardedBatch]]
+    own_batch: Batch | None
+    forwarded_batches: list[tuple[NodeId, ForwardedBatch]]
 
     @property
     def has_scripts(self) -> bool:
         """Whether a batch has scripts."""
-        is_own = self.own is not None and self.own.has_scripts
-        return is_own or any(batch.has_scripts for _, batch in self.forwarded)
+        is_own = self.own_batch is not None and self.own_batch.has_scripts
+        return is_own or any(batch.has_scripts for _, batch in self.forwarded_batches)
 
     @property
     def may_grow(self) -> bool:
         """Whether a batch may make the data larger."""
-        is_own = self.own is not None and self.own.may_grow
-        return is_own or any(batch.may_grow for _, batch in self.forwarded)
+        is_own = self.own_batch is not None and self.own_batch.may_grow
+        return is_own or any(batch.may_grow for _, batch in self.forwarded_batches)
 
 
 class Proposer:
@@ -69,8 +69,8 @@ class Proposer:
     def __init__(
         self,
         host: Host,
-        log: Log,
-        replica: Replica,
+        log: ReplicatedLog,
+        raft_driver: RaftDriver,
         storage: Storage,
         links: Links,
     ) -> None:
@@ -78,104 +78,117 @@ class Proposer:
         self._machine = log.machine
         self._limits = host.settings.limits
         self._batches = log.batches
-        self._timekeeper = log.timekeeper
-        self._commits = log.commits
-        self._replica = replica
+        self._log_clock = log.log_clock
+        self._commit_latency = log.commit_latency
+        self._raft_driver = raft_driver
         self._storage = storage
         self._links = links
-        self._objections = log.objections
+        self._admission = log.admission
         self._forwarded: deque[tuple[NodeId, ForwardedBatch]] = deque()
         self._forwarded_first = False  # the last entry had no room for all of them
         # The last batch of each node in this term, and why it was refused: invariant 2.
-        self._heard: dict[NodeId, tuple[int, int, BatchRefused | None]] = {}
+        self._last_batch_by_node: dict[NodeId, tuple[int, int, BatchRejected | None]] = {}
         self._proposed_bytes = 0  # of the entries that are not committed
         self._upgrades_itself = log.machine.upgrades_itself
-        self._making: Steps[None] | None = None  # the next entry, if it takes several turns to make
-        self._next_step = Alarm(host.timers, lambda: None)  # brings the next turn at once
-        self._grown = Alarm(host.timers, lambda: None)  # the next entry has waited long enough
+        self._build_steps: Steps[None] | None = (
+            None  # the next entry, if it takes several turns to make
+        )
+        self._step_timer = Timer(host.timers, lambda: None)  # brings the next turn at once
+        self._linger_timer = Timer(
+            host.timers, lambda: None
+        )  # the next entry has waited long enough
 
     def end_term(self) -> None:
         """This node does not lead any more."""
-        self._making = None
-        self._next_step.set(None)
+        self._build_steps = None
+        self._step_timer.set(None)
         self._forwarded.clear()
-        self._heard.clear()
+        self._last_batch_by_node.clear()
 
-    def receive(self, sender: NodeId, batch: ForwardedBatch) -> None:
+    def on_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> None:
         """Another node forwards a batch."""
-        if not self._replica.is_leading or batch.term != self._replica.status.current_term:
+        if not self._raft_driver.is_leading or batch.term != self._raft_driver.status.current_term:
             return  # that node will learn of the new term, and see what the log has
-        life, number, refused = self._heard.get(sender, (0, 0, None))
-        if life == batch.life and batch.number <= number:
-            if refused is not None and batch.number == number:
+        life, number, refused = self._last_batch_by_node.get(sender, (0, 0, None))
+        if life == batch.incarnation and batch.batch_id <= number:
+            if refused is not None and batch.batch_id == number:
                 self._links.send(sender, refused)
             return
-        self._heard[sender] = batch.life, batch.number, None
+        self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, None
         if batch.is_withdrawn:
-            self._refuse(sender, batch, _too_late(batch))
+            self._reject_forwarded(sender, batch, _too_late_rejection(batch))
             return
-        objection = self._objections.to_forwarded(sender, batch)
-        if objection is None:
+        rejection = self._admission.check_forwarded_batch(sender, batch)
+        if rejection is None:
             self._forwarded.append((sender, batch))
         else:
-            self._refuse(sender, batch, objection)
+            self._reject_forwarded(sender, batch, rejection)
 
     def run(self) -> None:
         """Propose the next entry, if it is time for one."""
-        if self._making is not None:
-            if self._next_step.at is None:
-                self._go_on_making()
+        if self._build_steps is not None:
+            if self._step_timer.deadline is None:
+                self._run_build_step()
             return
-        if not (self._batches.waiting.commands or self._forwarded or self._timekeeper.is_entry_due):
+        if not (
+            self._batches.open_batch.command_count
+            or self._forwarded
+            or self._log_clock.needs_time_entry
+        ):
             return  # as in most calls
-        if not self._timekeeper.is_leading:
+        if not self._log_clock.is_leading:
             return  # until it has applied the entries of earlier terms, it may not know the log's time
         if self._forwarded:
-            self._refuse_overdue()
-        if self._objections.forwards and self._replica.status.transfer_target is not None:
+            self._reject_overdue()
+        if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # the next leader will propose the batches
-        if self._has_scripts and self._replica.applied_index < self._replica.status.last_log.index:
+        if (
+            self._has_scripts_to_prepare
+            and self._raft_driver.applied_index < self._raft_driver.status.last_log.index
+        ):
             return  # scripts need all earlier entries: invariant 4
-        has_waiting = self._batches.waiting.commands or self._forwarded
-        if (has_waiting and self._may_propose() and not self._waits_for_more()) or (
-            self._timekeeper.is_entry_due
+        has_waiting = self._batches.open_batch.command_count or self._forwarded
+        if (has_waiting and self._may_propose() and not self._linger_if_useful()) or (
+            self._log_clock.needs_time_entry
         ):
             if has_waiting and (not self._machine.stamp_ms or self._upgrades_itself):
-                self._begin_with_the_newest()
+                self._raise_to_newest_level()
             self._propose()
 
-    def _refuse_overdue(self) -> None:
-        now_ms = self._timekeeper.stamp_ms()
-        dividing = self._replica.status.configuration.dividing
-        if dividing or any(_must_be_in_the_log_by(batch) < now_ms for _, batch in self._forwarded):
+    def _reject_overdue(self) -> None:
+        now_ms = self._log_clock.stamp_ms()
+        dividing = self._raft_driver.status.configuration.splitting
+        if dividing or any(_append_deadline_ms(batch) < now_ms for _, batch in self._forwarded):
             waiting, self._forwarded = self._forwarded, deque()
             for sender, batch in waiting:
-                if _must_be_in_the_log_by(batch) < now_ms or sender in dividing:
-                    self._refuse(sender, batch, _too_late(batch))
+                if _append_deadline_ms(batch) < now_ms or sender in dividing:
+                    self._reject_forwarded(sender, batch, _too_late_rejection(batch))
                 else:
                     self._forwarded.append((sender, batch))
 
-    def _begin_with_the_newest(self) -> None:
+    def _raise_to_newest_level(self) -> None:
         """Let the log use the newest command level: in a new cluster at once, with programs once every member knows it.
 
         When the waiting commands came, this node may not have known yet that the cluster is new.
         """
-        machine, consensus = self._machine, self._objections.consensus
+        machine, consensus = self._machine, self._admission.cluster_view
         if consensus is None or machine.command_level >= machine.newest_level:
             return
-        if consensus.begins_anew(machine) or (
+        if consensus.can_start_at_newest_level(machine) or (
             self._upgrades_itself and not consensus.members_below(machine.newest_level)
         ):
-            slot = WriteSlot(NoClient(), [reach_level(machine.newest_level)], self._turn.now)
+            slot = PendingWrite(
+                InternalRequester(), [level_command(machine.newest_level)], self._turn.now
+            )
             self._batches.add_first(slot)
 
     @property
-    def _has_scripts(self) -> bool:
+    def _has_scripts_to_prepare(self) -> bool:
         """Whether scripts wait, and the machine runs scripts before their entry is proposed."""
-        if self._batches.waiting.has_scripts or (
+        if self._batches.open_batch.has_scripts or (
             self._forwarded and any(batch.has_scripts for _, batch in self._forwarded)
         ):
-            return self._machine.prepares
+            return self._machine.needs_preparation
         return False
 
     def _may_propose(self) -> bool:
@@ -185,95 +198,102 @@ class Proposer:
         return (
             self._batches.is_full
             and self._proposed_bytes < self._limits.batch_bytes_max
-            and not self._replica.status.disk_has_hung
+            and not self._raft_driver.status.disk_has_hung
         )
 
-    def _waits_for_more(self) -> bool:
+    def _linger_if_useful(self) -> bool:
         """Whether more clients are about to write, so that the next entry should wait for them."""
-        until = None if self._forwarded else self._batches.wait_until(self._turn.now)
+        until = None if self._forwarded else self._batches.linger_deadline(self._turn.now)
         if until is not None:
-            self._grown.set_earlier(until)
+            self._linger_timer.set_earlier(until)
         return until is not None
 
     def _propose(self) -> None:
-        draft = self._draft()
-        batches: list[Body] = [batch.data for _, batch in draft.forwarded]
-        if draft.own is not None:
-            knows_tickets = self._objections.knows_tickets
-            encode = self._batches.encoded if knows_tickets else self._batches.encoded_plainly
-            batches.append(encode(draft.own))
-        stamp_ms = self._timekeeper.begin_entry()
-        if draft.has_scripts and self._machine.prepares:
-            self._making = self._prepare(draft, batches, stamp_ms)
+        draft = self._collect_batches()
+        batches: list[Body] = [batch.data for _, batch in draft.forwarded_batches]
+        if draft.own_batch is not None:
+            knows_tickets = self._admission.all_support_tickets
+            encode = self._batches.encode if knows_tickets else self._batches.encode_without_ticket
+            batches.append(encode(draft.own_batch))
+        stamp_ms = self._log_clock.begin_entry()
+        if draft.has_scripts and self._machine.needs_preparation:
+            self._build_steps = self._run_scripts_and_propose(draft, batches, stamp_ms)
         elif (entry := encode_entry(stamp_ms, batches)).is_long:
-            self._making = self._join(draft, entry, stamp_ms)
+            self._build_steps = self._assemble_and_propose(draft, entry, stamp_ms)
         else:
-            self._send(draft, entry.joined(), stamp_ms)
+            self._submit_to_raft(draft, entry.joined(), stamp_ms)
             return
-        self._go_on_making()
+        self._run_build_step()
 
-    def _draft(self) -> Draft:
+    def _collect_batches(self) -> EntryBuilder:
         """Take as many batches as the next entry has room for."""
-        term, bytes_max = self._replica.status.current_term, self._limits.batch_bytes_max
+        term, bytes_max = self._raft_driver.status.current_term, self._limits.batch_bytes_max
         own: Batch | None = None
         forwarded: list[tuple[NodeId, ForwardedBatch]] = []
         if self._forwarded_first:
             bytes_max -= self._take_forwarded(forwarded, bytes_max)
-        if bytes_max > 0 and self._batches.waiting.commands:
-            own = self._batches.send(term)
+        if bytes_max > 0 and self._batches.open_batch.command_count:
+            own = self._batches.seal(term)
             bytes_max -= own.size_bytes
         if self._forwarded:
             self._take_forwarded(forwarded, bytes_max)
         self._forwarded_first = bool(self._forwarded)
-        return Draft(term, own, forwarded)
+        return EntryBuilder(term, own, forwarded)
 
-    def _prepare(self, draft: Draft, batches: list[Body], stamp_ms: int) -> Steps[None]:
+    def _run_scripts_and_propose(
+        self, draft: EntryBuilder, batches: list[Body], stamp_ms: int
+    ) -> Steps[None]:
         """Run the scripts of an entry, which then holds their writes in their place."""
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
         decided: list[Rope] = []
         for batch in batches:
             data = batch.joined() if isinstance(batch, Rope) else batch
-            requests = yield from preparation.decide(requests_in(data))
-            decided.append(with_requests(data, requests))
-        yield from self._join(draft, encode_entry(stamp_ms, decided), stamp_ms)
+            requests = yield from preparation.rewrite_requests(decode_requests(data))
+            decided.append(replace_requests(data, requests))
+        yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, decided), stamp_ms)
 
-    def _join(self, draft: Draft, entry: Rope, stamp_ms: int) -> Steps[None]:
-        data = (yield from entry.joined_in_steps()) if entry.is_long else entry.joined()
-        until_ms = [_must_be_in_the_log_by(batch) for _, batch in draft.forwarded]
-        if self._timekeeper.stamp_ms() > min([stamp_ms + PLACED_WITHIN_MS, *until_ms]):
-            self._timekeeper.lose_entry(stamp_ms)
-            self._give_back(draft, errors.NOT_PROPOSED, RefusalCode.LATER, is_passing=True)
+    def _assemble_and_propose(self, draft: EntryBuilder, entry: Rope, stamp_ms: int) -> Steps[None]:
+        data = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
+        until_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
+        if self._log_clock.stamp_ms() > min([stamp_ms + APPEND_TIMEOUT_MS, *until_ms]):
+            self._log_clock.on_entry_lost(stamp_ms)
+            self._requeue_or_reject(
+                draft, errors.NOT_PROPOSED, RejectionCode.LATER, is_transient=True
+            )
         else:
-            self._send(draft, data, stamp_ms)
+            self._submit_to_raft(draft, data, stamp_ms)
 
-    def _go_on_making(self) -> None:
+    def _run_build_step(self) -> None:
         """Take the next step; the others follow in later turns."""
-        assert self._making is not None, "an entry is being made"
-        for _ in self._making:
-            self._next_step.set_in(0)
+        assert self._build_steps is not None, "an entry is being made"
+        for _ in self._build_steps:
+            self._step_timer.set_in(0)
             return
-        self._making = None
+        self._build_steps = None
 
-    def _send(self, draft: Draft, data: Part, stamp_ms: int) -> None:
+    def _submit_to_raft(self, draft: EntryBuilder, data: Part, stamp_ms: int) -> None:
         self._proposed_bytes += len(data)
-        self._replica.propose(
+        self._raft_driver.propose(
             data,
-            partial(self._settle, draft, len(data), stamp_ms, self._turn.now),
+            partial(self._on_proposal_outcome, draft, len(data), stamp_ms, self._turn.now),
             may_grow=draft.may_grow,
             term=draft.term,
-            awaited_by=(*[sender for sender, _ in draft.forwarded], *self._links.with_readers),
+            awaited_by=(
+                *[sender for sender, _ in draft.forwarded_batches],
+                *self._links.peers_with_readers,
+            ),
         )
 
-    def _settle(
-        self, draft: Draft, size_bytes: int, stamp_ms: int, began: Micros, outcome: Outcome
+    def _on_proposal_outcome(
+        self, draft: EntryBuilder, size_bytes: int, stamp_ms: int, began: Micros, outcome: Outcome
     ) -> None:
         self._proposed_bytes -= size_bytes
         if isinstance(outcome, Committed):
-            self._commits.add(self._turn.now - began)
+            self._commit_latency.record(self._turn.now - began)
             return
-        self._timekeeper.lose_entry(stamp_ms)
+        self._log_clock.on_entry_lost(stamp_ms)
         if isinstance(outcome, Refused):
-            self._settle_refused(outcome.refusal, draft)
+            self._on_proposal_refused(outcome.refusal, draft)
 
     def _take_forwarded(self, into: list[tuple[NodeId, ForwardedBatch]], bytes_max: int) -> int:
         """Take forwarded batches until they have so many bytes; return how many they have."""
@@ -283,34 +303,40 @@ class Proposer:
             size_bytes += len(into[-1][1].data)
         return size_bytes
 
-    def _settle_refused(self, refusal: Refusal, draft: Draft) -> None:
+    def _on_proposal_refused(self, refusal: Refusal, draft: EntryBuilder) -> None:
         """The core has refused the entry, so nothing of it was done."""
         # The next leader may take the batch.
-        is_passing = refusal in _PASSING and self._objections.forwards
-        code = RefusalCode.LATER
-        if refusal in _FULL:  # after GROWTH, the sender at once repeats the writes that do not grow
-            code = RefusalCode.GROWTH if draft.may_grow else RefusalCode.FINAL
-        self._give_back(draft, errors.of_refusal(refusal), code, is_passing=is_passing)
+        is_passing = refusal in _TRANSIENT_REFUSALS and self._admission.forwards_writes
+        code = RejectionCode.LATER
+        if (
+            refusal in _DISK_FULL_REFUSALS
+        ):  # after GROWTH, the sender at once repeats the writes that do not grow
+            code = RejectionCode.GROWTH if draft.may_grow else RejectionCode.FINAL
+        self._requeue_or_reject(draft, errors.from_refusal(refusal), code, is_transient=is_passing)
 
-    def _give_back(
-        self, draft: Draft, error: ErrorReply, code: RefusalCode, *, is_passing: bool
+    def _requeue_or_reject(
+        self, draft: EntryBuilder, error: ErrorReply, code: RejectionCode, *, is_transient: bool
     ) -> None:
         """Nothing of an entry was done: send its batches again if the reason is passing, or refuse them."""
-        if draft.own is not None and is_passing:
-            self._batches.put_back(draft.own)
-        elif draft.own is not None:
-            self._batches.refuse(draft.own, error)
-        for sender, batch in draft.forwarded:
-            self._refuse(sender, batch, BatchRefused(batch.number, code, error.message))
+        if draft.own_batch is not None and is_transient:
+            self._batches.requeue(draft.own_batch)
+        elif draft.own_batch is not None:
+            self._batches.reject(draft.own_batch, error)
+        for sender, batch in draft.forwarded_batches:
+            self._reject_forwarded(
+                sender, batch, BatchRejected(batch.batch_id, code, error.message)
+            )
 
-    def _refuse(self, sender: NodeId, batch: ForwardedBatch, refused: BatchRefused) -> None:
-        self._heard[sender] = batch.life, batch.number, refused
+    def _reject_forwarded(
+        self, sender: NodeId, batch: ForwardedBatch, refused: BatchRejected
+    ) -> None:
+        self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, refused
         self._links.send(sender, refused)
 
 
-def _must_be_in_the_log_by(batch: ForwardedBatch) -> int:
+def _append_deadline_ms(batch: ForwardedBatch) -> int:
     return batch.until_ms or _NEVER_MS
 
 
-def _too_late(batch: ForwardedBatch) -> BatchRefused:
-    return BatchRefused(batch.number, RefusalCode.LATER, errors.NOT_PROPOSED.message)
+def _too_late_rejection(batch: ForwardedBatch) -> BatchRejected:
+    return BatchRejected(batch.batch_id, RejectionCode.LATER, errors.NOT_PROPOSED.message)

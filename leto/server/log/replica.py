@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import assert_never
 
-from leto.checksums import Part, Summed
+from leto.checksums import Checksummed, Part
 from leto.raft.actions import (
     Action,
     AnnounceRole,
@@ -37,12 +37,12 @@ from leto.raft.events import (
     ChangeRequested,
     CommandsProposed,
     ConfigurationForced,
-    Divided,
     Event,
     Proposal,
     ReadPolicy,
     ReadRequested,
     SnapshotRequested,
+    SplitApplied,
     TimerFired,
     TransferRequested,
 )
@@ -50,14 +50,14 @@ from leto.raft.messages import Message
 from leto.raft.node import Node
 from leto.raft.types import Index, NodeId, RequestId, Term
 from leto.server.host.turn import Turn
-from leto.server.log.log import Log
+from leto.server.log.log import ReplicatedLog
 from leto.server.log.storage import Storage
 from leto.server.settings import Limits
 
-Then = Callable[[Outcome], None]
+OutcomeCallback = Callable[[Outcome], None]
 
 
-class Replica:
+class RaftDriver:
     """The core with its driver.
 
     Args:
@@ -75,33 +75,35 @@ class Replica:
         turn: Turn,
         limits: Limits,
         storage: Storage,
-        log: Log,
+        log: ReplicatedLog,
         *,
         send: Callable[[NodeId, Message], None],
-        applied: Callable[[tuple[Entry, ...]], None],
-        role_changed: Callable[[AnnounceRole], None],
-        fail: Callable[[str], None],
+        on_applied: Callable[[tuple[Entry, ...]], None],
+        on_role_change: Callable[[AnnounceRole], None],
+        on_fail_stop: Callable[[str], None],
     ) -> None:
         self._node = node
         self._turn = turn
         self._limits = limits
         self._storage = storage
         self._applier = log.applier
-        self._timekeeper = log.timekeeper
+        self._log_clock = log.log_clock
         self._send = send
-        self._applied = applied
-        self._role_changed = role_changed
-        self._fail = fail
+        self._on_applied = on_applied
+        self._on_role_change = on_role_change
+        self._on_fail_stop = on_fail_stop
         self.events = events
-        self._requests: dict[RequestId, Then] = {}
-        self._last_request: RequestId = 0
-        self._applying: deque[Entry] = deque()
-        self._order: Apply | None = None
-        self._report: Callable[[Index], Event] = Applied  # the end of that order; see `divide`
+        self._callbacks: dict[RequestId, OutcomeCallback] = {}
+        self._last_request_id: RequestId = 0
+        self._apply_queue: deque[Entry] = deque()
+        self._current_apply: Apply | None = None
+        self._make_applied_event: Callable[[Index], Event] = (
+            Applied  # the end of that order; see `split`
+        )
         self._apply_bytes_left = limits.apply_bytes_per_call
         self._turn_number = turn.number  # the last turn in which `run` was called
-        self.has_fired = False  # the core's timer, in this turn
-        self._timer_at = node.deadline
+        self.has_timer_fired = False  # the core's timer, in this turn
+        self._timer_deadline = node.deadline
         self.deadline = node.deadline  # when `run` must be called again
         self.status = node.status
         self.is_leading = False
@@ -109,94 +111,100 @@ class Replica:
     @property
     def applied_index(self) -> Index:
         """The last entry that the state machine has applied, even if an `Apply` is not finished."""
-        if self._applying:
-            return self._applying[0].id.index - 1
-        ordered = self._order.entries[-1].id.index if self._order is not None else 0
+        if self._apply_queue:
+            return self._apply_queue[0].id.index - 1
+        ordered = self._current_apply.entries[-1].id.index if self._current_apply is not None else 0
         return max(ordered, self.status.last_applied)
 
     def propose(
         self,
         data: Part,
-        then: Then,
+        then: OutcomeCallback,
         *,
         may_grow: bool,
         term: Term,
         awaited_by: tuple[NodeId, ...],
     ) -> None:
         """Propose a command: see `CommandsProposed`."""
-        request_id = self._request(then)
-        if isinstance(data, Summed):
+        request_id = self._register_callback(then)
+        if isinstance(data, Checksummed):
             proposal = Proposal(request_id, data.data, data.checksum)
         else:
             proposal = Proposal(request_id, data)
         self.events.append(CommandsProposed((proposal,), may_grow, term, awaited_by))
 
-    def request_read(self, then: Then, policy: ReadPolicy = ReadPolicy.INDEX) -> None:
+    def request_read(self, then: OutcomeCallback, policy: ReadPolicy = ReadPolicy.INDEX) -> None:
         """Ask when the state machine is recent enough for a read."""
-        self.events.append(ReadRequested(self._request(then), policy))
+        self.events.append(ReadRequested(self._register_callback(then), policy))
 
-    def request_changes(self, changes: tuple[ConfigurationChange, ...], then: Then) -> None:
+    def request_changes(
+        self, changes: tuple[ConfigurationChange, ...], then: OutcomeCallback
+    ) -> None:
         """Ask for a new configuration: these changes are made in this order, in one entry."""
-        self.events.append(ChangeRequested(self._request(then), changes))
+        self.events.append(ChangeRequested(self._register_callback(then), changes))
 
-    def request_transfer(self, to: NodeId | None, then: Then) -> None:
+    def request_transfer(self, to: NodeId | None, then: OutcomeCallback) -> None:
         """Ask the leader to hand over to a node; None: to the best one (§3.10)."""
-        self.events.append(TransferRequested(self._request(then), to))
+        self.events.append(TransferRequested(self._register_callback(then), to))
 
-    def force_configuration(self, survivors: tuple[NodeId, ...], then: Then) -> None:
+    def force_configuration(self, survivors: tuple[NodeId, ...], then: OutcomeCallback) -> None:
         """Continue with the survivors of a lost quorum, on an operator's order."""
-        self.events.append(ConfigurationForced(self._request(then), survivors))
+        self.events.append(ConfigurationForced(self._register_callback(then), survivors))
 
-    def request_snapshot(self, then: Then) -> None:
+    def request_snapshot(self, then: OutcomeCallback) -> None:
         """Ask for a snapshot now."""
-        self.events.append(SnapshotRequested(self._request(then)))
+        self.events.append(SnapshotRequested(self._register_callback(then)))
 
-    def divide(self, cluster_id: int, first_command: bytes) -> None:
-        """The entry that is being applied is the last one of the old cluster for this node: see `Divided`."""
-        assert self._order is not None, "an entry is being applied"
-        while len(self._applying) > 1:
-            self._applying.pop()
-        last = self._applying[0].id.index
-        self._order = Apply(tuple([e for e in self._order.entries if e.id.index <= last]))
+    def split(self, cluster_id: int, first_command: bytes) -> None:
+        """The entry that is being applied is the last one of the old cluster for this node: see `SplitApplied`."""
+        assert self._current_apply is not None, "an entry is being applied"
+        while len(self._apply_queue) > 1:
+            self._apply_queue.pop()
+        last = self._apply_queue[0].id.index
+        self._current_apply = Apply(
+            tuple([e for e in self._current_apply.entries if e.id.index <= last])
+        )
 
         def report(index: Index) -> Event:
-            self._report = Applied
-            return Divided(index=index, cluster_id=cluster_id, first_command=first_command)
+            self._make_applied_event = Applied
+            return SplitApplied(index=index, cluster_id=cluster_id, first_command=first_command)
 
-        self._report = report
+        self._make_applied_event = report
 
     def run(self) -> bool:
         """Continue until the core is quiet, or has used its share of the turn; return whether there were events."""
         may_fire = self._turn_number != self._turn.number  # False in the node's first turn
         if may_fire:
-            self._turn_number, self.has_fired = self._turn.number, False
+            self._turn_number, self.has_timer_fired = self._turn.number, False
             self._apply_bytes_left = self._limits.apply_bytes_per_call
-        if self._applying:
-            self._apply_some()
+        if self._apply_queue:
+            self._apply_within_budget()
         is_active = bool(self.events)
         if is_active:
-            self._consider_events()
+            self._process_events()
         # After the events, because they may have changed the deadline.
-        if may_fire and self._timer_at is not None and self._timer_at <= self._turn.now:
-            is_active = self.has_fired = True
+        if may_fire and self._timer_deadline is not None and self._timer_deadline <= self._turn.now:
+            is_active = self.has_timer_fired = True
             self.events.append(TimerFired())
-            self._consider_events()
+            self._process_events()
         return is_active
 
-    def _consider_events(self) -> None:
+    def _process_events(self) -> None:
         node, events, now = self._node, self.events, self._turn.now
         while events:
             for action in node.handle(events.popleft(), now, is_last=not events):
                 self._perform(action)
-            if self._applying:
-                self._apply_some()
-        self._timer_at = node.deadline
-        self.deadline = now if self._applying and not self._applier.is_paused else self._timer_at
+            if self._apply_queue:
+                self._apply_within_budget()
+        self._timer_deadline = node.deadline
+        self.deadline = (
+            now if self._apply_queue and not self._applier.is_paused else self._timer_deadline
+        )
 
-    def _request(self, then: Then) -> RequestId:
-        self._last_request += 1
-        self._requests[self._last_request] = then
-        return self._last_request
+    def _register_callback(self, then: OutcomeCallback) -> RequestId:
+        self._last_request_id += 1
+        self._callbacks[self._last_request_id] = then
+        return self._last_request_id
 
     def _perform(self, action: Action) -> None:
         match action:
@@ -205,13 +213,13 @@ class Replica:
             case Send(to=to, message=message):
                 self._send(to, message)
             case Apply(entries=entries):
-                self._order = action
-                self._applying.extend(entries)
+                self._current_apply = action
+                self._apply_queue.extend(entries)
             case Answer(request_id=request_id, outcome=outcome):
-                self._requests.pop(request_id)(outcome)
+                self._callbacks.pop(request_id)(outcome)
             case AnnounceRole(role=role):
                 self.is_leading = role is RoleName.LEADER
-                self._role_changed(action)
+                self._on_role_change(action)
             case TakeSnapshot():
                 self._storage.take_snapshot(action)
             case RestoreSnapshot():
@@ -223,23 +231,23 @@ class Replica:
             case Compact():
                 self._storage.compact(action)
             case FailStop(reason=reason):
-                self._fail(reason)
+                self._on_fail_stop(reason)
             case Trace():
                 pass  # a server asks for none
             case _:
                 assert_never(action)
 
-    def _apply_some(self) -> None:
-        applying = self._applying
+    def _apply_within_budget(self) -> None:
+        applying = self._apply_queue
         while applying and self._apply_bytes_left > 0 and not self._applier.is_paused:
             entry = applying[0]
-            self._timekeeper.machine_has_changed()
+            self._log_clock.invalidate_expiry_cache()
             if not self._applier.apply(entry):
                 self._apply_bytes_left = 0
                 return
             applying.popleft()
             self._apply_bytes_left -= entry.size_bytes
             if not applying:
-                assert self._order is not None, "what is applied was ordered"
-                self._applied(self._order.entries)
-                self.events.append(self._report(entry.id.index))
+                assert self._current_apply is not None, "what is applied was ordered"
+                self._on_applied(self._current_apply.entries)
+                self.events.append(self._make_applied_event(entry.id.index))

@@ -13,53 +13,60 @@ from leto.server.log.slots import Requester
 
 WRITES: Final = 0
 READS: Final = 1
-"""The positions in `Requester.answers` and `Requester.is_quick`."""
+"""The positions in `Requester.reply_rounds` and `Requester.is_closed_loop`."""
 
-_WORTH_PERCENT: Final = 20  # of the expected clients have to be missing
-_SHORTLY_US: Final = 10_000  # longer than a busy cluster needs for an entry
+_MISSING_PERCENT_MIN: Final = 20  # of the expected clients have to be missing
+_CLOSED_LOOP_WINDOW_US: Final = 10_000  # longer than a busy cluster needs for an entry
 
 
-class Returning:
+class BatchLinger:
     """Counts the clients that are expected back, for writes or for reads."""
 
     def __init__(self, kind: int) -> None:
         self._kind = kind
-        self._answers = 0  # each to several clients at once
-        self._answered_at: Micros = 0  # the last time
-        self._missing = 0  # clients of the last answer that are quick, and have not asked again
+        self._reply_round = 0  # each to several clients at once
+        self._replied_at: Micros = 0  # the last time
+        self._expected_count = (
+            0  # clients of the last answer that are quick, and have not asked again
+        )
 
-    def answer(self, clients: Iterable[Requester], now: Micros) -> None:
+    def on_replies_sent(self, clients: Iterable[Requester], now: Micros) -> None:
         """This node answers these clients now."""
-        kind, answer, missing = self._kind, self._answers + 1, 0
-        self._answers, self._answered_at = answer, now
+        kind, answer, missing = self._kind, self._reply_round + 1, 0
+        self._reply_round, self._replied_at = answer, now
         for client in clients:
-            if client.answers[kind] != answer:
-                client.answers[kind] = answer
-                if client.is_quick[kind]:
+            if client.reply_rounds[kind] != answer:
+                client.reply_rounds[kind] = answer
+                if client.is_closed_loop[kind]:
                     missing += 1
-        self._missing = missing
+        self._expected_count = missing
 
-    def come(self, client: Requester, now: Micros) -> None:
+    def on_request(self, client: Requester, now: Micros) -> None:
         """A client sends a request."""
         kind = self._kind
-        answer = client.answers[kind]
+        answer = client.reply_rounds[kind]
         if answer:  # this is its first request since then
-            client.answers[kind] = 0
-            is_last = answer == self._answers
-            if is_last and client.is_quick[kind]:
-                self._missing -= 1
-            client.is_quick[kind] = is_last and now - self._answered_at <= _SHORTLY_US
+            client.reply_rounds[kind] = 0
+            is_last = answer == self._reply_round
+            if is_last and client.is_closed_loop[kind]:
+                self._expected_count -= 1
+            client.is_closed_loop[kind] = (
+                is_last and now - self._replied_at <= _CLOSED_LOOP_WINDOW_US
+            )
 
-    def stay_away(self, client: Requester) -> None:
+    def stop_expecting(self, client: Requester) -> None:
         """Do not expect this client: it waits for something else."""
-        if client.answers[self._kind] == self._answers and client.is_quick[self._kind]:
-            self._missing -= 1
-        client.answers[self._kind] = 0
+        if (
+            client.reply_rounds[self._kind] == self._reply_round
+            and client.is_closed_loop[self._kind]
+        ):
+            self._expected_count -= 1
+        client.reply_rounds[self._kind] = 0
 
-    def misses_many(self, waiting: int, on_their_way: int = 0) -> bool:
+    def should_linger(self, waiting: int, in_flight_count: int = 0) -> bool:
         """Whether it is worth waiting for more clients than those that are `waiting`.
 
         `on_their_way`: quick clients whose last requests are under way.
         """
-        missing = self._missing + on_their_way
-        return missing > 0 and missing * 100 >= (waiting + missing) * _WORTH_PERCENT
+        missing = self._expected_count + in_flight_count
+        return missing > 0 and missing * 100 >= (waiting + missing) * _MISSING_PERCENT_MIN

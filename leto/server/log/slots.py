@@ -7,7 +7,7 @@ have `__slots__` and plain attributes.
 
 Invariants:
     1. A filled slot holds as many replies as it has requests, in their order.
-    2. A slot calls `then` only for its first result, even if an error replaces that result later.
+    2. A slot calls `transform` only for its first result, even if an error replaces that result later.
        Callbacks resume the connection, and by then a later request may have stopped it again.
 """
 
@@ -36,15 +36,15 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
     from leto.steps import Steps
 
-PART_BYTES: Final = 512 * 1024
+REPLY_CHUNK_BYTES: Final = 512 * 1024
 """How much of a long reply is sent in one turn."""
 
-Then: TypeAlias = Callable[[Reply], Reply]
+ReplyTransform: TypeAlias = Callable[[Reply], Reply]
 """Turns the state machine's reply into the client's."""
 
 
 def unchanged(reply: Reply) -> Reply:
-    """A `Then` that gives the client the state machine's reply."""
+    """A `ReplyTransform` that gives the client the state machine's reply."""
     return reply
 
 
@@ -52,90 +52,90 @@ class Requester(typing.Protocol):
     """Has sent the requests of a slot: a client's connection, or the program around the node."""
 
     protocol: Protocol
-    open_reads: deque[ReadSlot]  # since the last open write; see `leto.server.keys.routing`
+    unbatched_reads: deque[PendingRead]  # since the last open write; see `leto.server.keys.routing`
     # Its last answered write and read: see `leto.server.log.returning`.
-    answers: list[int]
-    is_quick: list[bool]
+    reply_rounds: list[int]
+    is_closed_loop: list[bool]
 
-    def touch(self) -> None:
+    def schedule_flush(self) -> None:
         """A slot may have been filled."""
         ...
 
-    def worded(self, error: ErrorReply, request: Request) -> ErrorReply:
+    def translate_error(self, error: ErrorReply, request: Request) -> ErrorReply:
         """Translate an error into words that the client understands."""
         ...
 
-    def reopen_reads(self, reads: Sequence[ReadSlot]) -> None:
-        """Add these reads to `open_reads` again: the write that had taken them along was refused."""
+    def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
+        """Add these reads to `unbatched_reads` again: the write that had taken them along was refused."""
         ...
 
-    def has_failed(self, request: Request, error: ErrorReply) -> None:
+    def on_request_failed(self, request: Request, error: ErrorReply) -> None:
         """A request was answered with an error."""
         ...
 
-    def passes_on(self, slot: Slot, replies: Sequence[Reply]) -> bool:
+    def try_proxy(self, slot: PendingReply, replies: Sequence[Reply]) -> bool:
         """Whether another group will answer requests that this one has refused; the slot is filled then."""
         ...
 
-    def remember(self, requests: Sequence[Request]) -> None:
+    def track_reads(self, requests: Sequence[Request]) -> None:
         """Tell the client when a key changes that these requests have read."""
         ...
 
-    def objection_to(self, slot: Slot) -> ErrorReply | None:
+    def check_permissions(self, slot: PendingReply) -> ErrorReply | None:
         """Why the client may not send these requests any more, or None."""
         ...
 
-    def objection_to_read(self, slot: ReadSlot, request: Request) -> ErrorReply | None:
+    def check_read_permission(self, slot: PendingRead, request: Request) -> ErrorReply | None:
         """Why the client may not do this one read of the slot any more, or None."""
         ...
 
 
-class NoClient(Requester):
+class InternalRequester(Requester):
     """Takes the place of a client's connection: for requests of the node itself, and of a program."""
 
     protocol: Protocol = RESP2
 
-    def __init__(self, open_reads: deque[ReadSlot] | None = None) -> None:
-        self.open_reads = deque[ReadSlot]() if open_reads is None else open_reads
-        self.answers, self.is_quick = [0, 0], [False, False]
+    def __init__(self, unbatched_reads: deque[PendingRead] | None = None) -> None:
+        self.unbatched_reads = deque[PendingRead]() if unbatched_reads is None else unbatched_reads
+        self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
 
-    def touch(self) -> None:
+    def schedule_flush(self) -> None:
         """There is no connection on which to send the replies."""
 
-    def worded(self, error: ErrorReply, _request: Request) -> ErrorReply:
+    def translate_error(self, error: ErrorReply, _request: Request) -> ErrorReply:
         """A program understands the log's words."""
         return error
 
-    def reopen_reads(self, reads: Sequence[ReadSlot]) -> None:
+    def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
         """No read of a program is in a write's batch."""
 
-    def has_failed(self, request: Request, error: ErrorReply) -> None:
+    def on_request_failed(self, request: Request, error: ErrorReply) -> None:
         """Only errors of clients are counted."""
 
-    def passes_on(self, _slot: Slot, _replies: Sequence[Reply]) -> bool:
+    def try_proxy(self, _slot: PendingReply, _replies: Sequence[Reply]) -> bool:
         """Only requests of clients are passed on to other groups."""
         return False
 
-    def remember(self, requests: Sequence[Request]) -> None:
+    def track_reads(self, requests: Sequence[Request]) -> None:
         """Only clients cache what they have read."""
 
-    def objection_to(self, _slot: Slot) -> None:
+    def check_permissions(self, _slot: PendingReply) -> None:
         """A node may do everything."""
 
-    def objection_to_read(self, _slot: ReadSlot, _request: Request) -> None:
+    def check_read_permission(self, _slot: PendingRead, _request: Request) -> None:
         """A node may read everything."""
 
 
-class Pieces:
+class ChunkedReply:
     """A long reply in pieces. To join them, or to send all in one turn, would keep other clients waiting.
 
-    Only replies of more than `PART_BYTES` are kept like this.
+    Only replies of more than `REPLY_CHUNK_BYTES` are kept like this.
     """
 
-    __slots__ = ("_pieces", "_size_bytes")
+    __slots__ = ("_chunks", "_size_bytes")
 
     def __init__(self, pieces: list[bytes]) -> None:
-        self._pieces = deque(_cut(pieces))
+        self._chunks = deque(_split_large_chunks(pieces))
         self._size_bytes = sum(map(len, pieces))
 
     def __len__(self) -> int:
@@ -146,45 +146,45 @@ class Pieces:
         """Remove and return about so many bytes; all of them, if little would be left."""
         taken: list[bytes | memoryview] = []
         taken_bytes = 0
-        while self._pieces and (taken_bytes < bytes_max or self._size_bytes <= PART_BYTES):
-            piece = self._pieces.popleft()
+        while self._chunks and (taken_bytes < bytes_max or self._size_bytes <= REPLY_CHUNK_BYTES):
+            piece = self._chunks.popleft()
             taken.append(piece)
             taken_bytes += len(piece)
             self._size_bytes -= len(piece)
         return b"".join(taken)
 
 
-def _cut(pieces: list[bytes]) -> Iterator[bytes | memoryview]:
+def _split_large_chunks(pieces: list[bytes]) -> Iterator[bytes | memoryview]:
     """Cut long pieces into parts, without copying."""
     for piece in pieces:
-        if len(piece) <= PART_BYTES:
+        if len(piece) <= REPLY_CHUNK_BYTES:
             yield piece
         else:
-            for at in range(0, len(piece), PART_BYTES):
-                yield memoryview(piece)[at : at + PART_BYTES]
+            for at in range(0, len(piece), REPLY_CHUNK_BYTES):
+                yield memoryview(piece)[at : at + REPLY_CHUNK_BYTES]
 
 
-class Slot:
-    """Replies owed to `connection` for `requests`, which came at `since`.
+class PendingReply:
+    """Replies owed to `connection` for `requests`, which came at `received_at`.
 
-    `encoded`: the replies as bytes; None until the slot is filled.
-    `then`: turns each answer, or error, into the client's reply; for requests that the server has made from the client's.
+    `encoded_reply`: the replies as bytes; None until the slot is filled.
+    `transform`: turns each answer, or error, into the client's reply; for requests that the server has made from the client's.
     `is_tracked`: the client caches what it reads, and wants to know when that changes.
     `null_count`: the number of null replies.
-    `late`: the answer if there is no other one by the deadline.
+    `timeout_error`: the answer if there is no other one by the deadline.
     """
 
-    late = errors.UNKNOWN
+    timeout_error = errors.UNKNOWN
 
     __slots__ = (
         "connection",
-        "encoded",
+        "encoded_reply",
         "is_tracked",
         "null_count",
         "protocol",
+        "received_at",
         "requests",
-        "since",
-        "then",
+        "transform",
     )
 
     @property
@@ -192,33 +192,35 @@ class Slot:
         """Whether the answer has no deadline."""
         return False
 
-    def is_given_up(self, asked_by: Micros) -> bool:
+    def is_abandoned(self, cutoff: Micros) -> bool:
         """Whether the requests must not be sent to the log again.
 
         True once the client has an answer; or if the client has left, and its requests came by `asked_by`.
         """
-        return self.encoded is not None and (bool(self.encoded) or self.since <= asked_by)
+        return self.encoded_reply is not None and (
+            bool(self.encoded_reply) or self.received_at <= cutoff
+        )
 
-    def __init__(self, connection: Requester, requests: list[Request], since: Micros) -> None:
+    def __init__(self, connection: Requester, requests: list[Request], received_at: Micros) -> None:
         self.connection = connection
         self.requests = requests
-        self.since = since
+        self.received_at = received_at
         self.protocol: Protocol = connection.protocol  # HELLO may change it behind us
-        self.encoded: bytes | Pieces | None = None
-        self.then: Then | None = None
+        self.encoded_reply: bytes | ChunkedReply | None = None
+        self.transform: ReplyTransform | None = None
         self.is_tracked = False
         self.null_count = 0
 
-    def is_open(self) -> bool:
+    def is_unresolved(self) -> bool:
         """Whether the slot has not been filled."""
-        return self.encoded is None
+        return self.encoded_reply is None
 
-    def fill(self, replies: Sequence[Reply]) -> None:
+    def resolve(self, replies: Sequence[Reply]) -> None:
         """Answer the requests, unless the slot has been filled."""
-        if self.encoded is None:
+        if self.encoded_reply is None:
             assert len(replies) == len(self.requests), "one reply a request (invariant 1)"
-            if self.then is not None:
-                replies = [self.then(reply) for reply in replies]
+            if self.transform is not None:
+                replies = [self.transform(reply) for reply in replies]
             protocol, has_failed, encoded = self.protocol, False, list[bytes]()
             for reply in replies:
                 encoded.append(encode_reply(reply, protocol))
@@ -227,65 +229,68 @@ class Slot:
                 elif isinstance(reply, ErrorReply):
                     has_failed = True
             if has_failed:
-                if self.connection.passes_on(self, replies):
+                if self.connection.try_proxy(self, replies):
                     return
                 for request, reply in zip(self.requests, replies, strict=True):
                     if isinstance(reply, ErrorReply):
-                        self.connection.has_failed(request, reply)
-            self.encoded = encoded[0] if len(encoded) == 1 else b"".join(encoded)
-            self.then = None  # invariant 2
+                        self.connection.on_request_failed(request, reply)
+            self.encoded_reply = encoded[0] if len(encoded) == 1 else b"".join(encoded)
+            self.transform = None  # invariant 2
             if self.is_tracked:
                 self._track()
-            self.connection.touch()
+            self.connection.schedule_flush()
 
-    def fill_in_steps(self, replies: Sequence[Reply]) -> Steps[None]:
+    def resolve_in_steps(self, replies: Sequence[Reply]) -> Steps[None]:
         """Answer the requests with long replies, a piece at a time."""
         if self.is_tracked:
             self._track()
-        then, self.then = self.then, None  # invariant 2: the deadline may come between two steps
-        if then is not None and self.encoded is None:
+        then, self.transform = (
+            self.transform,
+            None,
+        )  # invariant 2: the deadline may come between two steps
+        if then is not None and self.encoded_reply is None:
             replies = [then(reply) for reply in replies]
         written: list[bytes] = []
         for reply in replies:
             for piece in encode_in_steps(reply, self.protocol):
                 written.append(piece)
                 yield
-        self._keep(written)
+        self._store_chunks(written)
 
-    def fill_with_parts(self, parts: Iterable[Reply]) -> Steps[None]:
+    def resolve_with_parts(self, parts: Iterable[Reply]) -> Steps[None]:
         """Answer the only request with an array that comes in parts."""
-        self._keep((yield from encode_parts(parts, self.protocol)))
+        self._store_chunks((yield from encode_parts(parts, self.protocol)))
 
     def _track(self) -> None:
         """Remember the keys that were read; only once, because later scripts may be another client's."""
         self.is_tracked = False
-        self.connection.remember(self.requests)
+        self.connection.track_reads(self.requests)
 
-    def _keep(self, written: list[bytes]) -> None:
+    def _store_chunks(self, written: list[bytes]) -> None:
         """Fill the slot with these pieces, unless it has been filled."""
-        if self.encoded is None:
-            pieces = Pieces(written)
-            self.encoded = pieces if len(pieces) > PART_BYTES else b"".join(written)
-            self.connection.touch()
+        if self.encoded_reply is None:
+            pieces = ChunkedReply(written)
+            self.encoded_reply = pieces if len(pieces) > REPLY_CHUNK_BYTES else b"".join(written)
+            self.connection.schedule_flush()
 
-    def refuse(self, error: ErrorReply) -> None:
+    def reject(self, error: ErrorReply) -> None:
         """Answer every request with this error, unless the slot has been filled."""
-        if self.encoded is None:
-            worded, protocol = self.connection.worded, self.protocol
-            replies = [worded(error, request) for request in self.requests]
-            if self.then is not None:
+        if self.encoded_reply is None:
+            translate_error, protocol = self.connection.translate_error, self.protocol
+            replies = [translate_error(error, request) for request in self.requests]
+            if self.transform is not None:
                 self.is_tracked = False  # the client gets nothing to cache
-                self.fill(replies)
+                self.resolve(replies)
                 return
-            self.encoded = b"".join([encode_reply(one, protocol) for one in replies])
-            self.connection.touch()
+            self.encoded_reply = b"".join([encode_reply(one, protocol) for one in replies])
+            self.connection.schedule_flush()
 
     def drop(self) -> None:
         """The client does not wait for the answer any more."""
-        self.encoded = b""
+        self.encoded_reply = b""
 
 
-class WriteSlot(Slot):
+class PendingWrite(PendingReply):
     """Requests for the log.
 
     `may_grow`: one of them may make the data larger.
@@ -294,66 +299,66 @@ class WriteSlot(Slot):
 
     __slots__ = ("has_scripts", "may_grow")
 
-    def __init__(self, connection: Requester, requests: list[Request], since: Micros) -> None:
-        super().__init__(connection, requests, since)
+    def __init__(self, connection: Requester, requests: list[Request], received_at: Micros) -> None:
+        super().__init__(connection, requests, received_at)
         self.may_grow = True
         self.has_scripts = False
 
 
-class ReadSlot(Slot):
+class PendingRead(PendingReply):
     """Requests that read the state machine.
 
     `is_ready`: the state machine is recent enough. The reads are done when all earlier requests of the client are answered.
-    `turn_came_ms`: when that was first so, by the log's time. Keys that had expired by then have to be deleted first.
-    `valid_until`: the end of the lease, if the core has allowed the reads by a lease.
-    `is_settled`: the answer is certain, but is still being written.
-    `is_in_doubt`: users have changed since the reads came, so permissions are checked again.
-    `takes_old`: if there is no leader, the reads are done with the data that this node has.
-    `rest`: the requests that were cut off, for which replies are owed next.
+    `first_ready_ms`: when that was first so, by the log's time. Keys that had expired by then have to be deleted first.
+    `lease_valid_until`: the end of the lease, if the core has allowed the reads by a lease.
+    `is_result_fixed`: the answer is certain, but is still being written.
+    `needs_acl_recheck`: users have changed since the reads came, so permissions are checked again.
+    `allows_stale`: if there is no leader, the reads are done with the data that this node has.
+    `remainder`: the requests that were cut off, for which replies are owed next.
     """
 
-    late = errors.NO_READ
+    timeout_error = errors.READ_TIMED_OUT
 
     __slots__ = (
-        "is_in_doubt",
+        "allows_stale",
+        "first_ready_ms",
         "is_local",
         "is_ready",
-        "is_settled",
-        "rest",
-        "takes_old",
-        "turn_came_ms",
-        "valid_until",
+        "is_result_fixed",
+        "lease_valid_until",
+        "needs_acl_recheck",
+        "remainder",
     )
 
     def __init__(
         self,
         connection: Requester,
         requests: list[Request],
-        since: Micros,
+        received_at: Micros,
         *,
         is_local: bool,
     ) -> None:
-        super().__init__(connection, requests, since)
+        super().__init__(connection, requests, received_at)
         self.is_local = is_local
         self.is_ready = is_local
-        self.is_settled = False
-        self.is_in_doubt = False
-        self.takes_old = False
-        self.turn_came_ms = 0
-        self.valid_until: Micros | None = None
-        self.rest: ReadSlot | None = None
+        self.is_result_fixed = False
+        self.needs_acl_recheck = False
+        self.allows_stale = False
+        self.first_ready_ms = 0
+        self.lease_valid_until: Micros | None = None
+        self.remainder: PendingRead | None = None
 
-    def is_given_up(self, _asked_by: Micros) -> bool:
+    def is_abandoned(self, _asked_by: Micros) -> bool:
         """Whether the slot has been filled or dropped: nothing depends on a read without a client."""
-        return self.encoded is not None
+        return self.encoded_reply is not None
 
-    def settle(self) -> None:
+    def fix_result(self) -> None:
         """The answer is certain from now on, though its bytes are not written yet."""
-        self.is_settled, self.is_ready = True, False
+        self.is_result_fixed, self.is_ready = True, False
         if self.is_tracked:
             self._track()
 
-    def cut(self, count: int, now: Micros) -> None:
+    def split_off(self, count: int, now: Micros) -> None:
         """Keep the first requests, which are being done, and leave the rest for later.
 
         The core has allowed all of them, and later data is only newer. So the end of a lease does not concern the rest
@@ -362,48 +367,52 @@ class ReadSlot(Slot):
         rest = type(self)(self.connection, self.requests[count:], now, is_local=self.is_local)
         rest.protocol = self.protocol
         rest.is_ready, rest.is_tracked = True, self.is_tracked
-        rest.is_in_doubt = self.is_in_doubt
+        rest.needs_acl_recheck = self.needs_acl_recheck
         self.requests = self.requests[:count]
-        self.rest = rest
+        self.remainder = rest
 
 
-class BlockedSlot(Slot):
+class PendingBlocked(PendingReply):
     """A command that waits for an element, with the client's own timeout."""
 
     __slots__ = ()
 
-    def have_turn(self) -> None:
+    def on_head_of_queue(self) -> None:
         """All earlier requests of the client are answered: the timeout begins."""
         raise NotImplementedError
 
-    def end(self, verdict: Reply) -> None:
+    def unblock(self, verdict: Reply) -> None:
         """Answer with this, unless the command may have taken an element: then its result is the answer."""
         raise NotImplementedError
 
 
-class OrderSlot(Slot):
+class PendingAdminReply(PendingReply):
     """A command to the node itself, such as JOIN, LEAVE or SNAPSHOT."""
 
-    __slots__ = ("late",)
+    __slots__ = ("timeout_error",)
 
     def __init__(
-        self, connection: Requester, request: Request, since: Micros, late: ErrorReply
+        self,
+        connection: Requester,
+        request: Request,
+        received_at: Micros,
+        timeout_error: ErrorReply,
     ) -> None:
-        super().__init__(connection, [request], since)
-        self.late = late
+        super().__init__(connection, [request], received_at)
+        self.timeout_error = timeout_error
 
-    def answer(self, reply: Reply) -> None:
+    def reply(self, reply: Reply) -> None:
         """Answer the request."""
-        self.fill((reply,))
+        self.resolve((reply,))
 
-    def answer_with(self, encoded: bytes) -> None:
+    def reply_raw(self, encoded: bytes) -> None:
         """Answer with these bytes, which are not a reply of RESP: for SYNC."""
-        if self.encoded is None:
-            self.encoded = encoded
-            self.connection.touch()
+        if self.encoded_reply is None:
+            self.encoded_reply = encoded
+            self.connection.schedule_flush()
 
 
-class DeferredSlot(OrderSlot):
+class DeferredSlot(PendingAdminReply):
     """A request that `start` begins only when all earlier requests of the client are answered."""
 
     __slots__ = ("_start",)
@@ -412,11 +421,11 @@ class DeferredSlot(OrderSlot):
         self,
         connection: Requester,
         request: Request,
-        since: Micros,
-        late: ErrorReply,
+        received_at: Micros,
+        timeout_error: ErrorReply,
         start: Callable[[], None],
     ) -> None:
-        super().__init__(connection, request, since, late)
+        super().__init__(connection, request, received_at, timeout_error)
         self._start: Callable[[], None] | None = start
 
     def have_turn(self) -> None:

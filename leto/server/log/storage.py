@@ -27,9 +27,9 @@ from leto.raft.actions import (
 from leto.raft.entries import SnapshotMark
 from leto.raft.events import EntriesRead, Event, SnapshotChunkRead, SnapshotRestored, Written
 from leto.raft.types import EntryId, Micros
-from leto.server.host.disk_lane import DiskLane
-from leto.server.host.room import DiskRoom
-from leto.server.host.timers import Alarm, Timers
+from leto.server.host.disk_lane import DiskQueue
+from leto.server.host.room import DiskSpace
+from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log.machine import LoggedMachine
 from leto.server.settings import Limits
@@ -37,11 +37,11 @@ from leto.wal import (
     Corrupt,
     Position,
     ReadAt,
-    ReadBack,
     SnapshotReader,
+    SnapshotVerifier,
     SnapshotWriter,
     WriteAheadLog,
-    entries_in,
+    extract_entries,
     read_chunk,
 )
 
@@ -52,12 +52,12 @@ CHUNKS_IN_FLIGHT_MAX = 2
 RESTORED_BYTES_PER_TURN = 128 << 10
 
 
-Restoring: TypeAlias = Generator[ReadAt | None, bytes, None]
+RestoreSteps: TypeAlias = Generator[ReadAt | None, bytes, None]
 """Fills the state machine: yields the next read, or None to continue in the next turn."""
 
 
 @attrs.define
-class _Taking:
+class _SnapshotInProgress:
     """A snapshot that is being written. Written by `Storage` only."""
 
     writer: SnapshotWriter
@@ -70,29 +70,29 @@ class _Taking:
 class Storage:
     """The node's log and snapshots on the disk."""
 
-    _lane: DiskLane
+    _disk_queue: DiskQueue
     log: WriteAheadLog
     _machine: LoggedMachine
     _turn: Turn
     _timers: Timers
-    _room: DiskRoom
+    _disk_space: DiskSpace
     _limits: Limits
-    _tell: Callable[[Event], None]
-    _corrupt: Callable[[str], None]
-    _restored: Callable[[EntryId], None]
+    _emit_event: Callable[[Event], None]
+    _on_corruption: Callable[[str], None]
+    _on_restored: Callable[[EntryId], None]
     writes_in_flight: int = 0
     is_restoring: bool = False
     saved_at_ms: int = 0  # the time of the last snapshot, or of the node's start
-    begun_at: Micros | None = None  # the start of the snapshot that is being taken
-    took_us: Micros = 0  # the duration of the last snapshot
-    sent_count: int = 0  # snapshots for followers that had missed too much of the log
-    _taking: _Taking | None = None
-    _read_back: ReadBack = attrs.field(factory=ReadBack)
-    _next_chunk: Alarm = attrs.field(init=False)
+    snapshot_started_at: Micros | None = None  # the start of the snapshot that is being taken
+    last_snapshot_duration_us: Micros = 0  # the duration of the last snapshot
+    snapshots_sent_count: int = 0  # snapshots for followers that had missed too much of the log
+    _snapshot: _SnapshotInProgress | None = None
+    _verifier: SnapshotVerifier = attrs.field(factory=SnapshotVerifier)
+    _chunk_timer: Timer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.saved_at_ms = self._turn.unix_ms
-        self._next_chunk = Alarm(self._timers, self._take_some)
+        self._chunk_timer = Timer(self._timers, self._write_next_chunk)
 
     # --- the log -----------------------------------------------------------------
 
@@ -100,52 +100,52 @@ class Storage:
         """Perform a write; give `Written` to the core when it is durable."""
         steps = self.log.steps_for(write)
         self.writes_in_flight += 1
-        self._lane.perform(steps, partial(self._written, write.seq, self.log.end))
+        self._disk_queue.submit(steps, partial(self._on_written, write.seq, self.log.end))
 
-    def _written(self, seq: int, end: Position, _data: tuple[bytes, ...]) -> None:
+    def _on_written(self, seq: int, end: Position, _data: tuple[bytes, ...]) -> None:
         self.writes_in_flight -= 1
         self.log.synced(end)
-        self._tell(Written(seq))
-        if self._room.has_room:
+        self._emit_event(Written(seq))
+        if self._disk_space.has_space:
             is_idle = self.writes_in_flight == 0
-            ahead = self.log.steps_ahead(self._limits.log_ahead_bytes, is_idle=is_idle)
+            ahead = self.log.steps_to_preallocate(self._limits.log_ahead_bytes, is_idle=is_idle)
             if ahead:
-                self._lane.perform(ahead, _nothing)
+                self._disk_queue.submit(ahead, _ignore_result)
 
     def compact(self, order: Compact) -> None:
         """Delete the files that are not needed any more."""
-        steps = self.log.steps_for_compaction(order, has_room=self._room.has_room)
+        steps = self.log.steps_for_compaction(order, has_space=self._disk_space.has_space)
         if steps:
-            self._lane.perform(steps, _nothing)
+            self._disk_queue.submit(steps, _ignore_result)
 
     def stop(self) -> None:
         """Mark the end of the log, so that the next start notices any damage."""
-        self._lane.perform(self.log.steps_to_stop(), _nothing)
+        self._disk_queue.submit(self.log.steps_to_stop(), _ignore_result)
 
     # --- snapshots out -----------------------------------------------------------
 
     def take_snapshot(self, order: TakeSnapshot) -> None:
         """Freeze the state machine, and write it a chunk at a time."""
-        if not self._room.has_room and (steps := self.log.steps_before_snapshot()):
-            self._lane.perform(steps, _nothing)
-        self.begun_at = self._turn.now
-        self._taking = _Taking(
+        if not self._disk_space.has_space and (steps := self.log.steps_before_snapshot()):
+            self._disk_queue.submit(steps, _ignore_result)
+        self.snapshot_started_at = self._turn.now
+        self._snapshot = _SnapshotInProgress(
             self.log.snapshots.take(order.last_included),
             self._machine.snapshot(self._limits.snapshot_chunk_bytes),
         )
-        self._next_chunk.set_in(0)
+        self._chunk_timer.set_in(0)
 
     @property
-    def is_taking(self) -> bool:
+    def is_taking_snapshot(self) -> bool:
         """Whether a snapshot is being written."""
-        return self._taking is not None
+        return self._snapshot is not None
 
     @property
     def next_snapshot_bytes(self) -> int:
         """The most that the next snapshot will write, or the current one has yet to write."""
         last_bytes, data_bytes = self.log.snapshots.size_bytes, self._machine.memory_bytes
-        if self._taking is not None:
-            return max(0, (data_bytes or last_bytes) - self._taking.writer.size_bytes)
+        if self._snapshot is not None:
+            return max(0, (data_bytes or last_bytes) - self._snapshot.writer.size_bytes)
         # A program's own machine does not say how large it is.
         return min(data_bytes, last_bytes + self.log.file_bytes) if data_bytes else last_bytes
 
@@ -155,75 +155,78 @@ class Storage:
         deleted_bytes = self.log.snapshots.size_bytes - self._machine.memory_bytes
         return self.log.file_bytes + max(0, deleted_bytes)
 
-    def _take_some(self) -> None:
+    def _write_next_chunk(self) -> None:
         """Write the next chunk, unless too many are under way."""
-        taking = self._taking
+        taking = self._snapshot
         if taking is None or taking.is_exhausted or taking.in_flight >= CHUNKS_IN_FLIGHT_MAX:
             return
         chunk = next(taking.chunks, None)
         if chunk is None:
             taking.is_exhausted = True
-            self._finish_if_done(taking)
+            self._finish_snapshot_if_done(taking)
             return
         taking.in_flight += 1
 
         def kept(_data: tuple[bytes, ...]) -> None:
             taking.in_flight -= 1
-            self._finish_if_done(taking)
-            if self._next_chunk.at is None:
-                self._next_chunk.set_in(0)
+            self._finish_snapshot_if_done(taking)
+            if self._chunk_timer.deadline is None:
+                self._chunk_timer.set_in(0)
 
-        self._lane.perform(taking.writer.append(chunk), kept)
+        self._disk_queue.submit(taking.writer.append(chunk), kept)
         # The pause begins at the end of this turn, so other clients are served however long a chunk takes.
         interval_us = self._limits.snapshot_chunk_interval_us
-        self._timers.call_in(0, lambda: self._next_chunk.set_in(interval_us))
+        self._timers.call_in(0, lambda: self._chunk_timer.set_in(interval_us))
 
-    def _finish_if_done(self, taking: _Taking) -> None:
+    def _finish_snapshot_if_done(self, taking: _SnapshotInProgress) -> None:
         if taking.is_exhausted and taking.in_flight == 0:
-            self._taking = None
+            self._snapshot = None
             self.saved_at_ms = self._turn.unix_ms
-            if self.begun_at is not None:
-                self.took_us, self.begun_at = self._turn.now - self.begun_at, None
-            self._tell(taking.writer.taken)
+            if self.snapshot_started_at is not None:
+                self.last_snapshot_duration_us, self.snapshot_started_at = (
+                    self._turn.now - self.snapshot_started_at,
+                    None,
+                )
+            self._emit_event(taking.writer.taken)
 
     def read_chunk(self, order: ReadSnapshotChunk) -> None:
         """Read a piece of a snapshot for a follower, unless it is damaged."""
-        self.sent_count += order.offset == 0
+        self.snapshots_sent_count += order.offset == 0
 
         def read(data: tuple[bytes, ...]) -> None:
             mark = self.log.snapshots.mark_of(order.last_included)
             assert mark is not None, "nothing is compacted that a transfer still reads"
-            damage = self._read_back.check(order, mark, data[0])
+            damage = self._verifier.check(order, mark, data[0])
             if damage is not None:
-                self._corrupt(str(damage))
+                self._on_corruption(str(damage))
                 return
-            self._tell(
+            self._emit_event(
                 SnapshotChunkRead(transfer=order.transfer, offset=order.offset, data=data[0])
             )
 
-        self._lane.perform((read_chunk(order),), read)
+        self._disk_queue.submit((read_chunk(order),), read)
 
     def read_entries(self, order: ReadEntries) -> None:
         """Read entries for a follower that are not in memory any more, unless the log is damaged."""
         step = self.log.step_for_entries(order)
 
         def read(data: tuple[bytes, ...]) -> None:
-            entries = entries_in(data[0], step, order)
+            entries = extract_entries(data[0], step, order)
             if isinstance(entries, Corrupt):
-                self._corrupt(str(entries))
+                self._on_corruption(str(entries))
             else:
-                self._tell(EntriesRead(order.read, entries))
+                self._emit_event(EntriesRead(order.read, entries))
 
-        self._lane.perform((step,), read)
+        self._disk_queue.submit((step,), read)
 
     # --- snapshots in ------------------------------------------------------------
 
     def restore_snapshot(self, order: RestoreSnapshot) -> None:
         """Fill the state machine, a piece at a time; then give `SnapshotRestored` to the core."""
         self.is_restoring = True
-        self._go_on_restoring(self._restore(order.snapshot))
+        self._resume_restore(self._restore(order.snapshot))
 
-    def _restore(self, mark: SnapshotMark) -> Restoring:
+    def _restore(self, mark: SnapshotMark) -> RestoreSteps:
         reader = SnapshotReader(mark, self._limits.snapshot_piece_bytes)
         damage: Corrupt | None = None
         failure: Exception | None = None
@@ -233,7 +236,7 @@ class Storage:
                 piece = yield reader.step
                 damage = reader.feed(piece)
                 if damage is not None:
-                    self._corrupt(str(damage))
+                    self._on_corruption(str(damage))
                     return
                 for at in range(0, len(piece), RESTORED_BYTES_PER_TURN):
                     yield None
@@ -247,22 +250,22 @@ class Storage:
                 damage = reader.feed((yield reader.step))
             if damage is None and not isinstance(failure, SnapshotUnreadable):
                 raise failure
-            self._corrupt(f"{reader.file}: {failure}" if damage is None else str(damage))
+            self._on_corruption(f"{reader.file}: {failure}" if damage is None else str(damage))
             return
         self.is_restoring = False
-        self._restored(mark.last_included)
-        self._tell(SnapshotRestored(mark.last_included))
+        self._on_restored(mark.last_included)
+        self._emit_event(SnapshotRestored(mark.last_included))
 
-    def _go_on_restoring(self, restoring: Restoring, piece: bytes | None = None) -> None:
+    def _resume_restore(self, restoring: RestoreSteps, piece: bytes | None = None) -> None:
         try:
             step = next(restoring) if piece is None else restoring.send(piece)
         except StopIteration:
             return
         if step is None:
-            self._timers.call_in(0, lambda: self._go_on_restoring(restoring))
+            self._timers.call_in(0, lambda: self._resume_restore(restoring))
         else:
-            self._lane.perform((step,), lambda data: self._go_on_restoring(restoring, data[0]))
+            self._disk_queue.submit((step,), lambda data: self._resume_restore(restoring, data[0]))
 
 
-def _nothing(_data: tuple[bytes, ...]) -> None:
+def _ignore_result(_data: tuple[bytes, ...]) -> None:
     """No part of the node waits for this job."""

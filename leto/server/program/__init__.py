@@ -17,7 +17,7 @@ from leto.server.program.failures import (
     Unknown,
 )
 from leto.server.program.machine import ObjectMachine
-from leto.server.program.program import Answered, Program
+from leto.server.program.program import Program, ResultCallback
 
 __all__ = [
     "Answered",
@@ -29,5 +29,10 @@ __all__ = [
     "ObjectMachine",
     "Program",
     "Refused",
+    "ResultCallback",
     "Unknown",
 ]
+
+
+# Names from earlier releases.
+Answered = ResultCallback

@@ -20,108 +20,112 @@ import attrs
 
 from leto.replicated import Call
 from leto.resp import ErrorReply, Reply, Request
-from leto.server.program.failures import GivenUp, NotDone, Refused, Unknown, failure_in
-from leto.server.program.program import Answered
+from leto.server.program.failures import GivenUp, NotDone, Refused, Unknown, error_from_reply
+from leto.server.program.program import ResultCallback
 from leto.server.program.shared_machine import (
     CALL,
+    CALL_HEADER,
     NAMED,
-    NOT_BEGUN,
-    NUMBERS,
+    NOT_INITIALIZED,
     OPEN,
     SETTLE,
     VERSION,
-    SharedMachine,
+    ReplicatedMachine,
 )
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, Verdict, registered, reply_of
 
-Told: TypeAlias = Callable[[Reply | NotDone, bool], None]
+AttemptCallback: TypeAlias = Callable[[Reply | NotDone, bool], None]
 """Called with the machine's reply, or why there is none; and whether an earlier attempt may have been done."""
 
-_TEXT: Final = "utf-8", "surrogatepass"
+_TEXT_CODEC: Final = "utf-8", "surrogatepass"
 
 
 class LogAccess(Protocol):
     """Puts requests into the log: `Program`, or a connection to the process that has the node."""
 
     @property
-    def programs(self) -> Mapping[str, int | None]:
+    def program_versions(self) -> Mapping[str, int | None]:
         """The version of the program of each other member, by name; None if the member was never heard."""
 
-    def do(self, work: Callable[[], None]) -> None:
-        """Do this work where `put` may be called."""
+    def schedule(self, work: Callable[[], None]) -> None:
+        """Do this work where `submit_request` may be called."""
 
-    def put(self, request: Request, then: Callable[[Reply], None]) -> None:
+    def submit_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
         """Put a request into the log, however long that takes."""
 
 
-class NotHeard(Refused):
+class PeerVersionUnknown(Refused):
     """Certainly not done; the call may succeed a moment later."""
 
 
 @attrs.define(eq=False)
-class Waiting:
-    """A call that has no answer yet. Written by `Calls`."""
+class PendingCall:
+    """A call that has no answer yet. Written by `CallSubmitter`."""
 
     call: Call
-    answered: Answered
-    number: int = 0  # in the session
+    on_result: ResultCallback
+    sequence_number: int = 0  # in the session
 
 
-class Calls:
+class CallSubmitter:
     """The calls of one process."""
 
-    def __init__(self, way: LogAccess, machine: SharedMachine) -> None:
-        self._way = way
+    def __init__(self, log_access: LogAccess, machine: ReplicatedMachine) -> None:
+        self._log_access = log_access
         self._machine = machine
-        self._session: int | None = None
+        self._session_id: int | None = None
         self._is_opening = False
-        self._last_number = 0
-        self._open: dict[int, Waiting] = {}  # by number, ascending
-        self._queue: deque[Waiting] = deque()  # these wait for a session, or for a number
+        self._last_sequence_number = 0
+        self._in_flight: dict[int, PendingCall] = {}  # by number, ascending
+        self._queue: deque[PendingCall] = deque()  # these wait for a session, or for a number
         # Why the log does not hold the first values of the fields.
-        self._cannot_begin: NotDone | None = None
+        self._initialization_error: NotDone | None = None
 
-    def call(self, call: Call, answered: Answered) -> None:
-        """Do a call once; `answered` gets its answer, or why there is none."""
+    def call(self, call: Call, answered: ResultCallback) -> None:
+        """Do a call once; `on_result` gets its answer, or why there is none."""
 
         def begin() -> None:
-            if self._may(call, answered):
-                self._queue.append(Waiting(call, answered))
-                self._send()
+            if self._ensure_version(call, answered):
+                self._queue.append(PendingCall(call, answered))
+                self._send_queued()
 
-        self._way.do(begin)
+        self._log_access.schedule(begin)
 
-    def call_by_name(self, name: str, call: Call, answered: Answered) -> None:
+    def call_by_name(self, name: str, call: Call, answered: ResultCallback) -> None:
         """Do a call once by name: later calls of that name get the first answer."""
 
         def begin() -> None:
-            if self._may(call, answered):
-                self._put_named((NAMED, name.encode(*_TEXT), call.body), answered)
+            if self._ensure_version(call, answered):
+                self._submit_named((NAMED, name.encode(*_TEXT_CODEC), call.body), answered)
 
-        self._way.do(begin)
+        self._log_access.schedule(begin)
 
-    def settle(self, name: str, answered: Answered) -> None:
+    def settle(self, name: str, answered: ResultCallback) -> None:
         """Find out what happened to the call of that name. If it was not done, it never will be."""
-        self._way.do(lambda: self._put_named((SETTLE, name.encode(*_TEXT)), answered))
+        self._log_access.schedule(
+            lambda: self._submit_named((SETTLE, name.encode(*_TEXT_CODEC)), answered)
+        )
 
     # --- the version of the program ------------------------------------------------------
 
-    def say_version(self, answered: Answered) -> None:
+    def announce_version(self, answered: ResultCallback) -> None:
         """Repeat the program's version in the log: the leader puts the newest command level before this entry."""
         request: Request = (VERSION, b"%d" % self._machine.version)
-        self._way.do(lambda: self._way.put(request, lambda _: answered(b"")))
+        self._log_access.schedule(
+            lambda: self._log_access.submit_request(request, lambda _: answered(b""))
+        )
 
-    def _may(self, call: Call, answered: Answered) -> bool:
+    def _ensure_version(self, call: Call, answered: ResultCallback) -> bool:
         """Whether every node knows the command. If a new version is on all nodes, write that into the log."""
-        self._begin_if_new()
+        self._initialize_if_new()
         machine, ours = self._machine, self._machine.commands.version
         known = max(machine.version, 1)
         if known == ours:
             return True
-        programs = self._way.programs
+        programs = self._log_access.program_versions
         common = min([ours, *(version or 0 for version in programs.values())])
         if common > known:
-            self._way.put((VERSION, b"%d" % common), _ignore)
+            self._log_access.submit_request((VERSION, b"%d" % common), _ignore_reply)
         if call.since <= max(common, known):
             return True
         why = f"{call.name} needs version {call.since} of the program on every node"
@@ -134,121 +138,134 @@ class Calls:
         if older:
             answered(Refused(f"{why}: {', '.join(older)}"))
         else:
-            answered(NotHeard(f"{why}: {', '.join(unheard)} has not been heard yet"))
+            answered(PeerVersionUnknown(f"{why}: {', '.join(unheard)} has not been heard yet"))
         return False
 
-    def _begin_if_new(self) -> None:
+    def _initialize_if_new(self) -> None:
         """Write the initial values of the fields into a new log."""
 
         def told(reply: Reply) -> None:
-            self._cannot_begin = failure_in(reply) if isinstance(reply, ErrorReply) else None
+            self._initialization_error = (
+                error_from_reply(reply) if isinstance(reply, ErrorReply) else None
+            )
 
         if self._machine.version == 0:
-            self._way.put(self._machine.first_words(), told)
+            self._log_access.submit_request(self._machine.initial_request(), told)
 
     # --- calls of the session ------------------------------------------------------------
 
-    def _send(self) -> None:
+    def _send_queued(self) -> None:
         """Send the waiting calls, as far as there are numbers."""
-        if self._session is None:
+        if self._session_id is None:
             if self._queue and not self._is_opening:
                 self._is_opening = True
-                self._way.put((OPEN,), self._opened)
+                self._log_access.submit_request((OPEN,), self._on_session_opened)
             return
         while self._queue:
-            lowest = next(iter(self._open), self._last_number + 1)
-            if self._last_number + 1 - lowest >= COMMANDS_IN_FLIGHT_MAX:
+            lowest = next(iter(self._in_flight), self._last_sequence_number + 1)
+            if self._last_sequence_number + 1 - lowest >= COMMANDS_IN_FLIGHT_MAX:
                 return
             waiting = self._queue.popleft()
-            self._last_number = waiting.number = self._last_number + 1
-            self._open[waiting.number] = waiting
-            self._put(self._session, waiting)
+            self._last_sequence_number = waiting.sequence_number = self._last_sequence_number + 1
+            self._in_flight[waiting.sequence_number] = waiting
+            self._submit_call(self._session_id, waiting)
 
-    def _opened(self, reply: Reply) -> None:
+    def _on_session_opened(self, reply: Reply) -> None:
         self._is_opening = False
         if isinstance(reply, ErrorReply):
-            failure = failure_in(reply)
+            failure = error_from_reply(reply)
             if not isinstance(failure, Unknown):
                 queue, self._queue = self._queue, deque()
                 for waiting in queue:
-                    waiting.answered(failure)
+                    waiting.on_result(failure)
         else:
             assert isinstance(reply, bytes), "the machine answers in bytes"
-            self._session = registered(reply_of(reply))
-            self._last_number = 0
-        self._send()
+            self._session_id = registered(reply_of(reply))
+            self._last_sequence_number = 0
+        self._send_queued()
 
-    def _put(self, session: int, waiting: Waiting) -> None:
-        numbers = NUMBERS.pack(session, waiting.number, next(iter(self._open)))
-        self._insist(
+    def _submit_call(self, session: int, waiting: PendingCall) -> None:
+        numbers = CALL_HEADER.pack(session, waiting.sequence_number, next(iter(self._in_flight)))
+        self._submit_with_retries(
             (CALL, numbers, waiting.call.body),
-            lambda reply, is_doubtful: self._told(session, waiting, reply, is_doubtful=is_doubtful),
+            lambda reply, is_doubtful: self._on_call_reply(
+                session, waiting, reply, may_have_run=is_doubtful
+            ),
         )
 
-    def _told(
-        self, session: int, waiting: Waiting, reply: Reply | NotDone, *, is_doubtful: bool
+    def _on_call_reply(
+        self, session: int, waiting: PendingCall, reply: Reply | NotDone, *, may_have_run: bool
     ) -> None:
         if isinstance(reply, NotDone):
-            self._close(session, waiting, reply)
+            self._finish_call(session, waiting, reply)
             return
         assert isinstance(reply, bytes), "the machine answers in bytes"
         outcome = reply_of(reply)
         if outcome.verdict is Verdict.DONE:
-            self._close(session, waiting, outcome.result)
-        elif is_doubtful:
-            self._close(session, waiting, Unknown("its session has ended: it may have been done"))
+            self._finish_call(session, waiting, outcome.result)
+        elif may_have_run:
+            self._finish_call(
+                session, waiting, Unknown("its session has ended: it may have been done")
+            )
         else:
             # The session has ended after an idle hour, and never had this number: the call was not done.
-            if self._session == session:
-                self._session = None
-                self._open.clear()
+            if self._session_id == session:
+                self._session_id = None
+                self._in_flight.clear()
             self._queue.append(waiting)
-            self._send()
+            self._send_queued()
 
-    def _close(self, session: int, waiting: Waiting, answer: bytes | NotDone) -> None:
-        if session == self._session:
-            self._open.pop(waiting.number, None)
-        waiting.answered(answer)
-        self._send()
+    def _finish_call(self, session: int, waiting: PendingCall, answer: bytes | NotDone) -> None:
+        if session == self._session_id:
+            self._in_flight.pop(waiting.sequence_number, None)
+        waiting.on_result(answer)
+        self._send_queued()
 
-    def _put_named(self, request: Request, answered: Answered) -> None:
+    def _submit_named(self, request: Request, answered: ResultCallback) -> None:
         def told(reply: Reply | NotDone, _is_doubtful: object) -> None:
             if reply is None:
                 reply = GivenUp("it was not done, and never will be")
             assert isinstance(reply, bytes | NotDone), "the machine answers in bytes"
             answered(reply)
 
-        self._insist(request, told)
+        self._submit_with_retries(request, told)
 
     # --- both kinds of calls ---------------------------------------------------------------
 
-    def _insist(self, request: Request, then: Told, *, is_doubtful: bool = False) -> None:
+    def _submit_with_retries(
+        self, request: Request, then: AttemptCallback, *, may_have_run: bool = False
+    ) -> None:
         """Put a request into the log until the log has it (invariant 2), or a node refuses it."""
 
         def told(reply: Reply) -> None:
             if isinstance(reply, ErrorReply):
-                failure = failure_in(reply)
+                failure = error_from_reply(reply)
                 if isinstance(failure, Unknown):
-                    self._insist(request, then, is_doubtful=True)
+                    self._submit_with_retries(request, then, may_have_run=True)
                 else:
-                    then(self._refused(request, failure) if is_doubtful else failure, is_doubtful)
-            elif reply != NOT_BEGUN:
-                then(reply, is_doubtful)
-            elif isinstance(self._cannot_begin, Refused):
-                then(self._cannot_begin, is_doubtful)
+                    then(
+                        self._result_after_rejected_retry(request, failure)
+                        if may_have_run
+                        else failure,
+                        may_have_run,
+                    )
+            elif reply != NOT_INITIALIZED:
+                then(reply, may_have_run)
+            elif isinstance(self._initialization_error, Refused):
+                then(self._initialization_error, may_have_run)
             else:
-                self._begin_if_new()
-                self._insist(request, then, is_doubtful=is_doubtful)
+                self._initialize_if_new()
+                self._submit_with_retries(request, then, may_have_run=may_have_run)
 
-        self._way.put(request, told)
+        self._log_access.submit_request(request, told)
 
-    def _refused(self, request: Request, why: NotDone) -> Reply | NotDone:
+    def _result_after_rejected_retry(self, request: Request, why: NotDone) -> Reply | NotDone:
         """The answer to a request whose last attempt was refused, after one with an unknown result (invariant 3)."""
         try:
-            return self._machine.answer_to(request)
+            return self._machine.cached_reply(request)
         except KeyError:
             return Unknown(f"it may have been done; when it was sent again, the answer was: {why}")
 
 
-def _ignore(_reply: Reply) -> None:
+def _ignore_reply(_reply: Reply) -> None:
     """The next request will show whether this one has succeeded."""

@@ -11,10 +11,10 @@ from leto.raft.actions import Refused as RefusedOutcome
 from leto.resp import ErrorReply
 from leto.server.log import errors
 
-RAISED: Final = "RAISED "
+RAISED_PREFIX: Final = "RAISED "
 """The beginning of the reply to a command on which a program's machine has raised."""
 
-_UNKNOWN: Final = "UNKNOWN "
+_UNKNOWN_PREFIX: Final = "UNKNOWN "
 
 
 class NotDone(Exception):
@@ -49,7 +49,7 @@ class NodeStopped(NotDone):
     """The node has ended: whether the request was carried out is not known."""
 
 
-def failure_of(outcome: Outcome, leader: str | None) -> NotDone:
+def error_from_outcome(outcome: Outcome, leader: str | None) -> NotDone:
     """Translate an answer of the core that is not a success."""
     match outcome:
         case RefusedOutcome(refusal=Refusal.NOT_LEADER):
@@ -60,12 +60,12 @@ def failure_of(outcome: Outcome, leader: str | None) -> NotDone:
             return Unknown("it may have been done, or may be yet")
 
 
-def failure_in(error: ErrorReply) -> NotDone:
+def error_from_reply(error: ErrorReply) -> NotDone:
     """Translate an error reply of the log."""
     text = error.message
-    leader = errors.leader_in(error)
+    leader = errors.parse_leader_address(error)
     if leader is not None or error == errors.NO_LEADER:
         return NotLeader(leader)
-    if text.startswith(RAISED):
-        return CommandFailed(text.removeprefix(RAISED))
-    return Unknown(text) if text.startswith(_UNKNOWN) else Refused(text)
+    if text.startswith(RAISED_PREFIX):
+        return CommandFailed(text.removeprefix(RAISED_PREFIX))
+    return Unknown(text) if text.startswith(_UNKNOWN_PREFIX) else Refused(text)

@@ -15,12 +15,12 @@ from typing import Final
 
 from leto.machine import StateMachine
 from leto.resp import ErrorReply, Reply, Request
-from leto.server.program.comparison import COMPARE, COMPARED_LEVEL, DIFFER
-from leto.server.program.failures import RAISED
+from leto.server.program.comparison import COMPARE, COMPARE_LEVEL, DIFFER
+from leto.server.program.failures import RAISED_PREFIX
 from leto.server.program.program_machine import ProgramMachine
-from leto.server.program.undoing import Undoing, in_words
+from leto.server.program.undoing import RollbackApplier, describe_error
 
-FORMAT: Final = b"\x01"
+SNAPSHOT_FORMAT: Final = b"\x01"
 """The first byte of a snapshot, before the content."""
 
 
@@ -30,8 +30,8 @@ class ObjectMachine(ProgramMachine):
     def __init__(self, machine: StateMachine, *, undoes_errors: bool = True) -> None:
         super().__init__(command_level=1)
         self._machine = machine
-        self._undoing = Undoing(machine) if undoes_errors else None
-        self._pieces: list[bytes] = []
+        self._rollback = RollbackApplier(machine) if undoes_errors else None
+        self._restore_chunks: list[bytes] = []
 
     def advance_time(self, stamp_ms: int) -> None:
         """Note the time; the program's machine does not see it."""
@@ -41,42 +41,44 @@ class ObjectMachine(ProgramMachine):
         """Execute a command, or a word of `comparison`."""
         self.advance_time(stamp_ms)
         if request[0] in (COMPARE, DIFFER) and len(request) > 1:
-            self.outcomes.apply(request)
-            self.command_level = COMPARED_LEVEL
+            self.result_checksum.apply(request)
+            self.command_level = COMPARE_LEVEL
             return b""
         (command,) = request
         failures: list[Exception] = []
-        if self._undoing is None:
+        if self._rollback is None:
             result: bytes | None = self._machine.apply(command)
         else:
-            result = self._undoing.apply(command, failures.append)
+            result = self._rollback.apply(command, failures.append)
         if result is None:
-            self.outcomes.add_error(failures[0])
-            return ErrorReply(f"{RAISED}{in_words(failures[0])}")
-        self.outcomes.add(result)
+            self.result_checksum.add_error(failures[0])
+            return ErrorReply(f"{RAISED_PREFIX}{describe_error(failures[0])}")
+        self.result_checksum.add(result)
         return result
 
     def snapshot(self, chunk_bytes: int) -> Iterator[bytes]:
         """Freeze the content now, and yield it in pieces."""
         content = self._machine.snapshot()  # now: the pieces may be asked for later
-        if self._undoing is not None:
-            self._undoing.begin(content)
-        content = FORMAT + content
+        if self._rollback is not None:
+            self._rollback.set_checkpoint(content)
+        content = SNAPSHOT_FORMAT + content
         return (content[at : at + chunk_bytes] for at in range(0, len(content), chunk_bytes))
 
     def begin_restore(self) -> None:
-        self._pieces.clear()
+        self._restore_chunks.clear()
 
     def restore_chunk(self, chunk: bytes) -> None:
-        self._pieces.append(chunk)
+        self._restore_chunks.append(chunk)
 
     def finish_restore(self) -> None:
         """Replace the machine's content by that of the pieces."""
-        content = b"".join(self._pieces)
-        self._pieces.clear()
-        assert content.startswith(FORMAT), "a snapshot was written by another version of Leto"
-        content = content.removeprefix(FORMAT)
+        content = b"".join(self._restore_chunks)
+        self._restore_chunks.clear()
+        assert content.startswith(SNAPSHOT_FORMAT), (
+            "a snapshot was written by another version of Leto"
+        )
+        content = content.removeprefix(SNAPSHOT_FORMAT)
         self._machine.restore(content)
-        self.outcomes.begin_anew()
-        if self._undoing is not None:
-            self._undoing.begin(content)
+        self.result_checksum.reset()
+        if self._rollback is not None:
+            self._rollback.set_checkpoint(content)

@@ -18,18 +18,18 @@ from leto.raft.configuration import MemberRole
 from leto.raft.events import ReadPolicy
 from leto.raft.types import Micros
 from leto.resp import ErrorReply, Reply, Request, encode_requests
-from leto.server.admin.door import AdminDoor
+from leto.server.admin.door import AdminFrontend
 from leto.server.host.host import Host
 from leto.server.log import errors
-from leto.server.log.batches import FOR_EVER
-from leto.server.log.log import Log
-from leto.server.log.member import Member
-from leto.server.log.slots import NoClient, WriteSlot
-from leto.server.program.comparison import Comparing, Outcomes, are_compared
-from leto.server.program.failures import NotDone, Refused, failure_in, failure_of
+from leto.server.log.batches import FAR_FUTURE_US
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.member import LocalMember
+from leto.server.log.slots import InternalRequester, PendingWrite
+from leto.server.program.comparison import ChecksumExchange, ResultChecksum, is_check_supported
+from leto.server.program.failures import NotDone, Refused, error_from_outcome, error_from_reply
 from leto.server.program.watchers import Watchers
 
-Answered: TypeAlias = Callable[[bytes | NotDone], None]
+ResultCallback: TypeAlias = Callable[[bytes | NotDone], None]
 
 
 class Program:
@@ -38,23 +38,23 @@ class Program:
     def __init__(
         self,
         host: Host,
-        log: Log,
-        door: AdminDoor,
-        outcomes: Outcomes | None = None,
+        log: ReplicatedLog,
+        door: AdminFrontend,
+        checksum: ResultChecksum | None = None,
     ) -> None:
         self._batches = log.batches
-        self._objections = log.objections
+        self._admission = log.admission
         self._status = door.status
-        self._orders = door.orders
-        self._outcomes = outcomes  # None if the node replicates keys and values
-        self.asked = deque[Callable[[Member], None]]()  # since the last turn
+        self._leader_commands = door.leader_commands
+        self._checksum = checksum  # None if the node replicates keys and values
+        self.queued_work = deque[Callable[[LocalMember], None]]()  # since the last turn
         self.watchers = Watchers()
-        self._comparing: Comparing | None = None
-        if outcomes is not None:
-            self._comparing = Comparing(outcomes, host.timers, log, door.status)
+        self._checksum_exchange: ChecksumExchange | None = None
+        if checksum is not None:
+            self._checksum_exchange = ChecksumExchange(checksum, host.timers, log, door.status)
 
     @property
-    def is_settled(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the node has booted, and is a full member of its cluster.
 
         A node that is a cluster of one must also lead it.
@@ -62,7 +62,7 @@ class Program:
         node = self._status.member
         if node is None:
             return False
-        status, us = node.replica.status, node.identity.node_id
+        status, us = node.raft_driver.status, node.identity.node_id
         ours = status.committed_configuration.member(us)
         if ours is None or ours.role is MemberRole.JOINING:
             return False
@@ -74,23 +74,23 @@ class Program:
         return self._status.leader_address
 
     @property
-    def programs(self) -> Mapping[str, int | None]:
+    def program_versions(self) -> Mapping[str, int | None]:
         """The version of the program of each other member, by name; None if the member was never heard."""
-        consensus = self._status.consensus
-        return {} if consensus is None else consensus.programs
+        consensus = self._status.cluster_view
+        return {} if consensus is None else consensus.program_versions
 
-    def do(self, work: Callable[[], None]) -> None:
+    def schedule(self, work: Callable[[], None]) -> None:
         """Do this work in the next turn."""
-        self.asked.append(lambda _node: work())
+        self.queued_work.append(lambda _node: work())
 
-    def put(self, request: Request, then: Callable[[Reply], None]) -> None:
+    def submit_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
         """Put a request into the log, however long that takes. Call this during a turn.
 
         `then` gets the machine's answer, or an error that says why there is none.
         """
-        self._put(request, encode_requests([request]), then, FOR_EVER)
+        self._submit_write(request, encode_requests([request]), on_reply, FAR_FUTURE_US)
 
-    def propose(self, command: bytes, answered: Answered) -> None:
+    def propose(self, command: bytes, on_result: ResultCallback) -> None:
         """Replicate a command; `answered` gets its result, or why there is none.
 
         Raises:
@@ -98,69 +98,79 @@ class Program:
         """
         # Now, so that the caller gets the error; `%b` names the wrong type.
         body = encode_requests([(b"%b" % (command,),)])
-        self.asked.append(lambda _node: self._propose(command, body, answered))
+        self.queued_work.append(lambda _node: self._propose(command, body, on_result))
 
     def read(self, policy: ReadPolicy, readable: Callable[[Readable | NotDone], None]) -> None:
         """Ask when the machine is recent enough for a read: `readable` is called in that moment."""
 
-        def answered(node: Member, outcome: Outcome) -> None:
+        def answered(node: LocalMember, outcome: Outcome) -> None:
             if not isinstance(outcome, Readable):
-                readable(failure_of(outcome, self.leader_address))
+                readable(error_from_outcome(outcome, self.leader_address))
             elif node.storage.is_restoring:
                 readable(Refused("the state machine is being restored"))
-            elif self._outcomes is not None and are_compared(node.consensus, self._outcomes):
-                self._outcomes.when_certain(lambda: readable(outcome))
+            elif self._checksum is not None and is_check_supported(
+                node.cluster_view, self._checksum
+            ):
+                self._checksum.after_verified(lambda: readable(outcome))
             else:
                 readable(outcome)
 
-        self.asked.append(
-            lambda node: node.replica.request_read(lambda outcome: answered(node, outcome), policy)
+        self.queued_work.append(
+            lambda node: node.raft_driver.request_read(
+                lambda outcome: answered(node, outcome), policy
+            )
         )
 
-    def transfer(self, name: str | None, answered: Answered) -> None:
+    def transfer(self, name: str | None, answered: ResultCallback) -> None:
         """Make the node of that name the leader; None: the most suitable one."""
-        self._order(answered, b"RAFT", b"TRANSFER", *([] if name is None else [name.encode()]))
+        self._send_admin_command(
+            answered, b"RAFT", b"TRANSFER", *([] if name is None else [name.encode()])
+        )
 
-    def change_lease(self, lease_us: Micros, answered: Answered) -> None:
+    def change_lease(self, lease_us: Micros, answered: ResultCallback) -> None:
         """Set the length of read leases; 0: no leases."""
-        self._order(answered, b"RAFT", b"LEASE", b"%d" % (lease_us // 1000))
+        self._send_admin_command(answered, b"RAFT", b"LEASE", b"%d" % (lease_us // 1000))
 
-    def remove(self, name: str, answered: Answered) -> None:
+    def remove(self, name: str, answered: ResultCallback) -> None:
         """End the membership of the node of that name."""
-        self._order(answered, b"LEAVE", name.encode())
+        self._send_admin_command(answered, b"LEAVE", name.encode())
 
-    def _order(self, answered: Answered, *request: bytes) -> None:
+    def _send_admin_command(self, answered: ResultCallback, *request: bytes) -> None:
         """Send an operator's command to the leader."""
 
         def answer(reply: Reply) -> None:
-            answered(failure_in(reply) if isinstance(reply, ErrorReply) else b"")
+            answered(error_from_reply(reply) if isinstance(reply, ErrorReply) else b"")
 
-        self.asked.append(lambda _node: self._orders.perform(request, answer))
+        self.queued_work.append(lambda _node: self._leader_commands.execute(request, answer))
 
-    def serve(self, node: Member) -> None:
+    def run_queued_work(self, node: LocalMember) -> None:
         """Do the requests since the last turn."""
-        while self.asked:
-            self.asked.popleft()(node)
+        while self.queued_work:
+            self.queued_work.popleft()(node)
 
-    def _propose(self, command: bytes, body: bytes, answered: Answered) -> None:
+    def _propose(self, command: bytes, body: bytes, answered: ResultCallback) -> None:
         def told(result: Reply) -> None:
             assert isinstance(result, bytes | ErrorReply), "a program's machine returns bytes"
-            answered(result if isinstance(result, bytes) else failure_in(result))
+            answered(result if isinstance(result, bytes) else error_from_reply(result))
 
-        self._put((command,), body, told, self._status.turn.now)
+        self._submit_write((command,), body, told, self._status.turn.now)
 
-    def _put(
+    def _submit_write(
         self, request: Request, body: bytes, then: Callable[[Reply], None], since: Micros
     ) -> None:
-        slot = WriteSlot(NoClient(), [request], since)
-        slot.then = then
+        slot = PendingWrite(InternalRequester(), [request], since)
+        slot.transform = then
         bytes_max = self._status.settings.limits.write_bytes_max
-        objection = self._objections.to_writes()
-        if objection is None and len(body) > bytes_max:
-            objection = errors.too_large(len(body), bytes_max)
-        if objection is not None:
-            slot.refuse(objection)
+        rejection = self._admission.check_write()
+        if rejection is None and len(body) > bytes_max:
+            rejection = errors.too_large(len(body), bytes_max)
+        if rejection is not None:
+            slot.reject(rejection)
         else:
             self._batches.add(slot, body)
-            if self._comparing is not None:
-                self._comparing.command_proposed()
+            if self._checksum_exchange is not None:
+                self._checksum_exchange.on_command_proposed()
+
+
+# Names from earlier releases.
+Answered = ResultCallback

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from leto.log_words import PROGRAMS_LEVEL
 from leto.resp import Request
-from leto.server.program.comparison import Outcomes
+from leto.server.program.comparison import ResultChecksum
 
 if TYPE_CHECKING:
     from leto.raft.types import Index
@@ -21,16 +21,16 @@ class ProgramMachine:
     tickets_level = 3  # older releases cannot pass over a ticket in the log of a program
     newest_level = PROGRAMS_LEVEL
     upgrades_itself = False
-    takes_levels = False
+    supports_levels = False
     correction_ms = 0
     keeps_unix_time = False
-    next_due_ms: int | None = None
-    prepares = False
+    next_expiry_ms: int | None = None
+    needs_preparation = False
 
     def __init__(self, command_level: int) -> None:
         self.command_level = command_level
         self.stamp_ms = 0
-        self.outcomes = Outcomes()
+        self.result_checksum = ResultChecksum()
 
     def begin_entry(self, index: "Index") -> None:
         """A program's machine does not need the index."""

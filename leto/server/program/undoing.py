@@ -13,66 +13,68 @@ from collections.abc import Callable
 from typing import Final
 
 from leto.machine import StateMachine, UndoingMachine
-from leto.stack import with_whole_stack
+from leto.stack import call_with_full_stack
 
 COMMANDS_MIN: Final = 1_000  # between two copies
 _BYTES_PER_COMMAND: Final = 20  # of the copy: so that copying takes a twentieth of the time at most
 
 
-class Undoing:
+class RollbackApplier:
     """Applies commands to a machine, and undoes those on which it raises."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
         self._undo = machine.undo if isinstance(machine, UndoingMachine) else None
-        self._copy: bytes | None = None
-        self._since: list[bytes] = []
+        self._checkpoint: bytes | None = None
+        self._commands_since_checkpoint: list[bytes] = []
         self._commands_max = 0
 
-    def begin(self, content: bytes) -> None:
+    def set_checkpoint(self, content: bytes) -> None:
         """Note the machine's content."""
         if self._undo is None:
-            self._copy = content
+            self._checkpoint = content
             self._commands_max = max(COMMANDS_MIN, len(content) // _BYTES_PER_COMMAND)
-            self._since.clear()
+            self._commands_since_checkpoint.clear()
 
-    def apply(self, command: bytes, otherwise: Callable[[Exception], None]) -> bytes | None:
+    def apply(self, command: bytes, on_error: Callable[[Exception], None]) -> bytes | None:
         """Apply a command and return its result; if the machine raises, call `otherwise` with the error."""
-        if self._undo is None and (self._copy is None or len(self._since) >= self._commands_max):
-            self.begin(self._machine.snapshot())
+        if self._undo is None and (
+            self._checkpoint is None or len(self._commands_since_checkpoint) >= self._commands_max
+        ):
+            self.set_checkpoint(self._machine.snapshot())
         try:
             try:
-                result = _checked(self._machine.apply(command))
+                result = _require_bytes(self._machine.apply(command))
             except RecursionError:
-                self._take_back()
-                result = with_whole_stack(lambda: _checked(self._machine.apply(command)))
+                self._roll_back()
+                result = call_with_full_stack(lambda: _require_bytes(self._machine.apply(command)))
         except Exception as error:  # noqa: BLE001 - the program's own: the answer tells it
-            self._take_back()
-            otherwise(error)
+            self._roll_back()
+            on_error(error)
             return None
         if self._undo is None:
-            self._since.append(command)
+            self._commands_since_checkpoint.append(command)
         return result
 
-    def _take_back(self) -> None:
+    def _roll_back(self) -> None:
         if self._undo is not None:
             self._undo()
             return
-        assert self._copy is not None, "there was one before the command"
-        self._machine.restore(self._copy)
-        for earlier in self._since:
+        assert self._checkpoint is not None, "there was one before the command"
+        self._machine.restore(self._checkpoint)
+        for earlier in self._commands_since_checkpoint:
             self._machine.apply(earlier)
-        if len(self._since) >= COMMANDS_MIN:  # another command may raise soon
-            self.begin(self._machine.snapshot())
+        if len(self._commands_since_checkpoint) >= COMMANDS_MIN:  # another command may raise soon
+            self.set_checkpoint(self._machine.snapshot())
 
 
-def _checked(result: object) -> bytes:
+def _require_bytes(result: object) -> bytes:
     if not isinstance(result, bytes):
         raise TypeError(f"apply returned {type(result).__name__}, not bytes")
     return result
 
 
-def in_words(error: Exception) -> str:
+def describe_error(error: Exception) -> str:
     """Describe an error, with the line that has raised it."""
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:

@@ -17,8 +17,8 @@ class Watchers:
     """The watchers of one machine."""
 
     def __init__(self) -> None:
-        self._waiting: dict[Callable[[], None], None] = {}
-        self._why_ended: str | None = None
+        self._callbacks: dict[Callable[[], None], None] = {}
+        self._stop_reason: str | None = None
 
     def add(self, wake: Callable[[], None]) -> None:
         """Call `wake` once, when the machine may have changed, or the node has ended.
@@ -26,22 +26,22 @@ class Watchers:
         Raises:
             NodeStopped: the node has ended, so no change will come.
         """
-        if self._why_ended is not None:
-            raise NodeStopped(self._why_ended)
-        self._waiting[wake] = None
+        if self._stop_reason is not None:
+            raise NodeStopped(self._stop_reason)
+        self._callbacks[wake] = None
 
     def remove(self, wake: Callable[[], None]) -> None:
         """Forget a watcher, if it still waits."""
-        self._waiting.pop(wake, None)
+        self._callbacks.pop(wake, None)
 
     def wake_all(self) -> None:
         """The machine may have changed."""
-        if self._waiting:
-            waiting, self._waiting = self._waiting, {}
+        if self._callbacks:
+            waiting, self._callbacks = self._callbacks, {}
             for wake in waiting:
                 wake()
 
-    def end(self, why: str) -> None:
+    def on_node_stopped(self, why: str) -> None:
         """The node has ended for this reason."""
-        self._why_ended = why
+        self._stop_reason = why
         self.wake_all()

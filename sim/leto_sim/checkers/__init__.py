@@ -34,41 +34,41 @@ from leto.raft.messages import (
     TimeoutNow,
 )
 from leto.raft.types import EntryId, Index, Micros, NodeId
-from leto_sim.checkers.configuration import Configurations
-from leto_sim.checkers.election import Elections, Terms
-from leto_sim.checkers.leases import Leases
+from leto_sim.checkers.configuration import ConfigurationChecker
+from leto_sim.checkers.election import ElectionChecker, TermChecker
+from leto_sim.checkers.leases import LeaseChecker
 from leto_sim.checkers.log import (
-    Durability,
-    Ledger,
-    Logs,
+    CommittedLog,
+    DurabilityChecker,
+    LogMatchingChecker,
+    check_commits_own_term,
     check_committed,
-    check_leader,
-    check_standing,
+    check_monotonic,
 )
-from leto_sim.checkers.observed import Observed
-from leto_sim.checkers.recovery import Forcing, Forcings
-from leto_sim.checkers.requests import Requested, Requests
-from leto_sim.checkers.situations import Situation, Situations
-from leto_sim.checkers.state_machine import Determinism, StateMachineSafety
+from leto_sim.checkers.observed import ObservedNode
+from leto_sim.checkers.recovery import ForcedRecovery, ForcedRecoveryChecker
+from leto_sim.checkers.requests import RequestChecker, RequestEvent
+from leto_sim.checkers.situations import CoverageCounter, CoveragePoint
+from leto_sim.checkers.state_machine import DeterminismChecker, StateMachineSafety
 
 if TYPE_CHECKING:
-    from leto_sim.checkers.log import Standing
-    from leto_sim.checkers.memory import Core
-    from leto_sim.world.log_on_disk import Platter
+    from leto_sim.checkers.log import StatusSummary
+    from leto_sim.checkers.memory import ObservedCore
+    from leto_sim.world.log_on_disk import DurableState
     from leto_sim.world.time import Clock
 
-Listener: TypeAlias = Callable[[Observed, Send], None]
+SendListener: TypeAlias = Callable[[ObservedNode, Send], None]
 # Looked up once: reaching into an enumeration takes longer than what is done with it here.
 _CANDIDATE: Final = RoleName.CANDIDATE
 _LEADER: Final = RoleName.LEADER
 
 
 @attrs.define
-class _Before:
-    standing: "Standing"  # after the event before
+class _PreviousState:
+    summary: "StatusSummary"  # after the event before
     configuration: Configuration
     has_rewritten: bool = False  # in this event: its log, or its configuration
-    truncated: Index | None = None  # in this event: its log, from there on
+    truncated_from: Index | None = None  # in this event: its log, from there on
 
 
 class Checkers:
@@ -78,38 +78,40 @@ class Checkers:
         self.on_change: Callable[[], None] | None = None  # a user's invariants
         self.on_forced: Callable[[Configuration], None] | None = None  # by an operator
         self.now: Callable[[], Micros] = int  # of the world, once a life has shown it
-        self._nodes: dict[NodeId, Observed] = {}  # each in its latest life
-        self._platters: dict[NodeId, Platter] = {}
-        self._ever: dict[NodeId, Platter] = {}  # the lost ones too, as they were
-        self._before: dict[NodeId, _Before] = {}
+        self._nodes: dict[NodeId, ObservedNode] = {}  # each in its latest life
+        self._durable_states: dict[NodeId, DurableState] = {}
+        self._all_durable_states: dict[NodeId, DurableState] = {}  # the lost ones too, as they were
+        self._previous: dict[NodeId, _PreviousState] = {}
         self._leader_before: NodeId | None = None  # of a node that an operator orders something
-        self.situations = Situations()
-        self.ledger = Ledger()
-        self.configurations = Configurations(self.ledger)
+        self.coverage = CoverageCounter()
+        self.ledger = CommittedLog()
+        self.configurations = ConfigurationChecker(self.ledger)
         self.safety = StateMachineSafety(self.ledger)
-        self.determinism = Determinism()
+        self.determinism = DeterminismChecker()
         # Where clocks err more than leases allow, reads by lease alone may be old.
         may_be_old = (ReadPolicy.STALE,) if trusts_clocks else (ReadPolicy.STALE, ReadPolicy.LEASE)
-        self.requests = Requests(
+        self.requests = RequestChecker(
             self.safety, self.ledger, self.configurations, self._nodes, may_be_old
         )
-        self.leases = Leases(self.configurations, self._platters, are_judged=trusts_clocks)
-        self._elections = Elections()
-        self.was_sent = self._elections.was_sent
-        self._terms = Terms(config or Config())
-        self.forcings = Forcings(self._elections)
-        self._logs = Logs()
-        self._durability = Durability(self._nodes)
-        attest, votes = self._durability.sent, self._elections.sent
-        self.listeners: dict[type[Message], tuple[Listener, ...]]
-        self.listeners = dict.fromkeys(get_args(Message), (attest,)) | {
-            AppendEntriesResponse: (self._follows, attest),
-            InstallSnapshot: (self.situations.sends_chunk, attest),
+        self.leases = LeaseChecker(
+            self.configurations, self._durable_states, trusts_clocks=trusts_clocks
+        )
+        self._elections = ElectionChecker()
+        self.is_transfer_target = self._elections.is_transfer_target
+        self._terms = TermChecker(config or Config())
+        self.forced_recoveries = ForcedRecoveryChecker(self._elections)
+        self._logs = LogMatchingChecker()
+        self._durability = DurabilityChecker(self._nodes)
+        attest, votes = self._durability.on_send, self._elections.on_send
+        self.send_listeners: dict[type[Message], tuple[SendListener, ...]]
+        self.send_listeners = dict.fromkeys(get_args(Message), (attest,)) | {
+            AppendEntriesResponse: (self._on_append_response, attest),
+            InstallSnapshot: (self.coverage.on_snapshot_chunk_sent, attest),
             PreVote: (votes, attest),
             PreVoteResponse: (votes, attest),
             RequestVote: (votes, attest),
             RequestVoteResponse: (votes, attest),
-            TimeoutNow: (self._hands_over, self.leases.sent, attest),
+            TimeoutNow: (self._on_timeout_now, self.leases.on_send, attest),
         }
 
     @property
@@ -120,85 +122,97 @@ class Checkers:
     def commits(self) -> int:
         return self.ledger.last.index
 
-    def node_started(self, node: Observed) -> None:
+    def on_node_started(self, node: ObservedNode) -> None:
         self._nodes[node.node_id] = node
-        self._platters[node.node_id] = self._ever[node.node_id] = node.platter
-        self._before[node.node_id] = _Before(node.status.standing, node.status.configuration)
-        self._durability.started(node)
-        self.configurations.started(node)
-        self.safety.started(node)
-        self.forcings.started(node)
-        self.situations.started(node)
+        self._durable_states[node.node_id] = self._all_durable_states[node.node_id] = (
+            node.durable_state
+        )
+        self._previous[node.node_id] = _PreviousState(
+            node.status.summary, node.status.configuration
+        )
+        self._durability.on_node_started(node)
+        self.configurations.on_node_started(node)
+        self.safety.on_node_started(node)
+        self.forced_recoveries.on_node_started(node)
+        self.coverage.on_node_started(node)
 
-    def divided(self, index: Index) -> "Checkers":
+    def fork_for_split(self, index: Index) -> "Checkers":
         """The checkers of a new group, whose log is this group's up to that index."""
         new = Checkers()
-        new.situations, new.on_change = self.situations, self.on_change
+        new.coverage, new.on_change = self.coverage, self.on_change
         new.ledger.inherit(self.ledger, index)
         new.configurations.inherit(self.configurations, index)
         new.safety.inherit(self.safety, index)
         return new
 
-    def node_moves(self, node: Observed, old: Self, applied: Index) -> None:
+    def on_node_joins_shard(self, node: ObservedNode, old: Self, applied: Index) -> None:
         """A node of another group is about to order its first write in this group."""
         self._nodes[node.node_id] = node
-        self._before[node.node_id] = _Before(node.status.standing, node.status.configuration)
-        self.configurations.moved(node, old.configurations)
-        self.safety.started(node, applied)
-        self._elections.moved(node, old._elections)
+        self._previous[node.node_id] = _PreviousState(
+            node.status.summary, node.status.configuration
+        )
+        self.configurations.on_node_joins_shard(node, old.configurations)
+        self.safety.on_node_started(node, applied)
+        self._elections.on_node_joins_shard(node, old._elections)
 
-    def disk_moves(self, node: Observed, old: Self) -> None:
+    def on_disk_joins_shard(self, node: ObservedNode, old: Self) -> None:
         """That write is about to be durable: the node's disk counts only in this group."""
-        old._platters.pop(node.node_id, None)
-        self._platters[node.node_id] = self._ever[node.node_id] = node.platter
+        old._durable_states.pop(node.node_id, None)
+        self._durable_states[node.node_id] = self._all_durable_states[node.node_id] = (
+            node.durable_state
+        )
 
-    def shows_clock(self, node: Observed, clock: "Clock", now: Callable[[], Micros]) -> None:
-        """The world shows what the node is told in this life (`hears`, `considered`), and when."""
+    def attach_clock(self, node: ObservedNode, clock: "Clock", now: Callable[[], Micros]) -> None:
+        """The world shows what the node is told in this life (`before_event`, `after_event`), and when."""
         self.now = now
-        self.leases.started(node, clock, now)
+        self.leases.on_node_started(node, clock, now)
 
-    def node_ended(self, node: Observed) -> None:
-        self._terms.leader_lost(node)
-        self.requests.ended(node)
-        self.situations.ended(node)
+    def on_node_ended(self, node: ObservedNode) -> None:
+        self._terms.on_leader_lost(node)
+        self.requests.on_node_ended(node)
+        self.coverage.on_node_ended(node)
 
-    def disk_lost(self, node_id: NodeId) -> None:
-        del self._platters[node_id]
+    def on_disk_lost(self, node_id: NodeId) -> None:
+        del self._durable_states[node_id]
 
-    def write_issued(self, node: Observed, write: Write) -> None:
+    def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         """The node orders a write. Called before `node.memory` performs it."""
         if write.hard_state is not None:
-            self._elections.write_issued(node, write.hard_state)
-            self.leases.write_issued(node, write.hard_state)
+            self._elections.on_write_issued(node, write.hard_state)
+            self.leases.on_write_issued(node, write.hard_state)
         truncates, names = write.truncate_from is not None, write.snapshot is not None
         if truncates:
-            self._before[node.node_id].truncated = write.truncate_from
+            self._previous[node.node_id].truncated_from = write.truncate_from
             if write.cluster_id is None:  # or it drops entries of the group that it leaves
-                self.ledger.truncates(node, write)
+                self.ledger.check_truncation(node, write)
         if truncates or names:
-            self.situations.write_issued(node, write)
+            self.coverage.on_write_issued(node, write)
         if write.entries and node.status.role in (_LEADER, _CANDIDATE):
             for entry in write.entries:
                 if type(entry.payload) is not Configuration:
                     continue
                 if entry.payload.is_forced:
-                    self._force(node, entry.id, entry.payload)
+                    self._on_forced_entry(node, entry.id, entry.payload)
                 elif node.status.role is _LEADER:
-                    self.configurations.check_promoted(node, entry.payload, self._platters)
+                    self.configurations.check_promoted(node, entry.payload, self._durable_states)
         if truncates or names or write.entries:
-            self._before[node.node_id].has_rewritten = True
-            self.configurations.write_issued(node, write)
+            self._previous[node.node_id].has_rewritten = True
+            self.configurations.on_write_issued(node, write)
 
-    def _force(self, node: Observed, entry: EntryId, configuration: Configuration) -> None:
+    def _on_forced_entry(
+        self, node: ObservedNode, entry: EntryId, configuration: Configuration
+    ) -> None:
         """An operator gives a quorum up: another history begins, with what this node holds."""
-        agreed = self.ledger.agreement(node.memory)
-        forcing = Forcing(at_us=self.now(), entry=entry, configuration=configuration, agreed=agreed)
-        before = self.configurations.last_of(node)
-        if not self.forcings.force(node, forcing, before, self._platters):
+        agreed = self.ledger.last_matching_index(node.memory_log)
+        forcing = ForcedRecovery(
+            at_us=self.now(), entry=entry, configuration=configuration, last_kept_index=agreed
+        )
+        before = self.configurations.latest_in_log(node)
+        if not self.forced_recoveries.check_and_record(node, forcing, before, self._durable_states):
             return
         if self.on_forced is not None:  # before anything is forgotten: a dying node may write
             self.on_forced(configuration)
-        self.situations.occurred(Situation.QUORUM_GIVEN_UP)
+        self.coverage.record(CoveragePoint.QUORUM_GIVEN_UP)
         for historian in (
             self.ledger,
             self.configurations,
@@ -208,110 +222,114 @@ class Checkers:
             self._logs,
             self.determinism,
         ):
-            historian.forced(forcing)
+            historian.on_forced_recovery(forcing)
 
-    def write_durable(self, node: Observed, write: Write) -> None:
-        """A write is about to be durable. Called before `node.platter` performs it."""
+    def on_write_durable(self, node: ObservedNode, write: Write) -> None:
+        """A write is about to be durable. Called before `node.durable_state` performs it."""
         if write.hard_state is not None:
-            self._elections.became_durable(node, write.hard_state)
-        self._logs.became_durable(node, write)
+            self._elections.on_write_durable(node, write.hard_state)
+        self._logs.on_write_durable(node, write)
         if write.truncate_from is not None:
-            self._durability.truncates(node, write)
+            self._durability.check_truncation(node, write)
 
-    def sent(self, node: Observed, send: Send) -> None:
-        for listener in self.listeners[type(send.message)]:
+    def on_send(self, node: ObservedNode, send: Send) -> None:
+        for listener in self.send_listeners[type(send.message)]:
             listener(node, send)
 
-    def _follows(self, node: Observed, send: Send) -> None:
-        if self.leases.are_given:
-            self.leases.sent(node, send)
-        self.requests.followed(node, send)
+    def _on_append_response(self, node: ObservedNode, send: Send) -> None:
+        if self.leases.has_seen_lease:
+            self.leases.on_send(node, send)
+        self.requests.on_append_response(node, send)
 
-    def _hands_over(self, node: Observed, send: Send) -> None:
-        self._elections.hands_over(node, send, self._platters.get(send.to))
-        self.situations.occurred(Situation.LEADERSHIP_HANDED_OVER)
+    def _on_timeout_now(self, node: ObservedNode, send: Send) -> None:
+        self._elections.on_timeout_now(node, send, self._durable_states.get(send.to))
+        self.coverage.record(CoveragePoint.LEADERSHIP_HANDED_OVER)
 
-    def hears(self, node: "Core", event: MessageReceived | ConfigurationForced) -> None:
+    def before_event(
+        self, node: "ObservedCore", event: MessageReceived | ConfigurationForced
+    ) -> None:
         """The node is about to handle a message, or an operator's order."""
         if type(event) is ConfigurationForced:
             self._leader_before = node.status.leader
             return
         assert type(event) is MessageReceived, "there is nothing else"
         message = event.message
-        self._terms.hears(node, message)
-        self._elections.has_granted = False
+        self._terms.before_message(node, message)
+        self._elections.has_granted_pre_vote = False
         if type(message) is AppendEntries:
-            if message.lease_us or self.leases.are_given:
-                self.leases.hears(node, event.sender, message)
+            if message.lease_us or self.leases.has_seen_lease:
+                self.leases.before_message(node, event.sender, message)
         elif isinstance(message, PreVote | RequestVote | TimeoutNow):
-            self.leases.hears(node, event.sender, message)
+            self.leases.before_message(node, event.sender, message)
 
-    def considered(self, node: "Core", event: Event, shown: Micros) -> None:
-        """The node has handled an event; its clock shows that. Called after `handled`."""
+    def after_event(self, node: "ObservedCore", event: Event, shown: Micros) -> None:
+        """The node has handled an event; its clock shows that. Called after `check_state_change`."""
         if type(event) is MessageReceived:
             message = event.message
-            self._terms.heard(node, event.sender, message, shown)
-            is_asked = type(message) is PreVote and not message.needs_room
-            if is_asked and self._elections.has_granted:
-                self._terms.elects(node, event.sender, shown)
+            self._terms.after_message(node, event.sender, message, shown)
+            is_asked = type(message) is PreVote and not message.needs_space
+            if is_asked and self._elections.has_granted_pre_vote:
+                self._terms.on_vote_granted(node, event.sender, shown)
             if isinstance(event.message, AppendEntriesResponse | InstallSnapshotResponse):
-                self._durability.counted(node, event.sender)
+                self._durability.check_match_index(node, event.sender)
         elif type(event) is TimerFired and node.status.role is _LEADER:
-            self._terms.woken(node, shown)
-            self.leases.woken(node)
+            self._terms.on_leader_timer(node, shown)
+            self.leases.on_leader_timer(node)
         elif type(event) is PeerGone:
-            self._terms.leader_lost(node)
+            self._terms.on_leader_lost(node)
         elif type(event) is ConfigurationForced:
-            self.forcings.considered(node, self._leader_before)
+            self.forced_recoveries.after_request(node, self._leader_before)
 
-    def requested(self, node: Observed, event: Requested) -> None:
+    def on_request(self, node: ObservedNode, event: RequestEvent) -> None:
         """A client asks the node for something. Called before it is told."""
         if type(event) is ConfigurationForced:
-            self.forcings.may_be_told(node.node_id, event)
-        self.requests.requested(node, event, self.now())
+            self.forced_recoveries.add_request(node.node_id, event)
+        self.requests.on_request(node, event, self.now())
 
-    def answered(self, node: Observed, answer: Answer) -> None:
+    def on_answer(self, node: ObservedNode, answer: Answer) -> None:
         outcome = answer.outcome
         if type(outcome) is Refused:
-            self.forcings.is_not_told(node.node_id, answer.request_id)
+            self.forced_recoveries.remove_request(node.node_id, answer.request_id)
         elif type(outcome) is Readable and outcome.policy is ReadPolicy.LEASE:
-            self.leases.answered(node, outcome)
-            self.situations.occurred(Situation.LEASE_READ)
-        self.requests.answered(node, answer)
+            self.leases.on_lease_read(node, outcome)
+            self.coverage.record(CoveragePoint.LEASE_READ)
+        self.requests.on_answer(node, answer)
 
-    def applied(self, node: Observed, entries: Sequence[Entry]) -> None:
-        self.safety.applied(node, entries)
-        self.requests.applied(node, entries)
+    def on_applied(self, node: ObservedNode, entries: Sequence[Entry]) -> None:
+        self.safety.on_applied(node, entries)
+        self.requests.on_applied(node, entries)
 
-    def handled(self, node: Observed) -> None:
+    def check_state_change(self, node: ObservedNode) -> None:
         """The node has handled an event. Most change nothing here: that must cost little."""
-        before = self._before[node.node_id]
-        standing = node.status.standing
-        if standing == before.standing and not before.has_rewritten:
+        before = self._previous[node.node_id]
+        standing = node.status.summary
+        if standing == before.summary and not before.has_rewritten:
             return
-        check_standing(node, before.standing, before.truncated)
+        check_monotonic(node, before.summary, before.truncated_from)
         if before.has_rewritten:
-            self.configurations.handled(node)
-        if standing[2] != before.standing[2]:
-            self._commit_advanced(node, before)
-        if standing[:2] != before.standing[:2]:  # another role, or the same one in another term
+            self.configurations.check_active_configuration(node)
+        if standing[2] != before.summary[2]:
+            self._on_commit_advanced(node, before)
+        if standing[:2] != before.summary[:2]:  # another role, or the same one in another term
             if standing[0] is _LEADER:
-                self._elections.elected(node)
-            elif standing[0] is _CANDIDATE and not self.forcings.has_order(node):
-                self._elections.campaigned(node, before.configuration)
-        before.standing, before.configuration = standing, node.status.configuration
-        before.has_rewritten, before.truncated = False, None
+                self._elections.on_elected(node)
+            elif standing[0] is _CANDIDATE and not self.forced_recoveries.has_request(node):
+                self._elections.on_became_candidate(node, before.configuration)
+        before.summary, before.configuration = standing, node.status.configuration
+        before.has_rewritten, before.truncated_from = False, None
         if self.on_change is not None:
             self.on_change()
 
-    def _commit_advanced(self, node: Observed, before: _Before) -> None:
-        if node.status.role is _LEADER is before.standing[0]:
-            check_leader(node)
-        fresh = self.ledger.commit_advanced(node)
+    def _on_commit_advanced(self, node: ObservedNode, before: _PreviousState) -> None:
+        if node.status.role is _LEADER is before.summary[0]:
+            check_commits_own_term(node)
+        fresh = self.ledger.on_commit_advanced(node)
         if fresh:
             now = node.status.configuration
             # A joint configuration is left when it is committed, by both of its quorums:
             # what follows in the same event has no part in that.
             same = before.configuration is now or before.configuration.is_joint
             configurations = (before.configuration,) if same else (before.configuration, now)
-            check_committed(node, fresh[-1], configurations, self._platters, self._ever)
+            check_committed(
+                node, fresh[-1], configurations, self._durable_states, self._all_durable_states
+            )

@@ -19,24 +19,24 @@ from leto.raft.messages import (
     TimeoutNow,
 )
 from leto.raft.types import Micros, NodeId, Term
-from leto_sim.checkers.configuration import Configurations, has_quorum
-from leto_sim.checkers.observed import Observed, violated
+from leto_sim.checkers.configuration import ConfigurationChecker, has_quorum
+from leto_sim.checkers.observed import ObservedNode, node_violation
 from leto_sim.result import PropertyViolated
-from leto_sim.world.log_on_disk import Platter
-from leto_sim.world.time import Clock, duration
+from leto_sim.world.log_on_disk import DurableState
+from leto_sim.world.time import Clock, format_duration
 
 PROMISES_KEPT: Final = "a node that has promised a lease votes for no other leader"
 LEASES_PROMISED: Final = "a lease rests on the promises of a quorum"
 
 
 @attrs.frozen
-class _Promise:
+class _LeasePromise:
     """To the leader of `term`; `until` is what the node's own clock shows then."""
 
     term: Term
     until: Micros
     lease_us: Micros
-    anew_us: Micros = 0  # so much longer a restart binds it: for the whole lease again
+    restart_extension_us: Micros = 0  # so much longer a restart binds it: for the whole lease again
 
 
 @attrs.define
@@ -44,134 +44,146 @@ class _Voter:
     clock: Clock
     started_at: Micros  # by that clock
     # The last one of each length: a restart may make it forget the long ones alone.
-    promises: dict[Micros, _Promise] = attrs.field(factory=dict[Micros, _Promise])
-    owed_until: Micros = 0  # the end of the longest
-    released: tuple[Term, NodeId | None] = (0, None)  # may be voted for all the same
+    promises: dict[Micros, _LeasePromise] = attrs.field(factory=dict[Micros, _LeasePromise])
+    promised_until: Micros = 0  # the end of the longest
+    exempt_vote: tuple[Term, NodeId | None] = (0, None)  # may be voted for all the same
     vote: tuple[Term, NodeId | None] = (0, None)
     # What acknowledging each round promises: the least of what its messages ask for, since a
     # node whose disk hangs may have ignored any.
-    heard: dict[tuple[Term, int], _Promise] = attrs.field(factory=dict[tuple[Term, int], _Promise])
-    resigned_in: Term = 0  # it has asked another node to lead
+    promises_by_round: dict[tuple[Term, int], _LeasePromise] = attrs.field(
+        factory=dict[tuple[Term, int], _LeasePromise]
+    )
+    transferred_in_term: Term = 0  # it has asked another node to lead
 
 
 @attrs.define(eq=False)
-class Leases:
-    _configurations: Configurations
-    _platters: dict[NodeId, Platter]
-    _are_judged: bool
-    are_given: bool = False  # there are no leases, most often
+class LeaseChecker:
+    _configurations: ConfigurationChecker
+    _durable_states: dict[NodeId, DurableState]
+    _trusts_clocks: bool
+    has_seen_lease: bool = False  # there are no leases, most often
     _voters: dict[NodeId, _Voter] = attrs.Factory(dict)
     _now: Callable[[], Micros] = int  # of the world, once there is one
 
-    def started(self, node: Observed, clock: Clock, now: Callable[[], Micros]) -> None:
+    def on_node_started(self, node: ObservedNode, clock: Clock, now: Callable[[], Micros]) -> None:
         self._now = now
         before = self._voters.get(node.node_id)
-        voter = self._voters[node.node_id] = _Voter(clock, clock.at(now()))
+        voter = self._voters[node.node_id] = _Voter(clock, clock.reading_at(now()))
         if before is None:
             return
         voter.vote = before.vote
         for lease_us, promise in before.promises.items():
-            lasting = promise.until - self._forgotten_us(node.platter, lease_us)
-            left_us = max(lasting - before.clock.at(now()), 0)  # the clocks' rates may differ
-            until, anew_us = clock.at(now()) + left_us, lease_us - left_us
-            voter.promises[lease_us] = attrs.evolve(promise, until=until, anew_us=anew_us)
-            voter.owed_until = max(voter.owed_until, until)
+            lasting = promise.until - self._lost_on_restart_us(node.durable_state, lease_us)
+            left_us = max(
+                lasting - before.clock.reading_at(now()), 0
+            )  # the clocks' rates may differ
+            until, anew_us = clock.reading_at(now()) + left_us, lease_us - left_us
+            voter.promises[lease_us] = attrs.evolve(
+                promise, until=until, restart_extension_us=anew_us
+            )
+            voter.promised_until = max(voter.promised_until, until)
 
     # --- what voters promise -----------------------------------------------------------------
 
-    def hears(self, node: Observed, sender: NodeId, message: Message) -> None:
+    def before_message(self, node: ObservedNode, sender: NodeId, message: Message) -> None:
         voter = self._voters[node.node_id]
-        shown = voter.clock.at(self._now())
-        is_bound = voter.started_at < shown < voter.owed_until
-        if is_bound and voter.owed_until > node.status.promised_until:
-            raise _broken(node, "has forgotten its promise", voter, shown)
+        shown = voter.clock.reading_at(self._now())
+        is_bound = voter.started_at < shown < voter.promised_until
+        if is_bound and voter.promised_until > node.status.promised_until:
+            raise _broken_promise_error(node, "has forgotten its promise", voter, shown)
         match message:
-            case AppendEntries(lease_us=lease_us) if lease_us or voter.heard:
+            case AppendEntries(lease_us=lease_us) if lease_us or voter.promises_by_round:
                 # One that asks for nothing may repeat a round whose first word was ignored.
-                self.are_given = True
-                promise = _Promise(message.term, shown + lease_us, lease_us)
-                asked_before = voter.heard.setdefault((message.term, message.round), promise)
+                self.has_seen_lease = True
+                promise = _LeasePromise(message.term, shown + lease_us, lease_us)
+                asked_before = voter.promises_by_round.setdefault(
+                    (message.term, message.round), promise
+                )
                 if promise.until < asked_before.until:
-                    voter.heard[message.term, message.round] = promise
-            case RequestVote(is_transfer=True) if message.term >= voter.released[0]:
-                voter.released = (message.term, sender)
-            case TimeoutNow() if message.term + 1 >= voter.released[0]:
-                voter.released = (message.term + 1, node.node_id)
+                    voter.promises_by_round[message.term, message.round] = promise
+            case RequestVote(is_transfer=True) if message.term >= voter.exempt_vote[0]:
+                voter.exempt_vote = (message.term, sender)
+            case TimeoutNow() if message.term + 1 >= voter.exempt_vote[0]:
+                voter.exempt_vote = (message.term + 1, node.node_id)
             case _:
                 pass
 
-    def sent(self, node: Observed, send: Send) -> None:
+    def on_send(self, node: ObservedNode, send: Send) -> None:
         voter, message = self._voters.get(node.node_id), send.message
         if voter is None:
             return
         if type(message) is TimeoutNow:
-            voter.resigned_in = message.term
-        elif type(message) is AppendEntriesResponse and voter.heard:
+            voter.transferred_in_term = message.term
+        elif type(message) is AppendEntriesResponse and voter.promises_by_round:
             done = (message.term, message.round)
-            promise = voter.heard.get(done)
+            promise = voter.promises_by_round.get(done)
             if promise is None:
                 return
             known = voter.promises.get(promise.lease_us)
             if known is None or (promise.term, promise.until) > (known.term, known.until):
                 voter.promises[promise.lease_us] = promise
-                voter.owed_until = max(voter.owed_until, promise.until)
-            voter.heard = {round_: later for round_, later in voter.heard.items() if round_ >= done}
+                voter.promised_until = max(voter.promised_until, promise.until)
+            voter.promises_by_round = {
+                round_: later for round_, later in voter.promises_by_round.items() if round_ >= done
+            }
 
-    def write_issued(self, node: Observed, hard_state: HardState) -> None:
+    def on_write_issued(self, node: ObservedNode, hard_state: HardState) -> None:
         voter = self._voters.get(node.node_id)
         vote = (hard_state.current_term, hard_state.voted_for)
         if voter is None or vote == voter.vote:
             return
         voter.vote = vote
-        now = voter.clock.at(self._now())
-        if vote[1] is not None and vote != voter.released and now < voter.owed_until:
-            raise _broken(node, f"votes in term {vote[0]}", voter, now)
+        now = voter.clock.reading_at(self._now())
+        if vote[1] is not None and vote != voter.exempt_vote and now < voter.promised_until:
+            raise _broken_promise_error(node, f"votes in term {vote[0]}", voter, now)
 
     # --- what leaders rely on ------------------------------------------------------------------
 
-    def answered(self, node: Observed, read: Readable) -> None:
+    def on_lease_read(self, node: ObservedNode, read: Readable) -> None:
         leader = self._voters.get(node.node_id)
         if leader is None or read.valid_until is None:
             return
-        if read.valid_until < leader.clock.at(self._now()):
-            raise violated(LEASES_PROMISED, node, "answers by a lease that is over")
+        if read.valid_until < leader.clock.reading_at(self._now()):
+            raise node_violation(LEASES_PROMISED, node, "answers by a lease that is over")
         self._check_lease(node, read.valid_until)
 
-    def woken(self, node: Observed) -> None:
+    def on_leader_timer(self, node: ObservedNode) -> None:
         """A leader has just looked for how long it may answer alone."""
-        if self.are_given and node.status.is_ready:
+        if self.has_seen_lease and node.status.is_ready:
             self._check_lease(node, node.status.leased_until)
 
-    def _check_lease(self, node: Observed, valid_until: Micros | None) -> None:
-        if valid_until is None or not self._are_judged:
+    def _check_lease(self, node: ObservedNode, valid_until: Micros | None) -> None:
+        if valid_until is None or not self._trusts_clocks:
             return
         leader, term = self._voters[node.node_id], node.status.current_term
-        expires = leader.clock.when(valid_until) if leader.clock.rate else self._now()
+        expires = leader.clock.world_time_of(valid_until) if leader.clock.rate else self._now()
 
         def has_promised(node_id: NodeId) -> bool:
             return node_id == node.node_id or self._has_promised(node_id, term, expires)
 
         # The last one that is committed, and those behind it.
-        possible = self._configurations.since(node, node.status.commit_index)
+        possible = self._configurations.configurations_since(node, node.status.commit_index)
         is_promised = any(has_quorum(one, has_promised) for one in (possible[0], possible[-1]))
-        if leader.resigned_in == term or not is_promised:
-            raise violated(LEASES_PROMISED, node, f"has an unpromised lease of term {term}")
+        if leader.transferred_in_term == term or not is_promised:
+            raise node_violation(LEASES_PROMISED, node, f"has an unpromised lease of term {term}")
 
     def _has_promised(self, node_id: NodeId, term: Term, expires: Micros) -> bool:
-        platter = self._platters.get(node_id)
-        if platter is None:
+        durable_state = self._durable_states.get(node_id)
+        if durable_state is None:
             return True  # a node whose disk is lost never votes again
         voter = self._voters[node_id]
         for promise in voter.promises.values():
-            forgotten_us = self._forgotten_us(platter, promise.lease_us)
-            until = promise.until + promise.anew_us - forgotten_us  # if it restarts meanwhile
-            if promise.term == term and voter.clock.when(until) >= expires:
+            forgotten_us = self._lost_on_restart_us(durable_state, promise.lease_us)
+            until = (
+                promise.until + promise.restart_extension_us - forgotten_us
+            )  # if it restarts meanwhile
+            if promise.term == term and voter.clock.world_time_of(until) >= expires:
                 return True
         return False
 
-    def _forgotten_us(self, platter: Platter, lease_us: Micros) -> Micros:
+    def _lost_on_restart_us(self, durable_state: DurableState, lease_us: Micros) -> Micros:
         """How much of such a lease a start from that disk would not know of."""
-        mark = platter.snapshot
+        mark = durable_state.snapshot
         known_us = 0 if mark is None else mark.configuration.lease_us
         if known_us >= lease_us:
             return 0  # as most often
@@ -179,13 +191,15 @@ class Leases:
         held = [
             configuration.lease_us
             for entry, configuration in self._configurations.issued.items()
-            if entry.index > included and platter.log.id_at(entry.index) == entry
+            if entry.index > included and durable_state.log.id_at(entry.index) == entry
         ]
         return max(lease_us - max(known_us, *held, 0), 0)
 
 
-def _broken(node: Observed, what: str, voter: _Voter, now: Micros) -> PropertyViolated:
+def _broken_promise_error(
+    node: ObservedNode, what: str, voter: _Voter, now: Micros
+) -> PropertyViolated:
     promise = max(voter.promises.values(), key=lambda each: each.until)
-    left, lease = duration(promise.until - now), duration(promise.lease_us)
+    left, lease = format_duration(promise.until - now), format_duration(promise.lease_us)
     what += f"; its lease of {lease} in term {promise.term} lasts {left} more"
-    return violated(PROMISES_KEPT, node, what)
+    return node_violation(PROMISES_KEPT, node, what)

@@ -12,60 +12,62 @@ import attrs
 
 from leto.raft import Node
 from leto.raft.configuration import Configuration
-from leto_sim.checkers.observed import Observed
+from leto_sim.checkers.observed import ObservedNode
 from leto_sim.result import PropertyViolated
 
 BOUNDED_MEMORY: Final = "what a node holds is bounded"
-BUSY_MAX: Final = 1_000  # more than few clients, few nodes and small windows give it to do
+DEFAULT_SIZE_MAX: Final = 1_000  # more than few clients, few nodes and small windows give it to do
 
 # Not looked into: the log, which snapshots bound, and a table that never changes.
-CORE_CLOSED: Final = frozenset({"Log._entries", "Log._terms", "Log._totals", "Node._handler_of"})
-CORE_AT_WORK: Final = {
+CORE_SKIPPED_FIELDS: Final = frozenset(
+    {"Log._entries", "Log._term_starts", "Log._cumulative_bytes", "Node._handler_of"}
+)
+CORE_BUSY_BOUNDS: Final = {
     "State.actions": 0,  # nothing is left of an event
     "State.proposals": 10_000,  # bounded by their bytes: very small ones are very many
 }
 _CONTAINERS: Final = (dict, list, deque, set, bytearray)
-_LEAVES: Final = frozenset({int, str, bytes, bool, float, type(None), tuple, frozenset})
+_LEAF_TYPES: Final = frozenset({int, str, bytes, bool, float, type(None), tuple, frozenset})
 
 
-class Holding(NamedTuple):
+class ContainerSize(NamedTuple):
     path: str  # from the object where the walk began
-    place: str  # `Class.attribute`; `[]` behind it for what is in another container
+    field: str  # `Class.attribute`; `[]` behind it for what is in another container
     size: int
 
 
 Bounds: TypeAlias = Mapping[str, int]  # by place
-TooMuch: TypeAlias = tuple[str, str, int]  # which node holds it, where, and how much
+Excess: TypeAlias = tuple[str, str, int]  # which node holds it, where, and how much
 
 
-class Walk:
+class ObjectWalker:
     """The way through the objects of a package, but for some places; others are leaves."""
 
     def __init__(self, package: str, closed: frozenset[str]) -> None:
         self._package = package
-        self._closed = closed
+        self._skipped_fields = closed
         self._fields: dict[type, Sequence[tuple[str, str]]] = {}
 
-    def holdings(self, root: object, name: str) -> Iterator[Holding]:
+    def container_sizes(self, root: object, name: str) -> Iterator[ContainerSize]:
         seen = {id(root)}
         ahead = deque([(root, name, name)])
         while ahead:
             thing, path, place = ahead.popleft()
             if isinstance(thing, _CONTAINERS):
-                yield Holding(path, place, len(cast("Sized", thing)))
-                inside = [(one, path + "[]", place + "[]") for one in _content(thing)]
+                yield ContainerSize(path, place, len(cast("Sized", thing)))
+                inside = [(one, path + "[]", place + "[]") for one in _elements_of(thing)]
             else:
                 inside = [
                     (getattr(thing, attribute, None), f"{path}.{attribute}", where)
                     for attribute, where in self._fields_of(thing)
                 ]
             for found in inside:
-                if self._leads_on(found[0]) and id(found[0]) not in seen:
+                if self._should_visit(found[0]) and id(found[0]) not in seen:
                     seen.add(id(found[0]))
                     ahead.append(found)
 
-    def _leads_on(self, thing: object) -> bool:
-        if type(thing) in _LEAVES:
+    def _should_visit(self, thing: object) -> bool:
+        if type(thing) in _LEAF_TYPES:
             return False
         return bool(thing if isinstance(thing, _CONTAINERS) else self._fields_of(thing))
 
@@ -77,13 +79,17 @@ class Walk:
             is_value = attrs.has(kind) and attrs.inspect(kind).is_frozen
             names: Iterable[str] = ()
             if kind.__module__.startswith(self._package) and not is_value:
-                names = dict.fromkeys((*_slots(kind), *getattr(thing, "__dict__", ())))
+                names = dict.fromkeys(
+                    (*_declared_attributes(kind), *getattr(thing, "__dict__", ()))
+                )
             places = [(name, f"{kind.__name__}.{name}") for name in names]
-            fields = self._fields[kind] = [one for one in places if one[1] not in self._closed]
+            fields = self._fields[kind] = [
+                one for one in places if one[1] not in self._skipped_fields
+            ]
         return fields
 
 
-def _content(container: object) -> Iterable[object]:
+def _elements_of(container: object) -> Iterable[object]:
     if isinstance(container, dict):
         return [*cast("dict[object, object]", container).values()]
     if isinstance(container, list | deque):
@@ -91,7 +97,7 @@ def _content(container: object) -> Iterable[object]:
     return ()  # of sets and bytearrays nothing is reached that could hold anything
 
 
-def _slots(kind: type) -> list[str]:
+def _declared_attributes(kind: type) -> list[str]:
     """The slots of a class and its bases; of a compiled one its attributes, which is the same."""
     declared: list[str | Sequence[str]] = [
         vars(base).get("__slots__", vars(base).get("__mypyc_attrs__", ()))
@@ -101,36 +107,36 @@ def _slots(kind: type) -> list[str]:
     return [name for name in names if name != "__weakref__"]
 
 
-def too_much(
-    name: str, holdings: Iterable[Holding], bounds: Bounds, otherwise: int = 0
-) -> Iterator[TooMuch]:
+def find_excess(
+    name: str, holdings: Iterable[ContainerSize], bounds: Bounds, otherwise: int = 0
+) -> Iterator[Excess]:
     for path, place, size in holdings:
         if size > bounds.get(place, otherwise):
             yield name, path, size
 
 
-def check(name: str, holdings: Iterable[Holding], bounds: Bounds) -> None:
-    for _, path, size in too_much(name, holdings, bounds, BUSY_MAX):
+def check_bounds(name: str, holdings: Iterable[ContainerSize], bounds: Bounds) -> None:
+    for _, path, size in find_excess(name, holdings, bounds, DEFAULT_SIZE_MAX):
         raise PropertyViolated(BOUNDED_MEMORY, f"{name} holds {size} in {path}", node=name)
 
 
-class Rest:
+class IdleMemoryCheck:
     """Waits until each container has held nothing more, though never all at the same time."""
 
-    def __init__(self, find: Callable[[], Iterator[TooMuch]]) -> None:
-        self._find = find
+    def __init__(self, find: Callable[[], Iterator[Excess]]) -> None:
+        self._find_excess = find
         self._overfull: dict[tuple[str, str], int] | None = None  # by node and path
 
-    def look(self) -> None:
-        found = {(name, path): size for name, path, size in self._find()}
+    def poll(self) -> None:
+        found = {(name, path): size for name, path, size in self._find_excess()}
         before = found if self._overfull is None else self._overfull
         self._overfull = {place: size for place, size in found.items() if place in before}
 
     @property
-    def is_reached(self) -> bool:
+    def has_passed(self) -> bool:
         return self._overfull is not None and not self._overfull
 
-    def complain(self) -> None:
+    def raise_violation(self) -> None:
         """There was time enough: what holds something still will keep it."""
         for (name, path), size in (self._overfull or {}).items():
             what = f"{name} holds {size} in {path} while nothing is to be done"
@@ -139,16 +145,16 @@ class Rest:
 
 # --- the core of a node ------------------------------------------------------------------------
 
-_CORE: Final = Walk("leto.", CORE_CLOSED)
+_CORE_WALKER: Final = ObjectWalker("leto.", CORE_SKIPPED_FIELDS)
 
 
-class Core(Observed, Protocol):
+class ObservedCore(ObservedNode, Protocol):
     @property
     def node(self) -> Node: ...
 
 
-def core_at_rest(core: Observed) -> Bounds:
-    log = core.memory.entries
+def core_idle_bounds(core: ObservedNode) -> Bounds:
+    log = core.memory_log.entries
     changes = sum(isinstance(entry.payload, Configuration) for entry in log)
     return {
         "ConfigurationHistory._history": 1 + changes,
@@ -157,19 +163,19 @@ def core_at_rest(core: Observed) -> Bounds:
     }
 
 
-def holdings_of(core: Core) -> Iterator[Holding]:
-    return _CORE.holdings(core.node, "node")
+def core_container_sizes(core: ObservedCore) -> Iterator[ContainerSize]:
+    return _CORE_WALKER.container_sizes(core.node, "node")
 
 
-def check_at_work(core: Core) -> None:
-    check(core.name, holdings_of(core), CORE_AT_WORK)
+def check_busy_memory(core: ObservedCore) -> None:
+    check_bounds(core.name, core_container_sizes(core), CORE_BUSY_BOUNDS)
 
 
-def rest_of(cores: Callable[[], Sequence[Core]]) -> Rest:
+def make_idle_check(cores: Callable[[], Sequence[ObservedCore]]) -> IdleMemoryCheck:
     """To be awaited once these are not asked for anything more."""
 
-    def find() -> Iterator[TooMuch]:
+    def find() -> Iterator[Excess]:
         for core in cores():
-            yield from too_much(core.name, holdings_of(core), core_at_rest(core))
+            yield from find_excess(core.name, core_container_sizes(core), core_idle_bounds(core))
 
-    return Rest(find)
+    return IdleMemoryCheck(find)

@@ -1,14 +1,14 @@
-"""What the checkers see of a node. `memory` and `platter` are the world's record, not its word."""
+"""What the checkers see of a node. `memory_log` and `durable_state` are the world's record, not its word."""
 
 from typing import Protocol
 
 from leto.raft.status import Status
 from leto.raft.types import NodeId
 from leto_sim.result import PropertyViolated
-from leto_sim.world.log_on_disk import LogImage, Platter
+from leto_sim.world.log_on_disk import DurableState, LogImage
 
 
-class Observed(Protocol):
+class ObservedNode(Protocol):
     """A node in one of its lives: from a start to the crash that ends it."""
 
     @property
@@ -18,10 +18,10 @@ class Observed(Protocol):
     @property
     def status(self) -> Status: ...  # what it says of itself
     @property
-    def memory(self) -> LogImage: ...  # its log, durable or not
+    def memory_log(self) -> LogImage: ...  # its log, durable or not
     @property
-    def platter(self) -> Platter: ...  # what a power cut would leave of it
+    def durable_state(self) -> DurableState: ...  # what a power cut would leave of it
 
 
-def violated(property_name: str, node: Observed, what: str) -> PropertyViolated:
+def node_violation(property_name: str, node: ObservedNode, what: str) -> PropertyViolated:
     return PropertyViolated(property_name, f"{node.name} {what}", node=node.name)

@@ -21,25 +21,25 @@ from leto.raft.events import (
     TransferRequested,
 )
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Term
-from leto_sim.checkers.configuration import Configurations, has_quorum
-from leto_sim.checkers.observed import Observed, violated
-from leto_sim.world.time import duration
+from leto_sim.checkers.configuration import ConfigurationChecker, has_quorum
+from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.world.time import format_duration
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from leto_sim.checkers.log import Ledger
-    from leto_sim.checkers.recovery import Forcing
+    from leto_sim.checkers.log import CommittedLog
+    from leto_sim.checkers.recovery import ForcedRecovery
     from leto_sim.checkers.state_machine import StateMachineSafety
 
 ONE_ANSWER: Final = "each request gets exactly one answer"
 ACKNOWLEDGED_SURVIVES: Final = "acknowledged writes survive"
 REFUSED_NEVER_APPLIED: Final = "refused writes are never applied"
-NOTHING_INVENTED: Final = "only what was proposed is applied, once"
+ONLY_PROPOSED_APPLIED: Final = "only what was proposed is applied, once"
 FRESH_READS: Final = "a read sees what was committed before it was asked for"
-CONFIRMED: Final = "a quorum has confirmed the leader since a read was asked for"
+READ_CONFIRMED_BY_QUORUM: Final = "a quorum has confirmed the leader since a read was asked for"
 
-Requested: TypeAlias = (
+RequestEvent: TypeAlias = (
     CommandsProposed
     | ReadRequested
     | ChangeRequested
@@ -50,40 +50,40 @@ Requested: TypeAlias = (
 
 
 @attrs.define
-class Open:
+class UnansweredRequest:
     """A request without answer, and how the cluster stood when it was made."""
 
     node_id: NodeId
     data: bytes | None  # of a proposal
-    committed: Index
-    number: int
-    asked_at: Micros
-    event: Requested
+    commit_index: Index
+    sequence: int
+    requested_at: Micros
+    event: RequestEvent
     leader: NodeId | None  # as the node knew it
 
     def __str__(self) -> str:
         what = "a proposal" if self.data is not None else str(self.event)
-        asked = f"asked {duration(self.asked_at)} into the run, when its leader was {self.leader}"
+        asked = f"asked {format_duration(self.requested_at)} into the run, when its leader was {self.leader}"
         return f"{self.node_id} has not answered {what}, {asked}"
 
 
 @attrs.define(eq=False)
-class Requests:
+class RequestChecker:
     _safety: "StateMachineSafety"
-    _ledger: "Ledger"
-    _configurations: Configurations
-    _nodes: "Mapping[NodeId, Observed]"
-    _may_be_old: Collection[ReadPolicy]
-    open_requests: dict[RequestId, Open] = attrs.Factory(dict)
+    _ledger: "CommittedLog"
+    _configurations: ConfigurationChecker
+    _nodes: "Mapping[NodeId, ObservedNode]"
+    _stale_policies: Collection[ReadPolicy]
+    open_requests: dict[RequestId, UnansweredRequest] = attrs.Factory(dict)
     # The last answer of each node to each kind of request, for reports.
-    last_answers: dict[tuple[NodeId, type[Requested]], Outcome] = attrs.Factory(dict)
+    last_answers: dict[tuple[NodeId, type[RequestEvent]], Outcome] = attrs.Factory(dict)
     _proposed: dict[bytes, EntryId | None] = attrs.Factory(dict)  # and where it was applied
     _refused: set[bytes] = attrs.Factory(set)
-    _count: int = 0  # of requests: the time that counts here
+    _request_count: int = 0  # of requests: the time that counts here
     # By leader and term, the latest last: how many requests had been made at each answer.
-    _followed: dict[tuple[NodeId, Term], dict[NodeId, int]] = attrs.Factory(dict)
+    _follower_acks: dict[tuple[NodeId, Term], dict[NodeId, int]] = attrs.Factory(dict)
 
-    def requested(self, node: Observed, event: Requested, now: Micros) -> None:
+    def on_request(self, node: ObservedNode, event: RequestEvent, now: Micros) -> None:
         """A client asks the node for something. Proposals must all differ in their data."""
         asked: list[tuple[RequestId, bytes | None]]
         if isinstance(event, CommandsProposed):
@@ -94,66 +94,72 @@ class Requests:
         committed = self._ledger.last.index
         for request_id, data in asked:
             assert request_id not in self.open_requests, f"request {request_id} is made twice"
-            self._count += 1
-            self.open_requests[request_id] = Open(
-                node.node_id, data, committed, self._count, now, event, node.status.leader
+            self._request_count += 1
+            self.open_requests[request_id] = UnansweredRequest(
+                node.node_id, data, committed, self._request_count, now, event, node.status.leader
             )
 
-    def followed(self, node: Observed, send: Send) -> None:
+    def on_append_response(self, node: ObservedNode, send: Send) -> None:
         led = send.to, send.message.term
-        followers = self._followed.pop(led, {})
-        followers[node.node_id] = self._count
-        self._followed[led] = followers
+        followers = self._follower_acks.pop(led, {})
+        followers[node.node_id] = self._request_count
+        self._follower_acks[led] = followers
 
-    def answered(self, node: Observed, answer: Answer) -> None:
+    def on_answer(self, node: ObservedNode, answer: Answer) -> None:
         request, outcome = self.open_requests.pop(answer.request_id, None), answer.outcome
         if request is None or request.node_id != node.node_id:
-            raise violated(ONE_ANSWER, node, f"gives {answer}, which no client waits for")
+            raise node_violation(ONE_ANSWER, node, f"gives {answer}, which no client waits for")
         self.last_answers[node.node_id, type(request.event)] = outcome
         if type(outcome) is Committed:
             self._check_committed(node, request, outcome.id)
         elif type(outcome) is Refused and request.data is not None:
             self._refused.add(request.data)
             if (applied := self._proposed[request.data]) is not None:
-                raise violated(REFUSED_NEVER_APPLIED, node, f"refuses {applied}, which is applied")
-        elif type(outcome) is Readable and outcome.policy not in self._may_be_old:
-            if outcome.index < request.committed or node.status.last_applied < outcome.index:
+                raise node_violation(
+                    REFUSED_NEVER_APPLIED, node, f"refuses {applied}, which is applied"
+                )
+        elif type(outcome) is Readable and outcome.policy not in self._stale_policies:
+            if outcome.index < request.commit_index or node.status.last_applied < outcome.index:
                 what = f"reads at {outcome.index}, and has applied {node.status.last_applied}"
-                raise violated(
-                    FRESH_READS, node, f"{what}; committed was entry {request.committed}"
+                raise node_violation(
+                    FRESH_READS, node, f"{what}; committed was entry {request.commit_index}"
                 )
             if outcome.policy is ReadPolicy.INDEX and not self._is_confirmed(node, request):
-                raise violated(CONFIRMED, node, f"answers {answer}, and no quorum was asked")
+                raise node_violation(
+                    READ_CONFIRMED_BY_QUORUM, node, f"answers {answer}, and no quorum was asked"
+                )
 
-    def _is_confirmed(self, node: Observed, request: Open) -> bool:
+    def _is_confirmed(self, node: ObservedNode, request: UnansweredRequest) -> bool:
         """Whether some leader was followed by a quorum, in one term, since the request."""
         alone: tuple[tuple[NodeId, Term], dict[NodeId, int]] = (node.node_id, 0), {}
-        for (leader_id, _), followers in (*reversed(self._followed.items()), alone):
+        for (leader_id, _), followers in (*reversed(self._follower_acks.items()), alone):
             leader = self._nodes.get(leader_id)
             if leader is None:
                 continue
-            quorum = {leader_id, *(n for n, at in followers.items() if at >= request.number)}
-            possible = self._configurations.since(leader, request.committed)
+            quorum = {leader_id, *(n for n, at in followers.items() if at >= request.sequence)}
+            possible = self._configurations.configurations_since(leader, request.commit_index)
             if any(has_quorum(each, quorum.__contains__) for each in possible):
                 return True
         return False
 
-    def ended(self, node: Observed) -> None:
+    def on_node_ended(self, node: ObservedNode) -> None:
         for request_id in [k for k, r in self.open_requests.items() if r.node_id == node.node_id]:
             del self.open_requests[request_id]
 
-    def forced(self, forcing: "Forcing") -> None:
+    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
         for request in self.open_requests.values():
-            request.committed = min(request.committed, forcing.agreed)
+            request.commit_index = min(request.commit_index, forcing.last_kept_index)
 
-    def applied(self, node: Observed, entries: Sequence[Entry]) -> None:
+    def on_applied(self, node: ObservedNode, entries: Sequence[Entry]) -> None:
         for entry in entries:
             payload = entry.payload
             # Seen before is judged before: were it refused since, that would have been noticed.
             if type(payload) is Command and self._proposed.get(payload.data) is not entry.id:
                 self._check_applied(node, entry.id, payload.data)
 
-    def _check_committed(self, node: Observed, request: Open, entry_id: EntryId) -> None:
+    def _check_committed(
+        self, node: ObservedNode, request: UnansweredRequest, entry_id: EntryId
+    ) -> None:
         entry = self._safety.entry_at(entry_id.index)
         if entry is None or (entry.id is not entry_id and entry.id != entry_id):
             what = f"acknowledges {entry_id}; applied is {entry}"
@@ -165,15 +171,19 @@ class Requests:
             what = f"acknowledges {entry_id}, which is another proposal"
         else:
             return
-        raise violated(ACKNOWLEDGED_SURVIVES, node, what)
+        raise node_violation(ACKNOWLEDGED_SURVIVES, node, what)
 
-    def _check_applied(self, node: Observed, entry: EntryId, data: bytes) -> None:
+    def _check_applied(self, node: ObservedNode, entry: EntryId, data: bytes) -> None:
         if data in self._refused:
-            raise violated(REFUSED_NEVER_APPLIED, node, f"applies {entry}, which was refused")
+            raise node_violation(REFUSED_NEVER_APPLIED, node, f"applies {entry}, which was refused")
         if data not in self._proposed:
-            raise violated(NOTHING_INVENTED, node, f"applies {entry}, which no client proposed")
+            raise node_violation(
+                ONLY_PROPOSED_APPLIED, node, f"applies {entry}, which no client proposed"
+            )
         first = self._proposed[data]
         if first is None:
             self._proposed[data] = entry
         elif first != entry:
-            raise violated(NOTHING_INVENTED, node, f"applies {entry} again, after {first}")
+            raise node_violation(
+                ONLY_PROPOSED_APPLIED, node, f"applies {entry} again, after {first}"
+            )

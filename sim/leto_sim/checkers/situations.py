@@ -8,41 +8,44 @@ from typing import TYPE_CHECKING
 from leto.raft.actions import RoleName, Send, Write
 from leto.raft.configuration import Configuration
 from leto.raft.messages import InstallSnapshot
-from leto_sim.checkers.observed import Observed
+from leto_sim.checkers.observed import ObservedNode
 
 if TYPE_CHECKING:
     from leto.raft.types import NodeId
 
-_BOTH = ("node", "server")
-_NODE = ("node",)
-_DIVIDED = ("divided",)  # only some seeds of whole servers divide
+_BOTH_LEVELS = ("node", "server")
+_NODE_LEVEL = ("node",)
+_SPLIT_RUNS = ("divided",)  # only some seeds of whole servers divide
 
 
-class Situation(Enum):
-    LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES = "a leader ends with entries not committed yet", _BOTH
-    LOG_TRUNCATED = "a follower drops entries that its leader does not have", _BOTH
-    CONFIGURATION_ROLLED_BACK = "what is dropped was a configuration in effect", _BOTH
-    SNAPSHOT_INSTALLED = "a snapshot from a leader is named", _BOTH
-    SNAPSHOT_RESUMED = "a transfer skips what the follower received in an earlier one", _BOTH
-    RESTARTED_FROM_SNAPSHOT = "a node starts from a snapshot and the log behind it", _BOTH
-    OLD_ENTRIES_READ = "a leader reads entries for a follower that only its disk has", _BOTH
-    LEADERSHIP_HANDED_OVER = "a leader asks another node to campaign at once", _BOTH
-    LEASE_READ = "a lease suffices to read", _NODE
-    CRASHED_WHILE_WRITING = "a node dies in the middle of a write", _NODE
-    DAMAGE_NOTICED = "a node refuses to go on, since what was synced is damaged", _BOTH
-    CORE_ALONE_HEALED = "a quorum must go on while everything else stays broken", _BOTH
-    QUORUM_GIVEN_UP = "survivors of a lost quorum go on, on an operator's word", _BOTH
-    FORCING_REFUSED = "an operator's word is refused, for a quorum may be alive", _BOTH
-    NODE_MOVED = "the write in which a node changes groups is durable", _DIVIDED
-    MOVE_INTERRUPTED = "a node dies before that write is durable", _DIVIDED
-    LOG_CUT_BY_A_MOVE = "that write drops entries of the old group", _DIVIDED
-    MOVED_LATE = "a node moves to a group that has a leader already", _DIVIDED
-    DIVISION_UNDONE = "dividing members become learners again", _DIVIDED
-    WRITE_OVERTAKEN = "a write enters the log, and its slot has moved by then", _DIVIDED
-    JOINED_NEW_GROUP = "an empty node joins a group that a division has made", _DIVIDED
+class CoveragePoint(Enum):
+    LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES = (
+        "a leader ends with entries not committed yet",
+        _BOTH_LEVELS,
+    )
+    LOG_TRUNCATED = "a follower drops entries that its leader does not have", _BOTH_LEVELS
+    CONFIGURATION_ROLLED_BACK = "what is dropped was a configuration in effect", _BOTH_LEVELS
+    SNAPSHOT_INSTALLED = "a snapshot from a leader is named", _BOTH_LEVELS
+    SNAPSHOT_RESUMED = "a transfer skips what the follower received in an earlier one", _BOTH_LEVELS
+    RESTARTED_FROM_SNAPSHOT = "a node starts from a snapshot and the log behind it", _BOTH_LEVELS
+    OLD_ENTRIES_READ = "a leader reads entries for a follower that only its disk has", _BOTH_LEVELS
+    LEADERSHIP_HANDED_OVER = "a leader asks another node to campaign at once", _BOTH_LEVELS
+    LEASE_READ = "a lease suffices to read", _NODE_LEVEL
+    CRASHED_WHILE_WRITING = "a node dies in the middle of a write", _NODE_LEVEL
+    DAMAGE_NOTICED = "a node refuses to go on, since what was synced is damaged", _BOTH_LEVELS
+    CORE_ALONE_HEALED = "a quorum must go on while everything else stays broken", _BOTH_LEVELS
+    QUORUM_GIVEN_UP = "survivors of a lost quorum go on, on an operator's word", _BOTH_LEVELS
+    FORCING_REFUSED = "an operator's word is refused, for a quorum may be alive", _BOTH_LEVELS
+    NODE_MOVED = "the write in which a node changes groups is durable", _SPLIT_RUNS
+    MOVE_INTERRUPTED = "a node dies before that write is durable", _SPLIT_RUNS
+    LOG_CUT_BY_A_MOVE = "that write drops entries of the old group", _SPLIT_RUNS
+    MOVED_LATE = "a node moves to a group that has a leader already", _SPLIT_RUNS
+    DIVISION_UNDONE = "dividing members become learners again", _SPLIT_RUNS
+    WRITE_OVERTAKEN = "a write enters the log, and its slot has moved by then", _SPLIT_RUNS
+    JOINED_NEW_GROUP = "an empty node joins a group that a division has made", _SPLIT_RUNS
 
     def __init__(self, sentence: str, levels: tuple[str, ...]) -> None:
-        self.sentence = sentence
+        self.description = sentence
         self.levels = levels
 
     @property
@@ -51,11 +54,11 @@ class Situation(Enum):
         return self.name.lower().replace("_", " ")
 
 
-def situations_of(level: str) -> tuple[Situation, ...]:
-    return tuple(situation for situation in Situation if level in situation.levels)
+def coverage_points_of(level: str) -> tuple[CoveragePoint, ...]:
+    return tuple(situation for situation in CoveragePoint if level in situation.levels)
 
 
-class Situations:
+class CoverageCounter:
     def __init__(self) -> None:
         self._counts = Counter[str]()  # by title
         # The commands that clients have sent, and how (`applications.any_command`).
@@ -65,38 +68,38 @@ class Situations:
     @property
     def counts(self) -> Mapping[str, int]:
         """By title, in the order of the list; what never occurred is left out."""
-        titles = [situation.title for situation in Situation]
+        titles = [situation.title for situation in CoveragePoint]
         return {title: self._counts[title] for title in titles if title in self._counts}
 
-    def occurred(self, situation: Situation) -> None:
+    def record(self, situation: CoveragePoint) -> None:
         self._counts[situation.title] += 1
 
-    def started(self, node: Observed) -> None:
-        mark = node.platter.snapshot
+    def on_node_started(self, node: ObservedNode) -> None:
+        mark = node.durable_state.snapshot
         if mark is not None and mark.last_included.index:
-            self.occurred(Situation.RESTARTED_FROM_SNAPSHOT)
+            self.record(CoveragePoint.RESTARTED_FROM_SNAPSHOT)
 
-    def ended(self, node: Observed) -> None:
+    def on_node_ended(self, node: ObservedNode) -> None:
         is_leader = node.status.role is RoleName.LEADER
-        if is_leader and node.memory.last.index > node.status.commit_index:
-            self.occurred(Situation.LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES)
+        if is_leader and node.memory_log.last.index > node.status.commit_index:
+            self.record(CoveragePoint.LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES)
 
-    def write_issued(self, node: Observed, write: Write) -> None:
+    def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         """A node truncates its log, or names a snapshot; `node.memory` is as before."""
-        index, last = write.truncate_from, node.memory.last.index
+        index, last = write.truncate_from, node.memory_log.last.index
         if index is not None and index <= last:
-            self.occurred(Situation.LOG_TRUNCATED)
-            dropped = node.memory.between(index - 1, last)
+            self.record(CoveragePoint.LOG_TRUNCATED)
+            dropped = node.memory_log.entries_between(index - 1, last)
             if any(isinstance(entry.payload, Configuration) for entry in dropped):
-                self.occurred(Situation.CONFIGURATION_ROLLED_BACK)
+                self.record(CoveragePoint.CONFIGURATION_ROLLED_BACK)
         mark = write.snapshot
         if mark is not None and mark.last_included.index > node.status.last_applied:
-            self.occurred(Situation.SNAPSHOT_INSTALLED)
+            self.record(CoveragePoint.SNAPSHOT_INSTALLED)
 
-    def sends_chunk(self, node: Observed, send: Send) -> None:
+    def on_snapshot_chunk_sent(self, node: ObservedNode, send: Send) -> None:
         link, chunk = (node.node_id, send.to), send.message
         assert type(chunk) is InstallSnapshot, "only those are shown here"
         transfer, end = self._chunks.get(link, (0, 0))
         if transfer == chunk.transfer and chunk.offset > end:
-            self.occurred(Situation.SNAPSHOT_RESUMED)
+            self.record(CoveragePoint.SNAPSHOT_RESUMED)
         self._chunks[link] = (chunk.transfer, chunk.offset + len(chunk.data))

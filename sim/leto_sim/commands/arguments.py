@@ -18,18 +18,23 @@ from leto_sim.commands import CommandLineError
 from leto_sim.levels import LEVELS, Level, level_named
 from leto_sim.result import RunResult
 from leto_sim.run import Run
-from leto_sim.scenario_files import PartsMissing, SavedScenario, WrongScenarioFile, read_scenario
+from leto_sim.scenario_files import (
+    InvalidScenarioFile,
+    SavedScenario,
+    SystemNotFound,
+    read_scenario,
+)
 from leto_sim.screen import COLUMNS
 
 DEFAULT_LEVEL: Final = "node"
 DEFAULT_EVENTS: Final = 10_000
 _COLUMNS_MAX: Final = 200
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600}
-_LINE_EVERY_SECONDS: Final = 30.0  # where the standard error is a file
-_QUIET_SECONDS: Final = 2.0  # what takes no longer shows no bar
+_LOG_INTERVAL_SECONDS: Final = 30.0  # where the standard error is a file
+_PROGRESS_DELAY_SECONDS: Final = 2.0  # what takes no longer shows no bar
 
 
-def add_size(parser: ArgumentParser) -> None:
+def add_size_flags(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--level",
         choices=sorted(LEVELS),
@@ -38,11 +43,11 @@ def add_size(parser: ArgumentParser) -> None:
     )
     parser.add_argument(
         "--nodes",
-        type=partial(positive, most=9),
+        type=partial(parse_positive, most=9),
         metavar="N",
         help="nodes at the start (by default the seed chooses: 1 to 9, or 1 to 5 servers)",
     )
-    add_count(parser, "--events", "end the faults after this many events", DEFAULT_EVENTS)
+    add_count_flag(parser, "--events", "end the faults after this many events", DEFAULT_EVENTS)
     parser.add_argument(
         "--divide",
         action="store_true",
@@ -50,31 +55,31 @@ def add_size(parser: ArgumentParser) -> None:
     )
 
 
-def wanted_level(arguments: Namespace) -> Level[Any]:
+def selected_level(arguments: Namespace) -> Level[Any]:
     level = level_named(arguments.level or DEFAULT_LEVEL)
-    if arguments.divide and level.draw_divided is None:
+    if arguments.divide and level.draw_with_splits is None:
         raise CommandLineError("--divide needs --level server")
     return level
 
 
-def add_count(
+def add_count_flag(
     parser: ArgumentParser, flag: str, meaning: str, default: int | None = None, metavar: str = "N"
 ) -> None:
     """Add a flag that takes a positive number; the help shows the default, if there is one."""
     shown = meaning if default is None else f"{meaning} (default {default})"
-    parser.add_argument(flag, type=positive, default=default, metavar=metavar, help=shown)
+    parser.add_argument(flag, type=parse_positive, default=default, metavar=metavar, help=shown)
 
 
-def add_path(parser: ArgumentParser, flag: str, meaning: str, metavar: str = "FILE") -> None:
+def add_path_flag(parser: ArgumentParser, flag: str, meaning: str, metavar: str = "FILE") -> None:
     parser.add_argument(flag, type=Path, metavar=metavar, help=meaning)
 
 
-def add_time(parser: ArgumentParser) -> None:
+def add_time_flag(parser: ArgumentParser) -> None:
     meaning = "stop after this time, such as 90s or 10m"
-    parser.add_argument("--time", type=duration, metavar="T", help=meaning)
+    parser.add_argument("--time", type=parse_duration, metavar="T", help=meaning)
 
 
-def add_executor(parser: ArgumentParser) -> None:
+def add_executor_flag(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--executor",
         metavar="MODULE:NAME",
@@ -82,7 +87,7 @@ def add_executor(parser: ArgumentParser) -> None:
     )
 
 
-def made_executor(name: str) -> Executor:
+def load_executor(name: str) -> Executor:
     """What that function makes; its module may be a file in the folder where we are."""
     sys.path.append(str(Path.cwd()))
     try:
@@ -94,20 +99,20 @@ def made_executor(name: str) -> Executor:
     return executor
 
 
-def add_scenario(parser: ArgumentParser) -> None:
+def add_scenario_flags(parser: ArgumentParser) -> None:
     parser.add_argument("scenario", metavar="SEED|FILE", help="a seed, or a scenario file")
-    add_size(parser)
+    add_size_flags(parser)
     parser.set_defaults(level=None, events=None, divide=None)  # a file has its own
 
 
-def positive(text: str, most: int | None = None) -> int:
+def parse_positive(text: str, most: int | None = None) -> int:
     if not (text.isdecimal() and 1 <= int(text) <= (most or int(text))):
         limit = "" if most is None else f" to {most}"
         raise ArgumentTypeError(f"must be a number from 1{limit}, not {text!r}")
     return int(text)
 
 
-def seed(text: str) -> int:
+def parse_seed(text: str) -> int:
     if not _is_seed(text):
         raise ArgumentTypeError(f"must be a whole number, not {text!r}")
     return int(text)
@@ -117,21 +122,21 @@ def _is_seed(text: str) -> bool:
     return text.removeprefix("-").isdecimal()
 
 
-def duration(text: str) -> float:
+def parse_duration(text: str) -> float:
     number, unit = text[:-1], text[-1:]
     if unit in _UNITS and number.isdecimal() and int(number) > 0:
         return float(int(number) * _UNITS[unit])
     raise ArgumentTypeError(f"must be a time such as 90s, 10m or 1h, not {text!r}")
 
 
-def wanted_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
+def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
     if _is_seed(arguments.scenario):
-        level = wanted_level(arguments)
-        scenario = level.scenario_of(
+        level = selected_level(arguments)
+        scenario = level.scenario_for_seed(
             int(arguments.scenario),
             nodes=arguments.nodes,
             events_max=arguments.events or DEFAULT_EVENTS,
-            divides=bool(arguments.divide),
+            splits=bool(arguments.divide),
         )
         return SavedScenario(level=level.name, scenario=scenario), level
     for flag in ("level", "nodes", "events", "divide"):
@@ -145,15 +150,15 @@ def wanted_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
         for name in () if saved.made_with is None else saved.made_with.left_out:
             print(f"not asked: the invariant {name!r}, which only its test knows", file=sys.stderr)
     except OSError as error:
-        raise CommandLineError(f"neither a seed nor a file: {why(error)}") from error
+        raise CommandLineError(f"neither a seed nor a file: {describe_os_error(error)}") from error
     except UnicodeDecodeError as error:
         raise CommandLineError(f"{arguments.scenario}: is not text") from error
-    except (WrongScenarioFile, PartsMissing) as error:
+    except (InvalidScenarioFile, SystemNotFound) as error:
         raise CommandLineError(f"{arguments.scenario}: {error}") from error
     return saved, level
 
 
-def command_for(name: str, scenario: int | str, options: Namespace) -> str:
+def format_command_line(name: str, scenario: int | str, options: Namespace) -> str:
     """The command that does something else with the run of that seed or file."""
     if not _is_seed(str(scenario)):
         return f"leto-sim {name} {scenario}"
@@ -163,7 +168,7 @@ def command_for(name: str, scenario: int | str, options: Namespace) -> str:
     return f"leto-sim {name} {scenario} --level {level}{founded} --events {events}{divide}"
 
 
-def green_outcome(saved: SavedScenario) -> str:
+def describe_success(saved: SavedScenario) -> str:
     """What is said when nothing is violated: more, if the file was kept for a violation."""
     if saved.violates is None:
         return "every property holds"
@@ -190,10 +195,10 @@ def write_file(flag: str, file: Path, text: str) -> None:
     try:
         file.write_text(text, encoding="utf-8")
     except OSError as error:
-        raise CommandLineError(f"{flag}: {why(error)}") from error
+        raise CommandLineError(f"{flag}: {describe_os_error(error)}") from error
 
 
-def add_report(parser: ArgumentParser) -> None:
+def add_json_flag(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--json",
         nargs="?",
@@ -203,20 +208,20 @@ def add_report(parser: ArgumentParser) -> None:
     )
 
 
-def why(error: OSError) -> str:
+def describe_os_error(error: OSError) -> str:
     return f"{error.filename}: {(error.strerror or str(error)).lower()}"
 
 
-def columns() -> int:
+def terminal_columns() -> int:
     return min(max(shutil.get_terminal_size().columns, COLUMNS), _COLUMNS_MAX)
 
 
-class _Bar(tqdm):  # type: ignore[type-arg]  # which has none when the program runs
+class _ProgressBar(tqdm):  # type: ignore[type-arg]  # which has none when the program runs
     def update(self, n: float | None = 1) -> bool | None:
         """In a file the first line comes soon, to say that something happens, and few follow."""
         is_shown = super().update(n)
         if is_shown and not sys.stderr.isatty():
-            self.mininterval = self.maxinterval = _LINE_EVERY_SECONDS
+            self.mininterval = self.maxinterval = _LOG_INTERVAL_SECONDS
         return is_shown
 
     def __del__(self) -> None:
@@ -224,25 +229,25 @@ class _Bar(tqdm):  # type: ignore[type-arg]  # which has none when the program r
             self.close()
 
 
-def progress(total: int, unit: str, *, done: int = 0, delay: float = 0) -> "tqdm[NoReturn]":
+def progress_bar(total: int, unit: str, *, done: int = 0, delay: float = 0) -> "tqdm[NoReturn]":
     """A bar on the standard error; where that is not a terminal, a line now and then."""
-    return _Bar(
+    return _ProgressBar(
         total=total,
         unit=unit,
         initial=done,
-        delay=max(delay, 0 if sys.stderr.isatty() else _QUIET_SECONDS),
+        delay=max(delay, 0 if sys.stderr.isatty() else _PROGRESS_DELAY_SECONDS),
         mininterval=0.1,
         maxinterval=0.1,
         leave=not delay,
     )
 
 
-def run_watched(run: Run, events_max: int) -> RunResult:
+def run_with_progress(run: Run, events_max: int) -> RunResult:
     """Runs it, and tells how many events have happened if that takes long."""
     is_over = Event()
 
     def look() -> None:
-        with progress(events_max, "event", delay=_QUIET_SECONDS) as bar:
+        with progress_bar(events_max, "event", delay=_PROGRESS_DELAY_SECONDS) as bar:
             while not is_over.wait(1):
                 bar.update(run.journal.events - bar.n)
 

@@ -13,40 +13,42 @@ from pathlib import Path
 
 from leto_sim.campaign import (
     Campaign,
+    CampaignTotals,
     ExecutorFailed,
+    InvalidStateFile,
     SeedOutcome,
-    Tally,
-    WrongStateFile,
+    build_report,
     load_state,
-    report,
     run_campaign,
     save_state,
 )
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.workers import Workers, ended_as_interrupted
+from leto_sim.workers import WorkerPool, sigterm_as_interrupt
 
-INTERRUPTED = 130
+EXIT_INTERRUPTED = 130
 SAVE_EVERY_SECONDS = 10.0
-_SHOWN_MAX = 20
+_LISTED_MAX = 20
 
 
 def add_flags(parser: ArgumentParser) -> None:
     add = parser.add_argument
     add(
         "--seeds",
-        type=seed_range,
+        type=parse_seed_range,
         required=True,
         metavar="A..B",
         help="the first and the last seed",
     )
-    shared.add_size(parser)
-    shared.add_time(parser)
-    shared.add_count(parser, "--jobs", "how many seeds to run at once", 2)
-    shared.add_executor(parser)
-    shared.add_count(parser, "--maxfail", "stop after this many failed seeds")
-    shared.add_report(parser)
-    shared.add_path(parser, "--state", "save the progress in this file, and continue from there")
+    shared.add_size_flags(parser)
+    shared.add_time_flag(parser)
+    shared.add_count_flag(parser, "--jobs", "how many seeds to run at once", 2)
+    shared.add_executor_flag(parser)
+    shared.add_count_flag(parser, "--maxfail", "stop after this many failed seeds")
+    shared.add_json_flag(parser)
+    shared.add_path_flag(
+        parser, "--state", "save the progress in this file, and continue from there"
+    )
     add(
         "--enforce-sometimes",
         action="store_true",
@@ -56,7 +58,7 @@ def add_flags(parser: ArgumentParser) -> None:
 
 def run(arguments: Namespace) -> int:
     campaign = Campaign(
-        level=shared.wanted_level(arguments).name,
+        level=shared.selected_level(arguments).name,
         first_seed=arguments.seeds[0],
         last_seed=arguments.seeds[1],
         nodes=arguments.nodes,
@@ -67,13 +69,15 @@ def run(arguments: Namespace) -> int:
         if file not in (None, "-"):
             shared.check_writable(flag, Path(file))
     try:
-        tally = Tally() if arguments.state is None else load_state(arguments.state, campaign)
-    except (OSError, WrongStateFile) as error:
+        tally = (
+            CampaignTotals() if arguments.state is None else load_state(arguments.state, campaign)
+        )
+    except (OSError, InvalidStateFile) as error:
         raise CommandLineError(str(error)) from error
     was_interrupted = False
     try:
-        with ended_as_interrupted():
-            _go_on(campaign, tally, arguments)
+        with sigterm_as_interrupt():
+            _run_remaining_seeds(campaign, tally, arguments)
     except KeyboardInterrupt:
         was_interrupted = True
     except BrokenExecutor as error:
@@ -81,15 +85,15 @@ def run(arguments: Namespace) -> int:
     except ExecutorFailed as error:
         raise CommandLineError(f"no seed can be run there: {error}") from error
     finally:
-        _save(campaign, tally, arguments)
-    _tell(campaign, tally, arguments)
-    is_missing = tally.never(campaign.level) or tally.never_done(campaign.level)
+        _save_progress(campaign, tally, arguments)
+    _print_report(campaign, tally, arguments)
+    is_missing = tally.missed_coverage(campaign.level) or tally.missed_commands(campaign.level)
     if tally.violations or (arguments.enforce_sometimes and is_missing):
         return 1
-    return INTERRUPTED if was_interrupted else 0
+    return EXIT_INTERRUPTED if was_interrupted else 0
 
 
-def seed_range(text: str) -> tuple[int, int]:
+def parse_seed_range(text: str) -> tuple[int, int]:
     first, dots, last = text.partition("..")
     if first.isdecimal() and (last.isdecimal() if dots else not last):
         seeds = (int(first), int(last) if dots else int(first))
@@ -98,19 +102,19 @@ def seed_range(text: str) -> tuple[int, int]:
     raise ArgumentTypeError(f"must be A..B with A not above B, such as 1..1000, not {text!r}")
 
 
-def _save(campaign: Campaign, tally: Tally, arguments: Namespace) -> None:
+def _save_progress(campaign: Campaign, tally: CampaignTotals, arguments: Namespace) -> None:
     if arguments.state is not None:
         try:
             save_state(arguments.state, campaign, tally)
         except OSError as error:
-            raise CommandLineError(f"--state: {shared.why(error)}") from error
+            raise CommandLineError(f"--state: {shared.describe_os_error(error)}") from error
 
 
-def _go_on(campaign: Campaign, tally: Tally, arguments: Namespace) -> None:
+def _run_remaining_seeds(campaign: Campaign, tally: CampaignTotals, arguments: Namespace) -> None:
     started, earlier = time.monotonic(), tally.seconds
     saved_at, known = started, len(tally.violations)
     size, jobs = campaign.last_seed - campaign.first_seed + 1, arguments.jobs
-    executor = shared.made_executor(arguments.executor) if arguments.executor else Workers(jobs)
+    executor = shared.load_executor(arguments.executor) if arguments.executor else WorkerPool(jobs)
 
     def is_over() -> bool:
         worked = time.monotonic() - started
@@ -125,35 +129,35 @@ def _go_on(campaign: Campaign, tally: Tally, arguments: Namespace) -> None:
         speed = f"{tally.events / tally.seconds:,.0f} events/s"
         bar.set_postfix_str(f"{speed}, {len(tally.violations)} violations", refresh=False)
         bar.update()
-        if outcome.found is not None:
-            bar.write(f"seed {outcome.seed}: {outcome.found.property_name}", file=sys.stderr)
+        if outcome.failure is not None:
+            bar.write(f"seed {outcome.seed}: {outcome.failure.property_name}", file=sys.stderr)
         if time.monotonic() - saved_at > SAVE_EVERY_SECONDS:
-            _save(campaign, tally, arguments)
+            _save_progress(campaign, tally, arguments)
             saved_at = time.monotonic()
 
     try:
-        with shared.progress(size, "seed", done=len(tally.done)) as bar:
+        with shared.progress_bar(size, "seed", done=len(tally.done)) as bar:
             run_campaign(
                 campaign, executor, tally, jobs=jobs, is_over=is_over, on_outcome=on_outcome
             )
     finally:
-        if isinstance(executor, Workers):
-            executor.end()
+        if isinstance(executor, WorkerPool):
+            executor.terminate()
         else:
             executor.shutdown(wait=False)
 
 
-def _tell(campaign: Campaign, tally: Tally, arguments: Namespace) -> None:
-    told = json.dumps(report(campaign, tally, jobs=arguments.jobs), indent=2)
+def _print_report(campaign: Campaign, tally: CampaignTotals, arguments: Namespace) -> None:
+    told = json.dumps(build_report(campaign, tally, jobs=arguments.jobs), indent=2)
     if arguments.json == "-":
         print(told)
         return
-    print("\n".join(_lines(campaign, tally)))
+    print("\n".join(_report_lines(campaign, tally)))
     if arguments.json is not None:
         shared.write_file("--json", Path(arguments.json), told + "\n")
 
 
-def _lines(campaign: Campaign, tally: Tally) -> Iterable[str]:
+def _report_lines(campaign: Campaign, tally: CampaignTotals) -> Iterable[str]:
     seeds, seconds = len(tally.done), max(tally.seconds, 1e-9)
     yield f"{seeds} seeds at {campaign.level} level, {len(tally.violations)} violations"
     yield f"events      {tally.events} in {tally.virtual_time_us / 1e6:.0f} virtual seconds"
@@ -164,18 +168,18 @@ def _lines(campaign: Campaign, tally: Tally) -> Iterable[str]:
         word = "FAILED" if found.traceback else "VIOLATED"
         yield f"\n{word}: {found.property_name} (seed {found.seed})"
         yield f"  {found.explanation}"
-        yield f"  {found.command('replay')}"
+        yield f"  {found.command_line('replay')}"
         if not found.traceback:  # only a violation can be made small
-            yield f"  {found.command('shrink')}"
+            yield f"  {found.command_line('shrink')}"
         yield from (f"    {line}" for line in found.traceback.splitlines())
     yield "\nsometimes"
     for title, count in tally.sometimes.items():
         yield f"  {count:>10}  {title}"
-    for title in tally.never(campaign.level):
+    for title in tally.missed_coverage(campaign.level):
         yield f"  {'never':>10}  {title}"
     if tally.commands:
-        never = tally.never_done(campaign.level)
+        never = tally.missed_commands(campaign.level)
         yield f"\ncommands    {sum(tally.commands.values())} done by clients that send any"
-        yield from (f"  {'never':>10}  {way}" for way in never[:_SHOWN_MAX])
-        if len(never) > _SHOWN_MAX:
-            yield f"  and {len(never) - _SHOWN_MAX} others never: --json names them"
+        yield from (f"  {'never':>10}  {way}" for way in never[:_LISTED_MAX])
+        if len(never) > _LISTED_MAX:
+            yield f"  and {len(never) - _LISTED_MAX} others never: --json names them"

@@ -8,11 +8,11 @@ import attrs
 
 from leto.raft import Config
 from leto.raft.leases import DRIFT_TOLERANCE
-from leto_sim.commands.arguments import add_count
+from leto_sim.commands.arguments import add_count_flag
 from leto_sim.faults import LEADER, Direction, DriftClock, Isolate, PlannedFault
-from leto_sim.habits import Habits
+from leto_sim.habits import ClientProfile
 from leto_sim.node_level.disk import DiskSpeed
-from leto_sim.node_level.network import Weather
+from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.world.time import MS, TRUE_RATE
@@ -22,13 +22,13 @@ ELECTION_US = 200 * MS
 _ROUND_US = 1_000 * MS  # from one cut to the next: time to settle
 _ROUNDS = 4
 _FOREVER_US = 10**9
-_HABITS = Habits(
+_CLIENT_PROFILE = ClientProfile(
     clients=5, keys=1, reads=0.7, thinking_us=MS, lease_reads=1.0, loyalty=0.9, patience_us=50 * MS
 )
 
 
 def add_flags(parser: ArgumentParser) -> None:
-    add_count(parser, "--seeds", "runs for each drift", 4)
+    add_count_flag(parser, "--seeds", "runs for each drift", 4)
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 
 
@@ -45,7 +45,7 @@ def run(arguments: Namespace) -> int:
 
 
 @attrs.frozen(kw_only=True)
-class Measured:
+class DriftResult:
     drift: float  # how much slower the leader's clock runs than the voters'
     runs: int
     broken: int  # runs in which a lease was answered by after another leader was elected
@@ -70,20 +70,20 @@ def drift_scenario(seed: int, drift: float) -> Scenario:
             election_timeout_max_us=ELECTION_US + 2 * MS,  # as soon as they may
             heartbeat_interval_us=ELECTION_US // 10,
         ),
-        weather=Weather(delay_least_us=100, delay_tail_us=100),
+        weather=NetworkConditions(delay_least_us=100, delay_tail_us=100),
         disk=DiskSpeed(sync_least_us=50, sync_tail_us=50),
         clock_drift=0.0,
         lease_us=ELECTION_US,
-        habits=_HABITS,
+        habits=_CLIENT_PROFILE,
         plan=tuple(plan),
     )
 
 
-def measure(drifts: Iterable[float], seeds: Iterable[int]) -> list[Measured]:
+def measure(drifts: Iterable[float], seeds: Iterable[int]) -> list[DriftResult]:
     seeds = list(seeds)
-    measured: list[Measured] = []
+    measured: list[DriftResult] = []
     for drift in drifts:
         results = [NodeLevelRun(drift_scenario(seed, drift)).run() for seed in seeds]
         broken = sum(result.violation is not None for result in results)
-        measured.append(Measured(drift=drift, runs=len(seeds), broken=broken))
+        measured.append(DriftResult(drift=drift, runs=len(seeds), broken=broken))
     return measured

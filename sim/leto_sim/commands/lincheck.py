@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from leto_sim.commands import CommandLineError
-from leto_sim.commands.arguments import add_count, why
+from leto_sim.commands.arguments import add_count_flag, describe_os_error
 from leto_sim.lincheck.append import Transaction, find_anomaly
 from leto_sim.lincheck.files import MODELS, read_file, read_transactions
 from leto_sim.lincheck.history import HistoryError, write_history
 from leto_sim.lincheck.model import Verdict
 from leto_sim.lincheck.search import DEFAULT_STEP_BUDGET, check_history
 from leto_sim.lincheck.witness import Witness, find_witness, timeline
-from leto_sim.screen import counted
+from leto_sim.screen import pluralize
 
 VERDICTS: Final = {  # what each is called, and the exit code
     Verdict.LINEARIZABLE: ("linearizable", 0),
@@ -40,7 +40,9 @@ def add_flags(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--initial", metavar="VALUE", help="the first value of each key (by default no key exists)"
     )
-    add_count(parser, "--budget", "give up after this many steps", DEFAULT_STEP_BUDGET, "STEPS")
+    add_count_flag(
+        parser, "--budget", "give up after this many steps", DEFAULT_STEP_BUDGET, "STEPS"
+    )
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 
 
@@ -50,10 +52,10 @@ def run(arguments: Namespace) -> int:
     try:
         data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
         if transactions := () if arguments.model else read_transactions(data):
-            return _judge_transactions(transactions, as_json=arguments.json)
+            return _check_transactions(transactions, as_json=arguments.json)
         found = read_file(data, arguments.model, arguments.initial)
     except OSError as error:
-        raise CommandLineError(why(error)) from error
+        raise CommandLineError(describe_os_error(error)) from error
     except HistoryError as error:
         raise CommandLineError(f"{file}, {error}") from error
     dialect, history, model = found.dialect, found.operations, found.model
@@ -76,12 +78,12 @@ def run(arguments: Namespace) -> int:
         }
         print(json.dumps(report))
         return exit_code
-    size = f"{counted(len(history), 'operation')} on {counted(keys, 'key')}"
+    size = f"{pluralize(len(history), 'operation')} on {pluralize(keys, 'key')}"
     if is_illegal:
         key = "" if finding.key == "" else f"on key {finding.key} "
         print(f"NOT LINEARIZABLE: {size}; {key}no order explains these:\n")
         print("\n".join(timeline(witness, dialect)))
-        print(f"\n{counted(witness.left_out, 'operation')} on this key left out.")
+        print(f"\n{pluralize(witness.left_out, 'operation')} on this key left out.")
         print("In front: the longest order that there is, and - for what it cannot explain.")
     elif exit_code:
         print(f"UNKNOWN: {size}; given up on key {finding.key} after {finding.steps} steps")
@@ -90,7 +92,7 @@ def run(arguments: Namespace) -> int:
     return exit_code
 
 
-def _judge_transactions(history: Sequence[Transaction], *, as_json: bool) -> int:
+def _check_transactions(history: Sequence[Transaction], *, as_json: bool) -> int:
     """Append-only lists, which have a judge of their own."""
     anomaly = find_anomaly(history)
     if as_json:
@@ -98,14 +100,14 @@ def _judge_transactions(history: Sequence[Transaction], *, as_json: bool) -> int
             "verdict": "strictly serializable" if anomaly is None else "not strictly serializable",
             "model": "list-append",
             "operations": len(history),
-            "anomaly": anomaly and anomaly.what,
+            "anomaly": anomaly and anomaly.description,
             "witness": anomaly and anomaly.lines(),
         }
         print(json.dumps(report))
     elif anomaly is None:
-        print(f"strictly serializable: {counted(len(history), 'transaction')}")
+        print(f"strictly serializable: {pluralize(len(history), 'transaction')}")
     else:
-        size = counted(len(history), "transaction")
-        print(f"NOT STRICTLY SERIALIZABLE: {size}; {anomaly.what}:\n")
+        size = pluralize(len(history), "transaction")
+        print(f"NOT STRICTLY SERIALIZABLE: {size}; {anomaly.description}:\n")
         print("\n".join(anomaly.lines()))
     return 0 if anomaly is None else 1

@@ -5,28 +5,30 @@ from argparse import ArgumentParser, ArgumentTypeError, Namespace
 
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.programs.proxy import SERVER, Address, ChanceCalls, Proxy
+from leto_sim.programs.proxy import SERVER, Address, Proxy, RandomFaultTracker
 
 
 def add_flags(parser: ArgumentParser) -> None:
     parser.add_argument(
-        "server", type=address, metavar="HOST:PORT", help="the address of the real server"
+        "server", type=parse_address, metavar="HOST:PORT", help="the address of the real server"
     )
     parser.add_argument(
         "--listen",
-        type=address,
+        type=parse_address,
         default=("127.0.0.1", 6380),
         metavar="HOST:PORT",
         help="the address for the clients (default 127.0.0.1:6380)",
     )
     parser.add_argument(
         "--seed",
-        type=shared.seed,
+        type=shared.parse_seed,
         default=0,
         metavar="N",
         help="the seed that chooses the commands (default 0)",
     )
-    shared.add_count(parser, "--every", "break the connections at one of this many commands", 100)
+    shared.add_count_flag(
+        parser, "--every", "break the connections at one of this many commands", 100
+    )
 
 
 def run(arguments: Namespace) -> int:
@@ -34,7 +36,7 @@ def run(arguments: Namespace) -> int:
         if who == SERVER:
             print(f"{who} {what}", flush=True)
 
-    calls = ChanceCalls(note, arguments.seed, arguments.every)
+    calls = RandomFaultTracker(note, arguments.seed, arguments.every)
     proxy = Proxy(arguments.listen, arguments.server, calls)
     try:
         asyncio.run(_serve(proxy))
@@ -49,7 +51,7 @@ async def _serve(proxy: Proxy) -> None:
     await asyncio.Event().wait()
 
 
-def address(text: str) -> Address:
+def parse_address(text: str) -> Address:
     host, _, port = text.rpartition(":")
     if not (port.isdecimal() and int(port) < 1 << 16):
         raise ArgumentTypeError(f"must be a host and a port such as 127.0.0.1:6379, not {text!r}")

@@ -10,8 +10,8 @@ from leto_sim.screen import render_replay
 
 
 def add_flags(parser: ArgumentParser) -> None:
-    shared.add_scenario(parser)
-    shared.add_count(parser, "--until", "stop after this event", metavar="EVENT")
+    shared.add_scenario_flags(parser)
+    shared.add_count_flag(parser, "--until", "stop after this event", metavar="EVENT")
     parser.add_argument(
         "--node",
         action="append",
@@ -19,27 +19,27 @@ def add_flags(parser: ArgumentParser) -> None:
         metavar="NAME",
         help="print the state of this node (repeatable)",
     )
-    shared.add_count(parser, "--lines", "how many of the last events to print", 30)
+    shared.add_count_flag(parser, "--lines", "how many of the last events to print", 30)
 
 
 def run(arguments: Namespace) -> int:
-    saved, level = shared.wanted_scenario(arguments)
-    course = level.begin(saved.scenario, traced=True)
+    saved, level = shared.selected_scenario(arguments)
+    course = level.create_run(saved.scenario, traced=True)
     course.journal.halt_at = until = arguments.until
-    result = shared.run_watched(course, saved.scenario.events_max)
-    nodes = list(_nodes(course, arguments.node))
-    print(render_replay(result, lines=arguments.lines, columns=shared.columns()))
+    result = shared.run_with_progress(course, saved.scenario.events_max)
+    nodes = list(_describe_nodes(course, arguments.node))
+    print(render_replay(result, lines=arguments.lines, columns=shared.terminal_columns()))
     if result.violation is None:
         if until is not None and result.events >= until:
             print(f"stopped after event {result.events}; nothing is violated so far")
         else:
-            print(f"{shared.green_outcome(saved)}; the run ends with event {result.events}")
+            print(f"{shared.describe_success(saved)}; the run ends with event {result.events}")
     for line in nodes:
         print(line)
     return 0 if result.violation is None else 1
 
 
-def _nodes(course: Run, names: Iterable[str]) -> Iterable[str]:
+def _describe_nodes(course: Run, names: Iterable[str]) -> Iterable[str]:
     told = course.describe_nodes()
     for name in names:
         if name not in told:

@@ -10,36 +10,36 @@ from leto_sim.screen import render
 def add_flags(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--seed",
-        type=shared.seed,
+        type=shared.parse_seed,
         required=True,
         metavar="N",
         help="the number that decides everything that happens",
     )
-    shared.add_size(parser)
-    shared.add_path(parser, "--history", "write the clients' operations to this file")
+    shared.add_size_flags(parser)
+    shared.add_path_flag(parser, "--history", "write the clients' operations to this file")
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 
 
 def run(arguments: Namespace) -> int:
     """Runs the seed; if a property is violated, once more to see the last events."""
-    level = shared.wanted_level(arguments)
+    level = shared.selected_level(arguments)
     shared.check_writable("--history", arguments.history)
-    scenario = level.scenario_of(
-        arguments.seed, nodes=arguments.nodes, events_max=arguments.events, divides=arguments.divide
+    scenario = level.scenario_for_seed(
+        arguments.seed, nodes=arguments.nodes, events_max=arguments.events, splits=arguments.divide
     )
-    course = level.begin(scenario)
-    result = shared.run_watched(course, arguments.events)
+    course = level.create_run(scenario)
+    result = shared.run_with_progress(course, arguments.events)
     if arguments.history is not None:
         text = "".join(f"{line}\n" for line in course.history_lines())
         shared.write_file("--history", arguments.history, text)
     if result.violation is not None:
-        result = shared.run_watched(level.begin(scenario, traced=True), arguments.events)
+        result = shared.run_with_progress(level.create_run(scenario, traced=True), arguments.events)
     if arguments.json:
         print(json.dumps(result.as_json()))
     else:
         replay, view, shrink = (
-            shared.command_for(name, arguments.seed, arguments)
+            shared.format_command_line(name, arguments.seed, arguments)
             for name in ("replay", "view", "shrink")
         )
-        print(render(result, replay, view, shrink=shrink, columns=shared.columns()))
+        print(render(result, replay, view, shrink=shrink, columns=shared.terminal_columns()))
     return 0 if result.violation is None else 1

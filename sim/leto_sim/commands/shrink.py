@@ -11,29 +11,29 @@ import attrs
 
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.pytest_files import pytest_file
+from leto_sim.pytest_files import render_pytest_file
 from leto_sim.scenario import AnyScenario
 from leto_sim.scenario_files import write_scenario
 from leto_sim.shrinking import shrink
 
 
 def add_flags(parser: ArgumentParser) -> None:
-    shared.add_scenario(parser)
-    shared.add_time(parser)
-    shared.add_count(parser, "--attempts", "stop after this many runs", 2_000)
-    shared.add_path(parser, "--output", "write the scenario to this file")
-    shared.add_path(parser, "--pytest", "write a failing test to this file")
+    shared.add_scenario_flags(parser)
+    shared.add_time_flag(parser)
+    shared.add_count_flag(parser, "--attempts", "stop after this many runs", 2_000)
+    shared.add_path_flag(parser, "--output", "write the scenario to this file")
+    shared.add_path_flag(parser, "--pytest", "write a failing test to this file")
 
 
 def run(arguments: Namespace) -> int:
     shared.check_writable("--output", arguments.output)
     shared.check_writable("--pytest", arguments.pytest)
-    saved, level = shared.wanted_scenario(arguments)
-    result = shared.run_watched(level.begin(saved.scenario), saved.scenario.events_max)
+    saved, level = shared.selected_scenario(arguments)
+    result = shared.run_with_progress(level.create_run(saved.scenario), saved.scenario.events_max)
     if result.violation is None:
-        raise CommandLineError(f"nothing to shrink: {shared.green_outcome(saved)}")
+        raise CommandLineError(f"nothing to shrink: {shared.describe_success(saved)}")
     give_up_at = time.monotonic() + (arguments.time or inf)
-    with shared.progress(arguments.attempts, "attempt") as bar:
+    with shared.progress_bar(arguments.attempts, "attempt") as bar:
 
         def show(best: AnyScenario) -> None:
             size = f"{best.nodes} nodes, {len(best.plan)} faults, {best.events_max} events"
@@ -52,13 +52,13 @@ def run(arguments: Namespace) -> int:
         )
     small = attrs.evolve(saved, scenario=shrunk.scenario, violates=result.violation.property_name)
     print(write_scenario(small), end="")
-    print(f"# {shrunk.result.events} events; {shrunk.effort}")
+    print(f"# {shrunk.result.events} events; {shrunk.summary}")
     if arguments.output is not None:
         shared.write_file("--output", arguments.output, write_scenario(small))
         print(f"# leto-sim replay {arguments.output}")
         if not shrunk.is_done:
             print(f"# to go on: leto-sim shrink {arguments.output} --output {arguments.output}")
     if arguments.pytest is not None:
-        shared.write_file("--pytest", arguments.pytest, pytest_file(small))
+        shared.write_file("--pytest", arguments.pytest, render_pytest_file(small))
         print(f"# pytest {arguments.pytest}")
     return 1

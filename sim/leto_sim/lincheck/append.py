@@ -41,7 +41,7 @@ class Transaction:
 class Anomaly:
     """Why no order explains a history. `transactions` show it: each has to come before the next one."""
 
-    what: str
+    description: str
     transactions: tuple[Transaction, ...]
     reasons: tuple[str, ...] = ()  # why each of them has to
 
@@ -52,7 +52,7 @@ class Anomaly:
 
 
 _Edges: TypeAlias = dict[int, dict[int, str]]  # to each later transaction, with the reason
-_BEFORE: Final = "was over before the next one began"
+_REAL_TIME_REASON: Final = "was over before the next one began"
 
 
 def find_anomaly(history: Sequence[Transaction]) -> Anomaly | None:
@@ -63,13 +63,15 @@ def find_anomaly(history: Sequence[Transaction]) -> Anomaly | None:
         for key, of in one.steps
         if not isinstance(of, tuple)
     }
-    orders = _orders(history)
+    orders = _version_orders(history)
     if isinstance(orders, Anomaly):
         return orders
-    return _misread(history, writers) or _cycle(history, _dependencies(history, writers, orders))
+    return _find_invalid_read(history, writers) or _find_cycle(
+        history, _build_dependency_graph(history, writers, orders)
+    )
 
 
-def _reads(history: Sequence[Transaction]) -> Iterator[tuple[int, str, List, List]]:
+def _iter_reads(history: Sequence[Transaction]) -> Iterator[tuple[int, str, List, List]]:
     """Each list that was read, and what the same transaction had appended to it before."""
     for number, one in enumerate(history):
         appended: dict[str, List] = {}
@@ -81,10 +83,10 @@ def _reads(history: Sequence[Transaction]) -> Iterator[tuple[int, str, List, Lis
                 appended[key] = (*own, of)
 
 
-def _orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anomaly:
+def _version_orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anomaly:
     """Of each key the longest list that was read; every other one is its beginning."""
     longest: dict[str, tuple[List, Transaction]] = {}
-    for number, key, read, _ in _reads(history):
+    for number, key, read, _ in _iter_reads(history):
         known, other = longest.get(key, ((), history[number]))
         shorter, longer = sorted((known, read), key=len)
         if longer[: len(shorter)] != shorter:
@@ -96,11 +98,11 @@ def _orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anomaly:
     return {key: order for key, (order, _) in longest.items()}
 
 
-def _misread(
+def _find_invalid_read(
     history: Sequence[Transaction], writers: Mapping[tuple[str, Value], int]
 ) -> Anomaly | None:
     """Values that no transaction has appended, and transactions that were seen in part."""
-    for number, key, read, own in _reads(history):
+    for number, key, read, own in _iter_reads(history):
         one = history[number]
         if read[len(read) - len(own) :] != own:
             what = f"a transaction does not read what it has appended to {key} itself"
@@ -116,7 +118,7 @@ def _misread(
     return None
 
 
-def _dependencies(
+def _build_dependency_graph(
     history: Sequence[Transaction],
     writers: Mapping[tuple[str, Value], int],
     orders: Mapping[str, List],
@@ -139,7 +141,7 @@ def _dependencies(
         for writer in unread[key] if order else ():
             reason = f"appended {order[-1]} to {key}, behind which the next one appended"
             add(writers[key, order[-1]], writer, reason)
-    for number, key, whole, own in _reads(history):
+    for number, key, whole, own in _iter_reads(history):
         order, read = orders[key], whole[: len(whole) - len(own)]
         if read:
             reason = f"appended {read[-1]} to {key}, which the next one has read"
@@ -147,11 +149,11 @@ def _dependencies(
         later = [writers[key, order[len(read)]]] if len(read) < len(order) else unread[key]
         for writer in later:
             add(number, writer, f"has not read in {key} what the next one appended")
-    _add_times(history, edges)
+    _add_real_time_edges(history, edges)
     return edges
 
 
-def _add_times(history: Sequence[Transaction], edges: _Edges) -> None:
+def _add_real_time_edges(history: Sequence[Transaction], edges: _Edges) -> None:
     """What was over comes before what began then: through numbers that stand for moments.
 
     A moment is reached from what was over by then and from earlier ones, and leads to what began before
@@ -164,16 +166,16 @@ def _add_times(history: Sequence[Transaction], edges: _Edges) -> None:
     moment, has_begun = len(history), False
     for _, begins, number in sorted(events, key=lambda event: (event[0], -event[1])):
         if begins:
-            edges[moment][number] = _BEFORE
+            edges[moment][number] = _REAL_TIME_REASON
             has_begun = True
         else:
             if has_begun:
-                edges[moment][moment + 1] = _BEFORE
+                edges[moment][moment + 1] = _REAL_TIME_REASON
                 moment, has_begun = moment + 1, False
-            edges[number][moment] = _BEFORE
+            edges[number][moment] = _REAL_TIME_REASON
 
 
-def _cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None:
+def _find_cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None:
     """The shortest way from a transaction of some circle back to itself."""
     try:
         TopologicalSorter(edges).prepare()
@@ -181,7 +183,7 @@ def _cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None:
         circle: Sequence[int] = found.args[1]
     else:
         return None
-    way = min((_way_back(one, edges) for one in circle if one < len(history)), key=len)
+    way = min((_shortest_cycle_from(one, edges) for one in circle if one < len(history)), key=len)
     steps = zip(way, [*way[1:], way[0]], strict=True)
     shown = [(one, edges[one][following]) for one, following in steps if one < len(history)]
     return Anomaly(
@@ -191,7 +193,7 @@ def _cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None:
     )
 
 
-def _way_back(start: int, edges: _Edges) -> list[int]:
+def _shortest_cycle_from(start: int, edges: _Edges) -> list[int]:
     came_from: dict[int, int] = {}
     ahead = deque([start])
     while start not in came_from:

@@ -27,8 +27,8 @@ _TOKEN: Final = re.compile(
 _END: Final = re.compile(_BLANK + r"\Z")
 _INTEGER: Final = re.compile(r"[+-]?\d+N?")
 _DECIMAL: Final = re.compile(r"[+-]?\d+(\.\d*)?([eE][+-]?\d+)?M?")
-_CLOSES: Final = {"{": "}", "#{": "}", "[": "]", "(": ")"}
-_WORDS: Final = {"nil": None, "true": True, "false": False}
+_CLOSING_BRACKETS: Final = {"{": "}", "#{": "}", "[": "]", "(": ")"}
+_LITERALS: Final = {"nil": None, "true": True, "false": False}
 _ESCAPED: Final = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 _CHARACTERS: Final = {"newline": "\n", "return": "\r", "space": " ", "tab": "\t"}
 
@@ -45,63 +45,61 @@ def read_values(text: str) -> Iterator[Edn]:
     """The values that follow each other in the text."""
     reader = _Reader(text)
     while reader.peek() is not None:
-        yield reader.value()
+        yield reader.read_value()
 
 
 def read_items(text: str) -> Iterator[tuple[int, Edn]]:
     """The values of the text, each with its first line; if a vector comes first, its items."""
     reader = _Reader(text)
     if (first := reader.peek()) and first["open"] in {"[", "("}:
-        yield from reader.items()
+        yield from reader.read_items()
     while reader.peek() is not None:
-        yield reader.line, reader.value()
+        yield reader.line, reader.read_value()
 
 
 class _Reader:
     def __init__(self, text: str) -> None:
         self._text = text
-        self._at = 0
-        self._line_at = 0  # up to where lines are counted
+        self._offset = 0
+        self._line_offset = 0  # up to where lines are counted
         self._line = 1
         self._next: re.Match[str] | None = None
 
     @property
     def line(self) -> int:
         """The line of what comes next."""
-        until = self._at if self._next is None else self._next.start(self._next.lastgroup or 0)
-        self._line += self._text.count("\n", self._line_at, until)
-        self._line_at = until
+        until = self._offset if self._next is None else self._next.start(self._next.lastgroup or 0)
+        self._line += self._text.count("\n", self._line_offset, until)
+        self._line_offset = until
         return self._line
 
     def peek(self) -> re.Match[str] | None:
         """What comes next, and not to be discarded; None at the end."""
         while self._next is None:
-            found = _TOKEN.match(self._text, self._at)
+            found = _TOKEN.match(self._text, self._offset)
             if found is None:
-                if _END.match(self._text, self._at):
+                if _END.match(self._text, self._offset):
                     return None
-                raise NotEdn(f"{self._text[self._at :].strip()[:20]!r} is not EDN", self.line)
+                raise NotEdn(f"{self._text[self._offset :].strip()[:20]!r} is not EDN", self.line)
             self._next = found
             if found["discard"]:
-                self._take()
-                self.value()
+                self._next_token()
+                self.read_value()
         return self._next
 
-    def _take(self) -> re.Match[str]:
+    def _next_token(self) -> re.Match[str]:
         found = self.peek()
         if found is None:
             raise NotEdn("the file ends in the middle of a value", self.line)
-        self._next, self._at = None, found.end()
+        self._next, self._offset = None, found.end()
         return found
 
-    def value(self) -> Edn:
+    def read_value(self) -> Edn:
         if (following := self.peek()) and following["open"]:
-            return self._collection(following["open"])
-        token = self._take()
+            return self._read_collection(following["open"])
+        token = self._next_token()
         if token["text"] is not None:
-            return re.sub(
-                r"\\(u[0-9a-fA-F]{4}|.)", _unescaped, token["text"][1:-1], flags=re.DOTALL
-            )
+            return re.sub(r"\\(u[0-9a-fA-F]{4}|.)", _unescape, token["text"][1:-1], flags=re.DOTALL)
         if token["character"]:
             name = token["character"][1:]
             return _CHARACTERS.get(name, name)
@@ -109,26 +107,26 @@ class _Reader:
             raise NotEdn(f"{token['close']} closes nothing", self.line)
         word = token["word"]
         if word.startswith("#"):
-            return self.value()
+            return self.read_value()
         try:
-            return _atom(word)
+            return _parse_atom(word)
         except (ValueError, ArithmeticError):  # Python reads 4,300 digits
             raise NotEdn(f"{word[:20]}... is too large a number", self.line) from None
 
-    def items(self) -> Iterator[tuple[int, Edn]]:
+    def read_items(self) -> Iterator[tuple[int, Edn]]:
         """What stands between the bracket that comes next and its counterpart, with the lines."""
-        began, opened = self.line, self._take()["open"]
+        began, opened = self.line, self._next_token()["open"]
         while (following := self.peek()) is None or not following["close"]:
             if following is None:
                 raise NotEdn(f"{opened} is never closed", began)
-            yield self.line, self.value()
-        closed = self._take()["close"]
-        if closed != _CLOSES[opened]:
+            yield self.line, self.read_value()
+        closed = self._next_token()["close"]
+        if closed != _CLOSING_BRACKETS[opened]:
             raise NotEdn(f"{opened} is closed by {closed}", self.line)
 
-    def _collection(self, opened: str) -> Edn:
+    def _read_collection(self, opened: str) -> Edn:
         began = self.line
-        items = [value for _, value in self.items()]
+        items = [value for _, value in self.read_items()]
         if opened != "{":
             return items
         if len(items) % 2:
@@ -137,16 +135,16 @@ class _Reader:
         return dict(zip(keys, items[1::2], strict=True))
 
 
-def _unescaped(found: re.Match[str]) -> str:
+def _unescape(found: re.Match[str]) -> str:
     escaped = found[1]
     if len(escaped) > 1:
         return chr(int(escaped[1:], 16))
     return _ESCAPED.get(escaped, escaped)
 
 
-def _atom(word: str) -> Edn:
-    if word in _WORDS:
-        return _WORDS[word]
+def _parse_atom(word: str) -> Edn:
+    if word in _LITERALS:
+        return _LITERALS[word]
     if _INTEGER.fullmatch(word):
         return int(word.rstrip("N"))
     if _DECIMAL.fullmatch(word):

@@ -37,7 +37,7 @@ class FieldError(Exception):
 
 
 @contextmanager
-def told_on_line(number: int) -> Generator[None]:
+def errors_at_line(number: int) -> Generator[None]:
     """What is wrong with a field there is a mistake of the history."""
     try:
         yield
@@ -49,7 +49,7 @@ _Command_contra = TypeVar("_Command_contra", contravariant=True)
 _Result_contra = TypeVar("_Result_contra", contravariant=True)
 
 
-class Wording(Protocol[_Command_contra, _Result_contra]):
+class OperationEncoder(Protocol[_Command_contra, _Result_contra]):
     """How commands and results are shown."""
 
     def encode(self, command: _Command_contra) -> tuple[str, Sequence[Json]]:
@@ -59,7 +59,7 @@ class Wording(Protocol[_Command_contra, _Result_contra]):
         """What the client was told."""
 
 
-class Dialect(Wording[CommandT, ResultT], Protocol[CommandT, ResultT]):
+class Dialect(OperationEncoder[CommandT, ResultT], Protocol[CommandT, ResultT]):
     """How commands and results of one model are written, and read. May raise `FieldError`."""
 
     name: str
@@ -112,7 +112,7 @@ def records_in(lines: Iterable[str]) -> Iterator[tuple[int, Record]]:
     for number, line in enumerate(lines, start=1):
         if line.strip():
             try:
-                yield number, _as_object(line)
+                yield number, _parse_object(line)
             except (ValueError, RecursionError) as error:
                 raise HistoryError(f"line {number}: {error}") from None
 
@@ -123,15 +123,15 @@ def as_operations(
     """What the records mean, the first of which may be a header. Raises `HistoryError`."""
     history: list[Operation[CommandT, ResultT]] = []
     for number, record in records:
-        with told_on_line(number):
+        with errors_at_line(number):
             if "format" in record:
                 _check_header(record, dialect.name, is_first=not history)
             else:
                 history.append(_as_operation(record, dialect))
-    return _with_places(history)
+    return _with_ranked_times(history)
 
 
-def _with_places(
+def _with_ranked_times(
     history: list[Operation[CommandT, ResultT]],
 ) -> list[Operation[CommandT, ResultT]]:
     """With places in their order for moments, if one of them is not an integer."""
@@ -150,13 +150,13 @@ def _with_places(
     ]
 
 
-def _as_object(line: str) -> Record:
+def _parse_object(line: str) -> Record:
     try:
         record: object = json.loads(line)
     except json.JSONDecodeError as error:
         raise ValueError(f"is not JSON: {error.msg} at column {error.colno}") from None
     if not isinstance(record, dict):
-        raise ValueError(f"must be an object, not {shown(record)}")  # noqa: TRY004 - no caller's mistake
+        raise ValueError(f"must be an object, not {format_value(record)}")  # noqa: TRY004 - no caller's mistake
     return cast("dict[str, Json]", record)
 
 
@@ -164,11 +164,13 @@ def _check_header(record: Mapping[str, Json], model: str, *, is_first: bool) -> 
     if not is_first:
         raise FieldError("format", "belongs to the first line only")
     if record["format"] != FORMAT:
-        raise FieldError("format", f"must be {FORMAT!r}, not {shown(record['format'])}")
+        raise FieldError("format", f"must be {FORMAT!r}, not {format_value(record['format'])}")
     if record.get("version") != VERSION:
-        raise FieldError("version", f"must be {VERSION}, not {shown(record.get('version'))}")
+        raise FieldError("version", f"must be {VERSION}, not {format_value(record.get('version'))}")
     if record.get("model", model) != model:
-        raise FieldError("model", f"is {shown(record['model'])}, but {model!r} was asked for")
+        raise FieldError(
+            "model", f"is {format_value(record['model'])}, but {model!r} was asked for"
+        )
 
 
 def _as_operation(
@@ -177,21 +179,25 @@ def _as_operation(
     for field in record:
         if field not in _FIELDS:
             raise FieldError(field, f"is unknown; there are {', '.join(sorted(_FIELDS))}")
-    name, key, arguments = _needed(record, "op"), _needed(record, "key"), record.get("args", ())
+    name, key, arguments = (
+        _required_field(record, "op"),
+        _required_field(record, "key"),
+        record.get("args", ()),
+    )
     if not isinstance(name, str):
-        raise FieldError("op", f"must be a string, not {shown(name)}")
+        raise FieldError("op", f"must be a string, not {format_value(name)}")
     if isinstance(key, bool) or not isinstance(key, int | str):
-        raise FieldError("key", f"must be a string or an integer, not {shown(key)}")
+        raise FieldError("key", f"must be a string or an integer, not {format_value(key)}")
     if isinstance(arguments, str) or not isinstance(arguments, Sequence):
-        raise FieldError("args", f"must be an array, not {shown(arguments)}")
+        raise FieldError("args", f"must be an array, not {format_value(arguments)}")
     command = dialect.decode(name, arguments)
-    invoked, returned = _moment(record, "invoked"), None
+    invoked, returned = _parse_time(record, "invoked"), None
     if record.get("returned") is not None:
-        returned = _moment(record, "returned")
+        returned = _parse_time(record, "returned")
         if returned < invoked:
             raise FieldError("returned", f"is {returned}, before it was invoked at {invoked}")
         if dialect.result_is_needed(command):
-            _needed(record, "result")
+            _required_field(record, "result")
     elif record.get("result") is not None:
         raise FieldError("result", "is known, but not when it returned")
     result = None if returned is None else dialect.decode_result(command, record.get("result"))
@@ -205,28 +211,28 @@ def _as_operation(
     )
 
 
-def _moment(record: Mapping[str, Json], field: str) -> int:
-    moment = _needed(record, field)
+def _parse_time(record: Mapping[str, Json], field: str) -> int:
+    moment = _required_field(record, field)
     if isinstance(moment, str):
         with suppress(ValueError):
-            moment = seconds_of(moment)
+            moment = parse_iso_seconds(moment)
     if isinstance(moment, bool) or not isinstance(moment, int | float) or not isfinite(moment):
-        raise FieldError(field, f"must be a number or an ISO 8601 time, not {shown(moment)}")
-    return cast("int", moment)  # see `_with_places`
+        raise FieldError(field, f"must be a number or an ISO 8601 time, not {format_value(moment)}")
+    return cast("int", moment)  # see `_with_ranked_times`
 
 
-def seconds_of(text: str) -> float:
+def parse_iso_seconds(text: str) -> float:
     """The moment that a date and a time of day mean, as ISO 8601 has them; or a ValueError."""
     moment = datetime.fromisoformat(text)
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
 
-def _needed(record: Mapping[str, Json], field: str) -> Json:
+def _required_field(record: Mapping[str, Json], field: str) -> Json:
     if field not in record:
         raise FieldError(field, "is missing")
     return record[field]
 
 
-def shown(value: object, at_most: int = 40) -> str:
+def format_value(value: object, at_most: int = 40) -> str:
     text = json.dumps(value, default=repr)
     return text if len(text) <= at_most else text[: at_most - 1] + "…"

@@ -164,10 +164,10 @@ class _WithFound(Generic[CommandT, ResultT]):
         return ()
 
     def found(self, operation: Operation[CommandT, ResultT]) -> States:
-        return _only(cast("Found[CommandT, ResultT] | None", self._model.found(operation)))
+        return _as_states(cast("Found[CommandT, ResultT] | None", self._model.found(operation)))
 
     def found_before(self, operation: Operation[CommandT, ResultT], left: States) -> States:
-        return _only(self._found_in(left).before(operation))
+        return _as_states(self._found_in(left).before(operation))
 
     def may_be_initial(self, states: States) -> bool:
         return self._found_in(states).may_be_left_by(None)
@@ -179,5 +179,5 @@ class _WithFound(Generic[CommandT, ResultT]):
         return cast("Found[CommandT, ResultT]", states[0])
 
 
-def _only(found: Found[CommandT, ResultT] | None) -> States:
+def _as_states(found: Found[CommandT, ResultT] | None) -> States:
     return () if found is None else (cast("Hashable", found),)

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto_sim.lincheck.history import Dialect, FieldError, Json, shown
+from leto_sim.lincheck.history import Dialect, FieldError, Json, format_value
 from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation, States
 
 RegisterValue: TypeAlias = int | str | None
@@ -35,7 +35,7 @@ class CompareAndSet:
 RegisterCommand: TypeAlias = Read | WriteValue | CompareAndSet
 RegisterResult: TypeAlias = int | str | bool
 RegisterOperation: TypeAlias = Operation[RegisterCommand, RegisterResult]
-_ARGUMENTS: Final = {"read": 0, "write": 1, "cas": 2}  # of a register's commands
+_ARGUMENT_COUNTS: Final = {"read": 0, "write": 1, "cas": 2}  # of a register's commands
 
 
 class Register(Model[RegisterCommand, RegisterResult]):
@@ -109,16 +109,18 @@ class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
                 return WriteValue(value)
             case "cas", [expected, value]:
                 return CompareAndSet(expected, value)
-        if name not in _ARGUMENTS:
-            raise FieldError("op", f"must be one of {', '.join(_ARGUMENTS)}")
-        raise FieldError("args", f"must be {_ARGUMENTS[name]} for {name}, not {len(arguments)}")
+        if name not in _ARGUMENT_COUNTS:
+            raise FieldError("op", f"must be one of {', '.join(_ARGUMENT_COUNTS)}")
+        raise FieldError(
+            "args", f"must be {_ARGUMENT_COUNTS[name]} for {name}, not {len(arguments)}"
+        )
 
     def decode_result(self, command: RegisterCommand, result: Json) -> RegisterResult | None:
         if isinstance(command, WriteValue):
             return None
         if isinstance(command, CompareAndSet):
             if not isinstance(result, bool):
-                raise FieldError("result", f"must be true or false, not {shown(result)}")
+                raise FieldError("result", f"must be true or false, not {format_value(result)}")
             return result
         return _decode_value(result, "result")
 
@@ -135,5 +137,5 @@ class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
 
 def _decode_value(value: Json, field: str = "args") -> RegisterValue:
     if isinstance(value, bool) or not isinstance(value, int | str | None):
-        raise FieldError(field, f"must be integers, strings or null, not {shown(value)}")
+        raise FieldError(field, f"must be integers, strings or null, not {format_value(value)}")
     return value

@@ -9,7 +9,7 @@ that one hopeless key does not hide an easy violation. Three rules leave out wha
        order there is, it could be moved to the front;
     2. an operation that never returned and would change nothing now does not come now;
     3. the state is not changed while an operation has yet to find it that could find it at no
-       other time (`successors`). Where writes can be told from each other, little is left to try.
+       other time (`find_required_successors`). Where writes can be told from each other, little is left to try.
 """
 
 from bisect import bisect_left
@@ -33,7 +33,7 @@ from leto_sim.lincheck.model import (
 )
 
 STEPS_PER_TURN = 2_000
-BEGINNING: Final = -1  # in place of an operation's number
+INITIAL_STATE_INDEX: Final = -1  # in place of an operation's number
 DEFAULT_STEP_BUDGET = 2_000_000  # about a second, and 400 MB at worst
 
 
@@ -106,7 +106,7 @@ class Search(Generic[CommandT, ResultT]):
             yield from self._try_orders([0] * (len(self.operations) + 1), turns_max=1)
         )
         if verdict is Verdict.UNKNOWN:
-            next_after = successors(self._model, self.operations)
+            next_after = find_required_successors(self._model, self.operations)
             if next_after is None:
                 verdict = Verdict.ILLEGAL
             else:
@@ -117,21 +117,21 @@ class Search(Generic[CommandT, ResultT]):
     def _try_orders(  # noqa: PLR0915 - calls are what is slow here
         self, next_after: Sequence[int], turns_max: float = inf
     ) -> Generator[Verdict, None, Verdict]:
-        """Yields `UNKNOWN` after each turn; returns the verdict. `next_after`: see `successors`.
+        """Yields `UNKNOWN` after each turn; returns the verdict. `next_after`: see `find_required_successors`.
 
         A *frame* is a point where one of several operations had to be chosen: the choices that
         are left, and what it takes to come back there.
         """
         timeline, operations = Timeline(self.operations), self.operations
         following, is_return = timeline.following, timeline.is_return
-        operation_at, take_out = timeline.operation_at, timeline.take_out
+        operation_at, take_out = timeline.operation_at, timeline.unlink
         steps_of = [self._model.prepare(operation) for operation in operations]
         may_change = [self._model.may_change(operation) for operation in operations]
         has_returned = [operation.returned is not None for operation in operations]
         to_place = fewest = sum(has_returned)
         state = self._model.initial()
         placed = 0  # bit n: operation n has taken effect
-        latest = BEGINNING  # the last one that may have changed the state
+        latest = INITIAL_STATE_INDEX  # the last one that may have changed the state
         order: list[int] = []  # the positions of those, as they took effect
         tried: set[tuple[int, Hashable]] = set()
         frames: list[tuple[list[tuple[int, Hashable]], int, int, int]] = []
@@ -179,7 +179,7 @@ class Search(Generic[CommandT, ResultT]):
                 return Verdict.ILLEGAL
             choices, depth, placed, to_place = frames[-1]
             while len(order) > depth:
-                timeline.put_back(order.pop())
+                timeline.relink(order.pop())
             position, state = choices.pop()
             latest = operation_at[position]
             take_out(position)
@@ -188,7 +188,7 @@ class Search(Generic[CommandT, ResultT]):
             to_place -= has_returned[latest]
 
 
-def successors(
+def find_required_successors(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Sequence[int] | None:
     """For each operation, and the beginning, those that must find the state that it left.
@@ -209,7 +209,7 @@ def successors(
             writers = [
                 one
                 for one in writers_of(found)
-                if one == BEGINNING
+                if one == INITIAL_STATE_INDEX
                 or (one != reader and operations[one].invoked <= returns[reader])
             ]
             if len(writers) != 1 or next_after[writers[0]] >> reader & 1:
@@ -218,7 +218,7 @@ def successors(
             next_after[writer] |= 1 << reader
             since[writer] = min(since[writer], returns[reader])
             until[writer] = max(until[writer], operations[reader].invoked)
-            if writer == BEGINNING:
+            if writer == INITIAL_STATE_INDEX:
                 break
             reader, found = writer, model.found_before(operations[writer], found)
     lasting = sorted(span for span in zip(since, until, strict=True) if span[0] < span[1])
@@ -248,7 +248,7 @@ def _find_writers(
 
     @cache
     def writers_of(found: States) -> Sequence[int]:
-        writers = [BEGINNING] if model.may_be_initial(found) else []
+        writers = [INITIAL_STATE_INDEX] if model.may_be_initial(found) else []
         writers += [number for state in found for number in leaving.get(state, ())]
         return writers + [one for one in uncertain if model.may_leave(operations[one], found)]
 
@@ -277,7 +277,7 @@ class Timeline(Generic[CommandT, ResultT]):
         self.following = [*range(1, len(self.operation_at)), 0]  # 0 again: the end
         self.previous = [0, *range(len(self.operation_at) - 1)]
 
-    def take_out(self, position: int) -> None:
+    def unlink(self, position: int) -> None:
         """Unlinks an invocation and its return. What follows the invocation is right still."""
         previous, following = self.previous, self.following
         if returned := self.return_of[self.operation_at[position]]:
@@ -288,8 +288,8 @@ class Timeline(Generic[CommandT, ResultT]):
         following[before] = after
         previous[after] = before
 
-    def put_back(self, position: int) -> None:
-        """Undoes the latest `take_out`, which must have been of that position."""
+    def relink(self, position: int) -> None:
+        """Undoes the latest `unlink`, which must have been of that position."""
         previous, following = self.previous, self.following
         following[previous[position]] = position
         previous[following[position]] = position

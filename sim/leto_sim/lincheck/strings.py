@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto_sim.lincheck.history import UNKNOWN, Dialect, FieldError, Json, shown
+from leto_sim.lincheck.history import UNKNOWN, Dialect, FieldError, Json, format_value
 from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation, States
 
 
@@ -60,21 +60,21 @@ class ErrorReply:
     text: str = ""
 
 
-class Untold(Enum):
+class UnknownReply(Enum):
     """The client was answered, but the history does not say what."""
 
     REPLY = "?"
 
 
-KeyReply: TypeAlias = bytes | int | ErrorReply | Untold | None
+KeyReply: TypeAlias = bytes | int | ErrorReply | UnknownReply | None
 KeyOperation: TypeAlias = Operation[KeyCommand, KeyReply]
 SET_REPLY: Final = b"OK"
 _INT64_MIN: Final = -(2**63)
 _INT64_MAX: Final = 2**63 - 1
 _INTEGER_DIGITS_MAX: Final = 20
-_SETTING: Final = frozenset({Verb.SET, Verb.SETNX, Verb.GETSET})
-_DELETING: Final = frozenset({Verb.DEL, Verb.GETDEL})
-_COUNTING: Final = frozenset({Verb.INCR, Verb.DECR, Verb.INCRBY, Verb.DECRBY})
+_SET_VERBS: Final = frozenset({Verb.SET, Verb.SETNX, Verb.GETSET})
+_DELETE_VERBS: Final = frozenset({Verb.DEL, Verb.GETDEL})
+_COUNTER_VERBS: Final = frozenset({Verb.INCR, Verb.DECR, Verb.INCRBY, Verb.DECRBY})
 
 
 class StringKey(Model[KeyCommand, KeyReply]):
@@ -88,19 +88,19 @@ class StringKey(Model[KeyCommand, KeyReply]):
 
     def step(self, state: Hashable, operation: KeyOperation) -> Hashable | Impossible:
         assert state is None or isinstance(state, bytes), state
-        after, reply = perform(state, operation.command)
+        after, reply = apply_command(state, operation.command)
         if operation.returned is None or _is_same_reply(reply, operation.result):
             return after
         return IMPOSSIBLE
 
     def may_change(self, operation: KeyOperation) -> bool:
-        return operation.command.verb not in READS and not _was_refused(operation)
+        return operation.command.verb not in READS and not _had_no_effect(operation)
 
     def found(self, operation: KeyOperation) -> States:
         command, result = operation.command, operation.result
         increment = increment_of(command)
         if increment is not None and isinstance(result, int):
-            return _found_number(result - increment)
+            return _states_for_number(result - increment)
         match command.verb, result:
             case (Verb.GET | Verb.GETSET | Verb.GETDEL, bytes() | None):
                 return (result,)
@@ -120,36 +120,36 @@ class StringKey(Model[KeyCommand, KeyReply]):
             shorter = last.removesuffix(command.argument)
             return (shorter,) if shorter else (None, shorter)
         increment, number = increment_of(command), _as_integer(last)
-        return () if increment is None or number is None else _found_number(number - increment)
+        return () if increment is None or number is None else _states_for_number(number - increment)
 
     def left(self, operation: KeyOperation) -> States:
         verb, result = operation.command.verb, operation.result
         is_conditional = verb is Verb.SETNX or operation.command.options
-        if _was_refused(operation) or (result is Untold.REPLY and is_conditional):
+        if _had_no_effect(operation) or (result is UnknownReply.REPLY and is_conditional):
             return ()
-        if verb in _SETTING:
+        if verb in _SET_VERBS:
             return (operation.command.argument,)
-        if verb in _DELETING:
+        if verb in _DELETE_VERBS:
             return (None,)
         if operation.returned is None:
             return ()
         if verb is Verb.GET and isinstance(result, bytes | None):
             return (result,)
-        return (b"%d" % result,) if verb in _COUNTING and isinstance(result, int) else ()
+        return (b"%d" % result,) if verb in _COUNTER_VERBS and isinstance(result, int) else ()
 
     def may_leave(self, operation: KeyOperation, states: States) -> bool:
         """APPEND shows what the value ends with, and how long it is."""
-        if operation.command.verb is not Verb.APPEND or _was_refused(operation):
+        if operation.command.verb is not Verb.APPEND or _had_no_effect(operation):
             return super().may_leave(operation, states)
         return any(
             isinstance(value, bytes)
             and value.endswith(operation.command.argument)
-            and (operation.returned is None or operation.result in {len(value), Untold.REPLY})
+            and (operation.returned is None or operation.result in {len(value), UnknownReply.REPLY})
             for value in states
         )
 
 
-def perform(value: bytes | None, command: KeyCommand) -> tuple[bytes | None, KeyReply]:
+def apply_command(value: bytes | None, command: KeyCommand) -> tuple[bytes | None, KeyReply]:
     argument = command.argument
     match command.verb:
         case Verb.GET:
@@ -214,14 +214,14 @@ def _as_integer(value: bytes) -> int | None:
 
 
 def _is_same_reply(expected: KeyReply, actual: KeyReply) -> bool:
-    if actual is Untold.REPLY:
+    if actual is UnknownReply.REPLY:
         return True
     if isinstance(expected, ErrorReply):
         return isinstance(actual, ErrorReply)
     return type(expected) is type(actual) and expected == actual
 
 
-def _was_refused(operation: KeyOperation) -> bool:
+def _had_no_effect(operation: KeyOperation) -> bool:
     """Whether the reply says that nothing was changed."""
     command, result = operation.command, operation.result
     if operation.returned is None:
@@ -235,7 +235,7 @@ def _was_refused(operation: KeyOperation) -> bool:
     return command.verb is Verb.SET and result is None
 
 
-def _found_number(number: int) -> States:
+def _states_for_number(number: int) -> States:
     return (b"%d" % number,) if number else (None, b"0")
 
 
@@ -249,14 +249,14 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
         verb = Verb.__members__.get(name.upper())
         if verb is None:
             raise FieldError(
-                "op", f"must be one of {', '.join(Verb.__members__)}, not {shown(name)}"
+                "op", f"must be one of {', '.join(Verb.__members__)}, not {format_value(name)}"
             )
         least = 1 if verb in WITH_ARGUMENT else 0
         if len(arguments) < least or (verb is not Verb.SET and len(arguments) > least):
             raise FieldError("args", f"must be {least} for {verb.value}, not {len(arguments)}")
         if not least:
             return KeyCommand(verb)
-        options = frozenset(_set_option(word) for word in arguments[1:])
+        options = frozenset(_parse_set_option(word) for word in arguments[1:])
         if {SetOption.NX, SetOption.XX} <= options:
             raise FieldError("args", "cannot be both NX and XX")
         return KeyCommand(verb, _decode_bytes("args", arguments[0]), options)
@@ -264,11 +264,11 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
     def decode_result(self, command: KeyCommand, result: Json) -> KeyReply:
         del command
         if isinstance(result, bool | float):
-            raise FieldError("result", f"is not a reply: {shown(result)}")
+            raise FieldError("result", f"is not a reply: {format_value(result)}")
         if result is None or isinstance(result, int):
             return result
         if result == UNKNOWN:
-            return Untold.REPLY
+            return UnknownReply.REPLY
         if isinstance(result, Mapping) and "error" in result:
             return ErrorReply(str(result["error"]))
         return _decode_bytes("result", result)
@@ -282,16 +282,16 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
     def encode_result(self, result: KeyReply) -> Json:
         if isinstance(result, bytes):
             return _encode_bytes(result)
-        if isinstance(result, Untold):
+        if isinstance(result, UnknownReply):
             return UNKNOWN
         return {"error": result.text} if isinstance(result, ErrorReply) else result
 
 
-def _set_option(word: Json) -> SetOption:
+def _parse_set_option(word: Json) -> SetOption:
     try:
         return SetOption(str(word).upper())
     except ValueError:
-        what = f"after SET's value must be NX, XX or GET, not {shown(word)}"
+        what = f"after SET's value must be NX, XX or GET, not {format_value(word)}"
         raise FieldError("args", what) from None
 
 
@@ -308,7 +308,7 @@ def _decode_bytes(field: str, value: Json) -> bytes:
         return value.encode("utf-8", "surrogatepass")
     encoded = value.get("base64") if isinstance(value, Mapping) else None
     if not isinstance(encoded, str):
-        raise FieldError(field, f"must be a string or {{'base64': …}}, not {shown(value)}")
+        raise FieldError(field, f"must be a string or {{'base64': …}}, not {format_value(value)}")
     try:
         return base64.b64decode(encoded, validate=True)
     except binascii.Error as error:

@@ -10,7 +10,7 @@ from typing import Final, Generic, TypeVar, cast
 
 import attrs
 
-from leto_sim.lincheck.history import Json, Wording
+from leto_sim.lincheck.history import Json, OperationEncoder
 from leto_sim.lincheck.model import CommandT, Model, Operation, ResultT, Verdict, with_states
 from leto_sim.lincheck.search import Search
 
@@ -30,7 +30,7 @@ class Witness(Generic[CommandT, ResultT]):
 _FunctionT = TypeVar("_FunctionT", bound=Callable[..., object])
 
 
-def _also_named(**names: str) -> Callable[[_FunctionT], _FunctionT]:
+def _keyword_aliases(**names: str) -> Callable[[_FunctionT], _FunctionT]:
     """Has a function take arguments by the names that they had in another release, too."""
 
     def decorate(function: _FunctionT) -> _FunctionT:
@@ -44,7 +44,7 @@ def _also_named(**names: str) -> Callable[[_FunctionT], _FunctionT]:
     return decorate
 
 
-@_also_named(history="operations")
+@_keyword_aliases(history="operations")
 def find_witness(
     operations: Sequence[Operation[CommandT, ResultT]], model: Model[CommandT, ResultT]
 ) -> Witness[CommandT, ResultT]:
@@ -99,9 +99,12 @@ def _with_writers(numbers: Sequence[int], writers: Sequence[Sequence[int]]) -> S
     return sorted(needed)
 
 
-@_also_named(wording="dialect")
+@_keyword_aliases(wording="dialect")
 def timeline(
-    witness: Witness[CommandT, ResultT], dialect: Wording[CommandT, ResultT], *, rows_max: int = 40
+    witness: Witness[CommandT, ResultT],
+    dialect: OperationEncoder[CommandT, ResultT],
+    *,
+    rows_max: int = 40,
 ) -> Iterator[str]:
     """The operations, a line each, and how far an order explains them."""
     shown = witness.operations[:rows_max]
@@ -116,7 +119,7 @@ def timeline(
     columns = {moment: place * step for place, moment in enumerate(sorted(moments))}
     places = {id(one): place for place, one in enumerate(witness.explained, start=1)}
     for operation, text in zip(shown, texts, strict=True):
-        place, bar = places.get(id(operation), "-"), _bar(operation, columns)
+        place, bar = places.get(id(operation), "-"), _format_bar(operation, columns)
         yield f"{place:>4}  {operation.client:<{clients}}  {text:<{width}}  {bar}".rstrip()
     if len(witness.operations) > len(shown):
         yield f"      … and {len(witness.operations) - len(shown)} more"
@@ -124,25 +127,29 @@ def timeline(
 
 def describe_operation(
     operation: Operation[CommandT, ResultT],
-    wording: Wording[CommandT, ResultT],
+    wording: OperationEncoder[CommandT, ResultT],
     *,
     has_key: bool = True,
 ) -> tuple[str, str]:
     """What was asked, and what the client was told: `?` if nothing."""
     key, (name, arguments) = operation.key, wording.encode(operation.command)
-    words = [name, *map(_word, arguments)]
+    words = [name, *map(_format_argument, arguments)]
     if has_key and key is not None:
         shown = key.decode(errors="backslashreplace") if isinstance(key, bytes) else str(key)
         words.insert(1, shown)
-    told = "?" if operation.returned is None else _word(wording.encode_result(operation.result))
+    told = (
+        "?"
+        if operation.returned is None
+        else _format_argument(wording.encode_result(operation.result))
+    )
     return " ".join(words), told
 
 
-def _word(value: Json) -> str:
+def _format_argument(value: Json) -> str:
     return "nil" if value is None else str(value)
 
 
-def _bar(operation: Operation[CommandT, ResultT], columns: dict[int, int]) -> str:
+def _format_bar(operation: Operation[CommandT, ResultT], columns: dict[int, int]) -> str:
     start = columns[operation.invoked]
     if operation.returned is None:
         return " " * start + "|" + "-" * (max(columns.values()) - start) + ">"

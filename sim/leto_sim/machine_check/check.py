@@ -23,13 +23,13 @@ from leto_sim.invariants import Invariant
 from leto_sim.machine_check.classes import (
     AnyFactory,
     ClassFactory,
-    calls_of,
-    class_of,
-    in_bytes,
-    mixed,
+    alternating_versions,
+    as_bytes_factory,
+    as_class_factory,
+    call_strategy,
 )
-from leto_sim.machine_check.elsewhere import Elsewhere, address_of
-from leto_sim.machine_check.trial import Broken, Factory, Finding, Trial
+from leto_sim.machine_check.elsewhere import HashSeedProcesses, locate_factory
+from leto_sim.machine_check.trial import Factory, Finding, RuleBroken, Trial
 from leto_sim.result import RunResult
 from leto_sim.screen import render
 from leto_sim.simulation import simulate, simulated
@@ -104,28 +104,33 @@ def check_machine(
             no cluster is needed to see it.
         TypeError: a command is not made of bytes.
     """
-    name, factory = getattr(machine, "__name__", repr(machine)), class_of(machine)
+    name, factory = getattr(machine, "__name__", repr(machine)), as_class_factory(machine)
     if factory is None and (commands is None or earlier is not None):
         raise TypeError("a machine of bytes names no commands, and has no versions: say commands")
     if earlier is not None and factory is not None:
-        both, versions = f"{name} with its earlier version", partial(mixed, factory, earlier)
-        calls = calls_of(earlier, since=CommandTable(earlier()).version)
-        tried, _ = _try_alone(versions, both, calls, examples, watches=False)
+        both, versions = (
+            f"{name} with its earlier version",
+            partial(alternating_versions, factory, earlier),
+        )
+        calls = call_strategy(earlier, since=CommandTable(earlier()).version)
+        tried, _ = _check_without_cluster(versions, both, calls, examples, watches=False)
         how = f"{name}, earlier=..."
-        _try_clusters(versions(), both, how, _all_of(tried), seeds, events, level)
+        _check_in_clusters(versions(), both, how, _unique_commands(tried), seeds, events, level)
     if commands is None and factory is not None:
-        commands = calls_of(factory)
+        commands = call_strategy(factory)
     assert commands is not None, "else it is of bytes"
-    machine = in_bytes(machine)
-    strategy = _strategy(commands)
-    tried, skipped = _try_alone(lambda: machine, name, strategy, examples, watches=watches_calls)
+    machine = as_bytes_factory(machine)
+    strategy = _as_strategy(commands)
+    tried, skipped = _check_without_cluster(
+        lambda: machine, name, strategy, examples, watches=watches_calls
+    )
     # After each command, and before the first: by a new machine, and by a used one.
     simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried)
     if isinstance(commands, SearchStrategy):  # the clusters' clients send what was tried
         simplest = find(commands, lambda _: True, settings=settings(database=None))
-        commands = _all_of([[simplest], *tried])
+        commands = _unique_commands([[simplest], *tried])
     how = f"{name}, ..."
-    runs = _try_clusters(machine, name, how, commands, seeds, events, level, invariants)
+    runs = _check_in_clusters(machine, name, how, commands, seeds, events, level, invariants)
     return MachineReport(
         lists=len(tried),
         runs=len(runs),
@@ -135,11 +140,11 @@ def check_machine(
     )
 
 
-def _all_of(lists: Iterable[Sequence[bytes]]) -> Sequence[bytes]:
+def _unique_commands(lists: Iterable[Sequence[bytes]]) -> Sequence[bytes]:
     return list(dict.fromkeys(chain.from_iterable(lists)))
 
 
-def _try_clusters(
+def _check_in_clusters(
     machine: Factory,
     name: str,
     how: str,
@@ -168,7 +173,7 @@ def _try_clusters(
     return runs
 
 
-def _try_alone(
+def _check_without_cluster(
     new_factory: Callable[[], Factory],
     name: str,
     strategy: SearchStrategy[bytes],
@@ -179,20 +184,20 @@ def _try_alone(
     """The lists of commands that were tried, and what could not be."""
     tried: list[Sequence[bytes]] = []
     found: list[Finding] = []  # what is wrong may show itself only sometimes
-    address = address_of(new_factory())
-    with Elsewhere(address) as elsewhere:
+    address = locate_factory(new_factory())
+    with HashSeedProcesses(address) as elsewhere:
 
         def shows_something(commands: Sequence[bytes]) -> bool:
             tried.append(commands)
-            elsewhere.ask(tuple(commands))  # they work while this process does
+            elsewhere.send(tuple(commands))  # they work while this process does
             try:
                 try:
                     steps = Trial(new_factory(), commands, watches_calls=watches).run()
                 finally:
-                    answers = elsewhere.answers()
+                    answers = elsewhere.receive()
                 if elsewhere.is_ready:
                     elsewhere.compare(commands, steps, answers)
-            except Broken as broken:
+            except RuleBroken as broken:
                 found.append(broken.finding)
                 return True
             return False
@@ -219,7 +224,7 @@ def _try_alone(
     return tried, (f"other hash seeds: {reason}",)
 
 
-def _strategy(commands: Commands) -> SearchStrategy[bytes]:
+def _as_strategy(commands: Commands) -> SearchStrategy[bytes]:
     if isinstance(commands, Sequence):
         # For pyright, a strategy that is also a sequence would be of anything; there is none.
         check_commands(commands)  # pyright: ignore[reportUnknownArgumentType]

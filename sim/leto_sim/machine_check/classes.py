@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
 from leto.machine import StateMachine
-from leto.replicated import CommandTable, Machine, NotPlain, PlainMachine
+from leto.replicated import BytesAdapter, CommandTable, Machine, NotPlain
 from leto.replicated.encoding import from_bytes
 from leto.replicated.state import freeze
 
@@ -22,43 +22,43 @@ ClassFactory: TypeAlias = Callable[[], Machine]
 AnyFactory: TypeAlias = Factory | ClassFactory
 
 # Few values meet more often than many.
-_FEW: Final[Mapping[object, SearchStrategy[object]]] = {
+_SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
     int: st.integers(-2, 9),
     str: st.sampled_from(("", "a", "b")) | st.text(max_size=3),
 }
 
 
-def in_bytes(factory: AnyFactory) -> Factory:
+def as_bytes_factory(factory: AnyFactory) -> Factory:
     """A factory of machines of bytes; a class with commands is made into one."""
 
     @wraps(factory)  # another process finds it by its name
     def make() -> StateMachine:
         machine = factory()
-        return PlainMachine(machine) if isinstance(machine, Machine) else machine
+        return BytesAdapter(machine) if isinstance(machine, Machine) else machine
 
     return make
 
 
-def class_of(factory: AnyFactory) -> ClassFactory | None:
+def as_class_factory(factory: AnyFactory) -> ClassFactory | None:
     """Return the factory if it makes machines with commands, else None."""
     return cast("ClassFactory", factory) if isinstance(factory(), Machine) else None
 
 
-def calls_of(factory: ClassFactory, *, since: int | None = None) -> SearchStrategy[bytes]:
+def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchStrategy[bytes]:
     """Calls of all its commands; of those that a version of the program has, if one is given."""
     table = CommandTable(factory())
     names = [name for name in table.names(since) if not name.rpartition(".")[2].startswith("_")]
     if not names:
         raise ValueError(f"{type(factory()).__name__} has no @command that could be tried")
-    return st.one_of([_calls_of(table, name) for name in names])
+    return st.one_of([_command_call_strategy(table, name) for name in names])
 
 
-def _calls_of(table: CommandTable, name: str) -> SearchStrategy[bytes]:
-    arguments = {key: _values_of(kind) for key, kind in table.parameters(name).items()}
+def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[bytes]:
+    arguments = {key: _value_strategy(kind) for key, kind in table.parameters(name).items()}
 
     def written(values: Mapping[str, object]) -> bytes | None:
         try:
-            return table.call(name, (), values).body
+            return table.build_call(name, (), values).body
         except NotPlain:  # a number that is none, in a tuple
             return None
 
@@ -66,34 +66,36 @@ def _calls_of(table: CommandTable, name: str) -> SearchStrategy[bytes]:
     return cast("SearchStrategy[bytes]", calls.filter(lambda call: call is not None))
 
 
-def _values_of(kind: object) -> SearchStrategy[object]:
-    return _FEW[kind] if kind in _FEW else st.from_type(cast("type[object]", kind))
+def _value_strategy(kind: object) -> SearchStrategy[object]:
+    return (
+        _SMALL_DOMAINS[kind] if kind in _SMALL_DOMAINS else st.from_type(cast("type[object]", kind))
+    )
 
 
-class OneOfTwo(PlainMachine):
+class MixedVersionMachine(BytesAdapter):
     """A machine of one version, whose snapshots can be compared with the other's."""
 
     def __init__(self, machine: Machine, known: frozenset[str]) -> None:
         super().__init__(machine)
-        self._known = known  # the fields that both have
+        self._common_fields = known  # the fields that both have
 
-    def lines(self) -> Iterable[bytes]:
+    def snapshot_lines(self) -> Iterable[bytes]:
         """Without fields that the other version lacks, as long as they hold what they began as."""
-        return [line for line in super().lines() if self._is_shown(from_bytes(line))]
+        return [line for line in super().snapshot_lines() if self._is_compared(from_bytes(line))]
 
-    def _is_shown(self, parts: list[object]) -> bool:
-        return parts[0] in self._known or len(parts) == _WITHOUT_MARK
-
-
-_WITHOUT_MARK: Final = 2
+    def _is_compared(self, parts: list[object]) -> bool:
+        return parts[0] in self._common_fields or len(parts) == _UNMARKED_LENGTH
 
 
-def mixed(newer: ClassFactory, earlier: ClassFactory) -> Factory:
+_UNMARKED_LENGTH: Final = 2
+
+
+def alternating_versions(newer: ClassFactory, earlier: ClassFactory) -> Factory:
     """Make machines of both versions in turn."""
-    known = frozenset(_fields_of(newer)) & frozenset(_fields_of(earlier))
+    known = frozenset(_field_paths(newer)) & frozenset(_field_paths(earlier))
     factories = cycle((earlier, newer))
-    return lambda: OneOfTwo(next(factories)(), known)
+    return lambda: MixedVersionMachine(next(factories)(), known)
 
 
-def _fields_of(factory: ClassFactory) -> Iterable[str]:
+def _field_paths(factory: ClassFactory) -> Iterable[str]:
     return [path for path, _, _ in freeze(factory())]

@@ -18,23 +18,25 @@ from typing import IO, Final, cast
 
 import attrs
 
-from leto_sim.machine_check.classes import AnyFactory, in_bytes
+from leto_sim.machine_check.classes import AnyFactory, as_bytes_factory
 from leto_sim.machine_check.trial import (
     WELL_BEHAVED,
-    Broken,
     Factory,
     Finding,
+    RuleBroken,
     Step,
     Trial,
-    compare,
+    compare_steps,
 )
 
 HASH_SEEDS: Final = (1, 2)
-_IS_ELSEWHERE: Final = "LETO_SIM_ELSEWHERE"  # set there, so that no process starts others in turn
+_SUBPROCESS_ENV_VAR: Final = (
+    "LETO_SIM_ELSEWHERE"  # set there, so that no process starts others in turn
+)
 
 
 @attrs.frozen
-class Address:
+class FactoryLocation:
     module: str
     file: str
     name: str
@@ -52,18 +54,18 @@ class Address:
             module = sys.modules[spec.name] = module_from_spec(spec)
             spec.loader.exec_module(module)
             made = attrgetter(self.name)(module)
-        return in_bytes(cast("AnyFactory", made))
+        return as_bytes_factory(cast("AnyFactory", made))
 
 
-def address_of(machine: Factory) -> Address | None:
+def locate_factory(machine: Factory) -> FactoryLocation | None:
     """Where another process finds it; None if nowhere."""
     name = getattr(machine, "__qualname__", "<")
     module = getattr(machine, "__module__", "__main__")
     file = getattr(sys.modules.get(module), "__file__", None)
     # Loading a script (`__main__`) would run it again.
-    if "<" in name or module == "__main__" or file is None or _IS_ELSEWHERE in os.environ:
+    if "<" in name or module == "__main__" or file is None or _SUBPROCESS_ENV_VAR in os.environ:
         return None
-    return Address(module, str(Path(file).resolve()), name, _is_django_set_up())
+    return FactoryLocation(module, str(Path(file).resolve()), name, _is_django_set_up())
 
 
 def _is_django_set_up() -> bool:
@@ -72,20 +74,20 @@ def _is_django_set_up() -> bool:
     return registry is not None and registry.apps.ready and "DJANGO_SETTINGS_MODULE" in os.environ
 
 
-class Elsewhere(AbstractContextManager["Elsewhere"]):
+class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
     """Processes of other hash seeds, which apply commands as they are told."""
 
-    def __init__(self, address: Address | None) -> None:
-        self._processes = [] if address is None else [_start(seed) for seed in HASH_SEEDS]
-        self.ask(address)
-        ready = self.answers()
+    def __init__(self, address: FactoryLocation | None) -> None:
+        self._processes = [] if address is None else [_start_process(seed) for seed in HASH_SEEDS]
+        self.send(address)
+        ready = self.receive()
         self.is_ready = bool(ready) and None not in ready  # whether the machine was found there
 
     def __exit__(self, *_: object) -> None:
         for process in self._processes:
             process.communicate()
 
-    def ask(self, question: object) -> None:
+    def send(self, question: object) -> None:
         """Has all of them begin; their answers must be taken before anything else is asked."""
         for process in self._processes:
             assert process.stdin is not None, "it is a pipe"
@@ -93,7 +95,7 @@ class Elsewhere(AbstractContextManager["Elsewhere"]):
                 pickle.dump(question, process.stdin)
                 process.stdin.flush()
 
-    def answers(self) -> list[object]:
+    def receive(self) -> list[object]:
         """What each answers; None if it has ended."""
         answers: list[object] = []
         for process in self._processes:
@@ -112,12 +114,12 @@ class Elsewhere(AbstractContextManager["Elsewhere"]):
         for seed, steps in zip(HASH_SEEDS, answers, strict=True):
             if not isinstance(steps, list):
                 what = f"{steps or 'the machine ends'}{where}"
-                raise Broken(Finding(rule=WELL_BEHAVED, what=what, commands=tuple(commands)))
+                raise RuleBroken(Finding(rule=WELL_BEHAVED, what=what, commands=tuple(commands)))
             hint = f"{where} (does it iterate over a set?)"
-            compare(commands, expected, steps, f"PYTHONHASHSEED={seed}", where=hint)
+            compare_steps(commands, expected, steps, f"PYTHONHASHSEED={seed}", where=hint)
 
 
-def _start(hash_seed: int) -> subprocess.Popen[bytes]:
+def _start_process(hash_seed: int) -> subprocess.Popen[bytes]:
     here = str(Path.cwd())
     return subprocess.Popen(  # noqa: S603 - our own interpreter, with our own module
         [sys.executable, "-m", __name__],
@@ -127,7 +129,7 @@ def _start(hash_seed: int) -> subprocess.Popen[bytes]:
             **os.environ,
             "PYTHONHASHSEED": str(hash_seed),
             "PYTHONPATH": os.pathsep.join(path or here for path in sys.path),
-            _IS_ELSEWHERE: "1",
+            _SUBPROCESS_ENV_VAR: "1",
         },
     )
 
@@ -146,7 +148,7 @@ def serve(asked: IO[bytes], answered: IO[bytes]) -> None:
         else:
             try:
                 answer = list(Trial(machine, question, watches_calls=False).steps(machine()))
-            except Broken as broken:
+            except RuleBroken as broken:
                 answer = str(broken)
         pickle.dump(answer, answered)
         answered.flush()

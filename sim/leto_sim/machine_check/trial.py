@@ -17,15 +17,19 @@ from typing import Final, TypeVar
 import attrs
 
 from leto.machine import StateMachine
-from leto_sim.checkers.state_machine import shown
+from leto_sim.checkers.state_machine import format_bytes
 
 DETERMINISTIC = "the same commands lead to the same results and content"
-RESTORED = "restore() brings back what snapshot() gave, and nothing else"
+RESTORE_ROUND_TRIPS = "restore() brings back what snapshot() gave, and nothing else"
 PURE = "apply() depends on the commands alone"
 WELL_BEHAVED = "the machine returns bytes, and raises nothing"
-_COMMANDS_SHOWN = 12
-_WITHOUT_CLOCK: Final = frozenset({"asctime", "mktime", "strftime", "struct_time"})  # of `time`
-_OF_CLASSES: Final = frozenset({"datetime.now", "datetime.utcnow", "date.today", "datetime.today"})
+_LISTED_COMMANDS_MAX = 12
+_PURE_TIME_FUNCTIONS: Final = frozenset(
+    {"asctime", "mktime", "strftime", "struct_time"}
+)  # of `time`
+_CLOCK_METHODS: Final = frozenset(
+    {"datetime.now", "datetime.utcnow", "date.today", "datetime.today"}
+)
 _SHARED_GENERATOR: object = getattr(random, "_inst")  # noqa: B009 - what random.random() draws from
 
 Factory = Callable[[], StateMachine]
@@ -48,23 +52,25 @@ class Finding:
 
     def render(self, name: str) -> str:
         lines = [f"{name}: {self.what}", f"  broken: {self.rule}", ""]
-        first = max(0, len(self.commands) - _COMMANDS_SHOWN)
+        first = max(0, len(self.commands) - _LISTED_COMMANDS_MAX)
         if first:
             lines.append(f"       ({first} commands before)")
         for number, command in enumerate((b"", *self.commands)):
             if number > first:
-                lines.append(f"  {number:>3}  {shown(command)}")
+                lines.append(f"  {number:>3}  {format_bytes(command)}")
             if number == self.restored_after:
                 lines.append("       -- snapshot, and restore elsewhere --")
         if self.used_by:
-            before = ", ".join(shown(command) for command in self.used_by[-_COMMANDS_SHOWN:])
+            before = ", ".join(
+                format_bytes(command) for command in self.used_by[-_LISTED_COMMANDS_MAX:]
+            )
             lines.append(f"\n  before it was restored, the used machine had applied {before}")
         if self.sides:
             width = max(len(who) for who, _ in self.sides) + 2
             contents = [content for _, content in self.sides]
             lines.append("")
             for (who, content), other in zip(self.sides, reversed(contents), strict=True):
-                lines.append(f"  {who:<{width}}{shown(content, other)}")
+                lines.append(f"  {who:<{width}}{format_bytes(content, other)}")
         return "\n".join(lines)
 
 
@@ -76,13 +82,13 @@ class Step:
     content: bytes
 
 
-class Broken(Exception):
+class RuleBroken(Exception):
     def __init__(self, finding: Finding) -> None:
         super().__init__(finding.what)
         self.finding = finding
 
 
-def compare(
+def compare_steps(
     commands: Sequence[bytes],
     expected: Sequence[Step],
     steps: Iterable[Step],
@@ -91,7 +97,7 @@ def compare(
     restored_after: int | None = None,
     where: str = "",
 ) -> None:
-    """Raises `Broken` if another machine does not do the same, from its first step on."""
+    """Raises `RuleBroken` if another machine does not do the same, from its first step on."""
     first = restored_after or 0
     for number, (ours, theirs) in enumerate(zip(expected[first:], steps, strict=True), first):
         if number > first and theirs.result != ours.result:
@@ -102,18 +108,18 @@ def compare(
             continue
         begins = "making a machine" if restored_after is None else "restore()"
         finding = Finding(
-            rule=DETERMINISTIC if restored_after is None else RESTORED,
+            rule=DETERMINISTIC if restored_after is None else RESTORE_ROUND_TRIPS,
             what=f"{begins if number == first else f'command {number}'} {what}{where}",
             commands=tuple(commands[:number]),
             restored_after=restored_after,
             sides=(("the machine", sides[0]), (who, sides[1])),
         )
-        raise Broken(finding)
+        raise RuleBroken(finding)
 
 
 @attrs.frozen
 class Trial:
-    """A list of commands, tried on machines of one kind. Raises `Broken` if something is wrong."""
+    """A list of commands, tried on machines of one kind. Raises `RuleBroken` if something is wrong."""
 
     _machine: Factory
     _commands: tuple[bytes, ...] = attrs.field(converter=tuple[bytes, ...])
@@ -128,75 +134,79 @@ class Trial:
             if (again := self._snapshot(machine, number)) != step.content:
                 sides = (("once", step.content), ("again", again))
                 what = "two snapshots at the same place differ"
-                raise self._broken(DETERMINISTIC, what, number, sides)
+                raise self._make_error(DETERMINISTIC, what, number, sides)
         # To watch calls takes the most time, and once is enough.
         Trial(self._machine, self._commands, watches_calls=False).compare_with(expected)
         return expected
 
     def compare_with(self, expected: Sequence[Step]) -> None:
-        """Raises `Broken` unless other machines do the same, restored at any point or not."""
-        compare(self._commands, expected, self.steps(self._machine()), "another machine")
+        """Raises `RuleBroken` unless other machines do the same, restored at any point or not."""
+        compare_steps(self._commands, expected, self.steps(self._machine()), "another machine")
         for after in range(len(expected)):
-            self._try_restored(expected, self._machine(), after, "a new machine")
+            self._check_after_restore(expected, self._machine(), after, "a new machine")
         used = self._machine()
         deque(self.steps(used), maxlen=0)
         try:
             for after in range(len(expected)):
-                self._try_restored(expected, used, after, "a used machine")
-        except Broken as broken:
-            raise Broken(attrs.evolve(broken.finding, used_by=self._commands)) from broken
+                self._check_after_restore(expected, used, after, "a used machine")
+        except RuleBroken as broken:
+            raise RuleBroken(attrs.evolve(broken.finding, used_by=self._commands)) from broken
 
     def steps(self, machine: StateMachine, after: int = 0) -> Iterator[Step]:
         """What it holds after so many commands, and what each of the others does to it."""
         yield Step(b"", self._snapshot(machine, after))
         for number, command in enumerate(self._commands[after:], after + 1):
-            apply = partial(self._bytes_of, "apply()", number, partial(machine.apply, command))
-            result, call = watched(apply) if self._watches_calls else (apply(), None)
+            apply = partial(
+                self._call_for_bytes, "apply()", number, partial(machine.apply, command)
+            )
+            result, call = (
+                call_detecting_impurity(apply) if self._watches_calls else (apply(), None)
+            )
             if call is not None:
-                raise self._broken(PURE, f"apply() calls {call}", number)
+                raise self._make_error(PURE, f"apply() calls {call}", number)
             yield Step(result, self._snapshot(machine, number))
 
-    def _try_restored(
+    def _check_after_restore(
         self, expected: Sequence[Step], machine: StateMachine, after: int, who: str
     ) -> None:
         content = expected[after].content
-        self._guarded(f"restore({content!r})", after, partial(machine.restore, content))
+        self._call_checked(f"restore({content!r})", after, partial(machine.restore, content))
         steps = self.steps(machine, after)
-        compare(self._commands, expected, steps, f"{who}, restored", restored_after=after)
+        compare_steps(self._commands, expected, steps, f"{who}, restored", restored_after=after)
 
     def _snapshot(self, machine: StateMachine, number: int) -> bytes:
-        return self._bytes_of("snapshot()", number, machine.snapshot)
+        return self._call_for_bytes("snapshot()", number, machine.snapshot)
 
-    def _bytes_of(self, call: str, number: int, perform: Callable[[], object]) -> bytes:
+    def _call_for_bytes(self, call: str, number: int, perform: Callable[[], object]) -> bytes:
         """A bytearray or a view would change when later commands are applied."""
-        value = self._guarded(call, number, perform)
+        value = self._call_checked(call, number, perform)
         if not isinstance(value, bytes):
             what = f"{call} returns a {type(value).__name__}, not bytes"
-            raise self._broken(WELL_BEHAVED, what, number)
+            raise self._make_error(WELL_BEHAVED, what, number)
         return value
 
-    def _guarded(self, call: str, number: int, perform: Callable[[], object]) -> object:
+    def _call_checked(self, call: str, number: int, perform: Callable[[], object]) -> object:
         try:
             return perform()
         except Exception as mistake:
             what = f"{call} raises {type(mistake).__name__}: {mistake}"
-            raise self._broken(WELL_BEHAVED, what, number) from mistake
+            raise self._make_error(WELL_BEHAVED, what, number) from mistake
 
-    def _broken(
+    def _make_error(
         self, rule: str, what: str, number: int, sides: Iterable[tuple[str, bytes]] = ()
-    ) -> Broken:
+    ) -> RuleBroken:
         commands = self._commands[:number]
-        return Broken(Finding(rule=rule, what=what, commands=commands, sides=tuple(sides)))
+        return RuleBroken(Finding(rule=rule, what=what, commands=commands, sides=tuple(sides)))
 
 
-def watched(perform: Callable[[], ResultT]) -> tuple[ResultT, str | None]:
+def call_detecting_impurity(perform: Callable[[], ResultT]) -> tuple[ResultT, str | None]:
     """Performs, and tells the first forbidden call in it; not while a profiler runs."""
     if sys.getprofile() is not None:
         return perform(), None
     found: list[str] = []
 
     def look(frame: FrameType, event: str, called: object) -> None:
-        if event == "c_call" and not found and (name := _forbidden(called)):
+        if event == "c_call" and not found and (name := _impure_call_name(called)):
             found.append(f"{name} ({Path(frame.f_code.co_filename).name}:{frame.f_lineno})")
 
     collects = gc.isenabled()
@@ -211,16 +221,16 @@ def watched(perform: Callable[[], ResultT]) -> tuple[ResultT, str | None]:
     return result, found[0] if found else None
 
 
-def _forbidden(called: object) -> str | None:
+def _impure_call_name(called: object) -> str | None:
     """The name of what was called, if it depends on more than its arguments."""
     name = getattr(called, "__name__", "")
     module = getattr(called, "__module__", None)
-    if module == "time" and name not in _WITHOUT_CLOCK:
+    if module == "time" and name not in _PURE_TIME_FUNCTIONS:
         return f"time.{name}"
     if module in {"posix", "nt"} and name == "urandom":
         return "os.urandom"
     qualified = getattr(called, "__qualname__", "")
-    if qualified in _OF_CLASSES:
+    if qualified in _CLOCK_METHODS:
         return str(qualified)
     is_shared = getattr(called, "__self__", None) is _SHARED_GENERATOR
     return "the module random" if is_shared else None

@@ -29,19 +29,19 @@ from typing import Final
 import attrs
 import cattrs
 
-from leto_sim.mutants.planted import Collection, Level, PlantedBug, PlantingError
+from leto_sim.mutants.planted import LevelSettings, Mutant, MutantCatalog, MutantError
 from leto_sim.result import Violation
-from leto_sim.world.time import alarm
+from leto_sim.world.time import signal_timer
 
-OWN_INVARIANTS: Final = "the core keeps its own invariants"
+CORE_ASSERTION_PROPERTY: Final = "the core keeps its own invariants"
 # Violated when the simulator stumbles over what the broken code does.
-RUN_GOES_ON: Final = "the run itself comes to an end"
+RUN_COMPLETES: Final = "the run itself comes to an end"
 _SECONDS_MAX: Final = 1_800.0
-_AT_ONCE: Final = 1e-6  # seconds: none at all would mean never
+_SECONDS_MIN: Final = 1e-6  # seconds: none at all would mean never
 
 
 @attrs.frozen(kw_only=True)
-class Finding:
+class SearchResult:
     """What a hunt ended with; `violated` is None if every seed that was run was green."""
 
     seeds: int  # that were run to their end
@@ -53,18 +53,18 @@ class Finding:
 
 
 @attrs.frozen(kw_only=True)
-class Outcome:
-    bug: PlantedBug
-    finding: Finding
-    is_red_without_bug: bool = False  # the seed fails without the bug too, so it proves nothing
-    without_asserts: Finding | None = None  # if it was an assertion that failed
+class MutantOutcome:
+    bug: Mutant
+    finding: SearchResult
+    fails_without_mutant: bool = False  # the seed fails without the bug too, so it proves nothing
+    without_asserts: SearchResult | None = None  # if it was an assertion that failed
 
     @property
     def is_killed(self) -> bool:
-        return self.finding.violated is not None and not self.is_red_without_bug
+        return self.finding.violated is not None and not self.fails_without_mutant
 
     @property
-    def is_hunted(self) -> bool:
+    def was_run(self) -> bool:
         return self.finding.seeds > 0
 
     @property
@@ -74,43 +74,45 @@ class Outcome:
         return self.is_killed and not violated.isdisjoint(self.bug.description.caught_by)
 
     @property
-    def findings(self) -> Sequence[Finding]:
+    def findings(self) -> Sequence[SearchResult]:
         return [found for found in (self.finding, self.without_asserts) if found is not None]
 
 
-def hunt_bug(
-    collection: Collection,
-    bug: PlantedBug,
+def run_mutant(
+    collection: MutantCatalog,
+    bug: Mutant,
     *,
     seeds: int | None = None,
     asserts: bool = True,
     seconds: float = math.inf,
     until: float = math.inf,
-) -> Outcome:
+) -> MutantOutcome:
     """Plants the bug and hunts it: for so long, and until then as `time.time` tells it.
 
-    Raises `PlantingError` if it cannot be planted, or its seeds cannot be run.
+    Raises `MutantError` if it cannot be planted, or its seeds cannot be run.
     """
     ends_at = min(time.time() + seconds, until)
     if time.time() > ends_at:
-        return Outcome(bug=bug, finding=Finding(seeds=0, cpu_seconds=0.0))
+        return MutantOutcome(bug=bug, finding=SearchResult(seeds=0, cpu_seconds=0.0))
     level = attrs.evolve(bug.level, seeds=bug.level.seeds if seeds is None else seeds)
     is_red, without_asserts = False, None
     with TemporaryDirectory(prefix="leto-mutant-") as name:
         source = Path(name).resolve()
-        collection.plant(bug, source)
-        orders = Orders(level=level, packages=collection.packages, within=str(source))
-        finding = _start(orders, ends_at, asserts=asserts)
-        if asserts and finding.violated == OWN_INVARIANTS:
-            without_asserts = _start(orders, ends_at, asserts=False)
+        collection.copy_with_mutant(bug, source)
+        orders = SearchJob(level=level, packages=collection.packages, within=str(source))
+        finding = _run_in_subprocess(orders, ends_at, asserts=asserts)
+        if asserts and finding.violated == CORE_ASSERTION_PROPERTY:
+            without_asserts = _run_in_subprocess(orders, ends_at, asserts=False)
     if finding.seed is not None and finding.nodes is not None:
         level = attrs.evolve(level, nodes=(finding.nodes,), seeds=1)
         orders = attrs.evolve(
             orders, level=level, within=str(collection.root), first_seed=finding.seed
         )
-        is_red = _start(orders, math.inf).violated is not None  # worth the time in any case
-    return Outcome(
-        bug=bug, finding=finding, is_red_without_bug=is_red, without_asserts=without_asserts
+        is_red = (
+            _run_in_subprocess(orders, math.inf).violated is not None
+        )  # worth the time in any case
+    return MutantOutcome(
+        bug=bug, finding=finding, fails_without_mutant=is_red, without_asserts=without_asserts
     )
 
 
@@ -118,16 +120,16 @@ def hunt_bug(
 
 
 @attrs.frozen(kw_only=True)
-class Orders:
-    level: Level
+class SearchJob:
+    level: LevelSettings
     packages: tuple[str, ...]  # that must be imported from `within`, the broken copy
     within: str
     first_seed: int = 0
     seconds: float = _SECONDS_MAX  # of real time, more than 0: the seed under way is broken off
 
 
-def _start(orders: Orders, ends_at: float, *, asserts: bool = True) -> Finding:
-    seconds = max(_AT_ONCE, min(_SECONDS_MAX, ends_at - time.time()))
+def _run_in_subprocess(orders: SearchJob, ends_at: float, *, asserts: bool = True) -> SearchResult:
+    seconds = max(_SECONDS_MIN, min(_SECONDS_MAX, ends_at - time.time()))
     # -P: the working directory holds the code without the bug.
     flags = ["-P"] if asserts else ["-P", "-O"]
     path = os.pathsep.join(filter(None, (orders.within, os.environ.get("PYTHONPATH"))))
@@ -141,20 +143,20 @@ def _start(orders: Orders, ends_at: float, *, asserts: bool = True) -> Finding:
         check=False,
     )
     if hunt.returncode != 0:
-        raise PlantingError(f"the hunt itself failed: {hunt.stderr.strip()[-2000:]}")
-    return cattrs.structure(json.loads(hunt.stdout), Finding)
+        raise MutantError(f"the hunt itself failed: {hunt.stderr.strip()[-2000:]}")
+    return cattrs.structure(json.loads(hunt.stdout), SearchResult)
 
 
 class _TimeIsUp(BaseException):
     """Raised wherever the run happens to be; nothing in it may catch this."""
 
 
-def run_seeds(orders: Orders) -> Finding:
+def run_seeds(orders: SearchJob) -> SearchResult:
     """Runs one after the other until a property is violated, or the time is up."""
-    level, began, found = orders.level, time.process_time(), Finding(seeds=0, cpu_seconds=0.0)
+    level, began, found = orders.level, time.process_time(), SearchResult(seeds=0, cpu_seconds=0.0)
     run = resolve_name(level.run)
     # With broken code one seed may take minutes, or never end.
-    limit = alarm(signal.ITIMER_REAL, signal.SIGALRM, _break_off, orders.seconds)
+    limit = signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, orders.seconds)
     with suppress(_TimeIsUp), limit:
         for nodes in islice(cycle(level.nodes), level.seeds):
             seed = orders.first_seed + found.seeds
@@ -163,7 +165,7 @@ def run_seeds(orders: Orders) -> Finding:
             except Exception as stumble:  # noqa: BLE001 - whatever the broken code leads to
                 told = f"{type(stumble).__name__}: {stumble}"
                 violation = Violation(
-                    property_name=RUN_GOES_ON, explanation=told, event=0, time_us=0
+                    property_name=RUN_COMPLETES, explanation=told, event=0, time_us=0
                 )
             found = attrs.evolve(found, seeds=found.seeds + 1)
             if violation is not None:
@@ -173,13 +175,13 @@ def run_seeds(orders: Orders) -> Finding:
     return attrs.evolve(found, cpu_seconds=round(time.process_time() - began, 2))
 
 
-def _break_off(number: int, frame: FrameType | None) -> None:
+def _raise_time_is_up(number: int, frame: FrameType | None) -> None:
     del number, frame
     raise _TimeIsUp
 
 
 def main(text: str) -> None:
-    orders = cattrs.structure(json.loads(text), Orders)
+    orders = cattrs.structure(json.loads(text), SearchJob)
     for package in orders.packages:
         spec = find_spec(package)
         origin = None if spec is None else spec.origin

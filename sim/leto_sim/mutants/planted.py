@@ -1,7 +1,7 @@
 """Planted bugs: small changes of real code, each with the property that must notice it.
 
 Their folder belongs to the code that is broken. Its `settings.toml` is a `Settings`; each other
-file is a bug, a `Description`.
+file is a bug, a `MutantSpec`.
 """
 
 import shutil
@@ -19,12 +19,12 @@ SETTINGS = "settings.toml"
 ValueT = TypeVar("ValueT")
 
 
-class PlantingError(Exception):
+class MutantError(Exception):
     """The folder, or a file of it, is not as it should be; or the code has moved."""
 
 
 @attrs.frozen(kw_only=True)
-class Level:
+class LevelSettings:
     """What runs a seed: `module:function`, called with seed, nodes and events at most."""
 
     run: str
@@ -39,7 +39,7 @@ class Settings:
 
     root: str
     packages: tuple[str, ...]
-    levels: dict[str, Level]
+    levels: dict[str, LevelSettings]
 
 
 @attrs.frozen(kw_only=True)
@@ -52,7 +52,7 @@ class Replacement:
 
 
 @attrs.frozen(kw_only=True)
-class Description:
+class MutantSpec:
     """A bug as its file has it. `nodes` and `events` replace those of the level."""
 
     id: str
@@ -66,79 +66,79 @@ class Description:
 
 
 @attrs.frozen(kw_only=True)
-class PlantedBug:
+class Mutant:
     name: str  # of its file
-    description: Description
-    level: Level
+    description: MutantSpec
+    level: LevelSettings
 
     @property
-    def planted_in(self) -> tuple[str, ...]:
+    def changed_files(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys(change.file for change in self.description.replacements))
 
 
 @attrs.frozen(kw_only=True)
-class Collection:
+class MutantCatalog:
     """The bugs of a folder, by name, and the source that they are planted in."""
 
     root: Path
     packages: tuple[str, ...]
-    bugs: tuple[PlantedBug, ...]
+    mutants: tuple[Mutant, ...]
 
-    def misfits(self) -> list[str]:
+    def find_mismatches(self) -> list[str]:
         """Which texts do not occur exactly once in the source: the code has moved."""
-        return [misfit for bug in self.bugs for misfit in _misfits(self.root, bug)]
+        return [misfit for bug in self.mutants for misfit in _find_mismatches(self.root, bug)]
 
-    def plant(self, bug: PlantedBug, target: Path) -> None:
-        """Copies the packages to `target`, with the bug. Raises `PlantingError` for a misfit."""
+    def copy_with_mutant(self, bug: Mutant, target: Path) -> None:
+        """Copies the packages to `target`, with the bug. Raises `MutantError` for a misfit."""
         for package in self.packages:
-            shutil.copytree(self.root / package, target / package, ignore=_made_of_sources)
-        for misfit in _misfits(target, bug):
-            raise PlantingError(misfit)
+            shutil.copytree(self.root / package, target / package, ignore=_build_artifacts)
+        for misfit in _find_mismatches(target, bug):
+            raise MutantError(misfit)
         for change in bug.description.replacements:
             file = target / change.file
             text = file.read_text(encoding="utf-8")
             file.write_text(text.replace(change.old, change.new), encoding="utf-8")
 
 
-def read_collection(folder: Path) -> Collection:
-    """The planted bugs of a folder, and of the folders in it. May raise `PlantingError`."""
+def read_catalog(folder: Path) -> MutantCatalog:
+    """The planted bugs of a folder, and of the folders in it. May raise `MutantError`."""
     path = folder / SETTINGS
     if not path.is_file():
-        raise PlantingError(f"{folder} has no {SETTINGS}: no planted bugs live there")
-    settings = _read(path, Settings)
-    bugs: list[PlantedBug] = []
+        raise MutantError(f"{folder} has no {SETTINGS}: no planted bugs live there")
+    settings = _read_toml(path, Settings)
+    bugs: list[Mutant] = []
     for file in sorted(file for file in folder.rglob("*.toml") if file.name != SETTINGS):
-        bug = _read(file, Description)
+        bug = _read_toml(file, MutantSpec)
         if bug.level not in settings.levels:
-            raise PlantingError(f"{file}: there is no level {bug.level!r} in {SETTINGS}")
+            raise MutantError(f"{file}: there is no level {bug.level!r} in {SETTINGS}")
         level = settings.levels[bug.level]
         level = attrs.evolve(
             level, nodes=bug.nodes or level.nodes, events=bug.events or level.events
         )
-        bugs.append(PlantedBug(name=file.stem, description=bug, level=level))
+        bugs.append(Mutant(name=file.stem, description=bug, level=level))
     root = (folder / settings.root).resolve()
-    return Collection(root=root, packages=settings.packages, bugs=tuple(bugs))
+    return MutantCatalog(root=root, packages=settings.packages, mutants=tuple(bugs))
 
 
-def _read(file: Path, kind: type[ValueT]) -> ValueT:
+def _read_toml(file: Path, kind: type[ValueT]) -> ValueT:
     converter = cattrs.Converter(forbid_extra_keys=True)
     try:
         return converter.structure(tomllib.loads(file.read_text(encoding="utf-8")), kind)
     except tomllib.TOMLDecodeError as mistake:
-        raise PlantingError(f"{file}: {mistake}") from mistake
+        raise MutantError(f"{file}: {mistake}") from mistake
     except ClassValidationError as mistake:
         reasons = "; ".join(cattrs.transform_error(mistake))
-        raise PlantingError(f"{file}: {reasons}") from mistake
+        raise MutantError(f"{file}: {reasons}") from mistake
 
 
-def _made_of_sources(_folder: str, names: list[str]) -> set[str]:
+def _build_artifacts(_folder: str, names: list[str]) -> set[str]:
     """What Python would take instead of the source: a module that was compiled stands beside it."""
     sources = {name.removesuffix(".py") for name in names if name.endswith(".py")}
     compiled = {name for name in names if name.endswith(tuple(EXTENSION_SUFFIXES))}
     return {name for name in compiled if name.partition(".")[0] in sources} | {"__pycache__"}
 
 
-def _misfits(root: Path, bug: PlantedBug) -> Iterator[str]:
+def _find_mismatches(root: Path, bug: Mutant) -> Iterator[str]:
     for change in bug.description.replacements:
         file = root / change.file
         if not file.is_file():

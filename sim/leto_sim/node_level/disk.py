@@ -11,11 +11,11 @@ import attrs
 
 from leto.raft.actions import Write
 from leto.raft.types import Micros, Seq
-from leto_sim.world.log_on_disk import ImpossibleWrite, Platter
+from leto_sim.world.log_on_disk import DurableState, ImpossibleWrite
 from leto_sim.world.randomness import DRAW_BITS, Draws, Roll, exponential_us
 from leto_sim.world.time import Scheduler
 
-_LOOK_AGAIN_US = 10_000  # at a disk that stalls
+_STALL_POLL_INTERVAL_US = 10_000  # at a disk that stalls
 
 
 @attrs.frozen(kw_only=True)
@@ -29,7 +29,7 @@ class DiskSpeed:
     def sync_us(self, roll: Roll) -> Micros:
         return self.sync_least_us + exponential_us(self.sync_tail_us, roll[0])
 
-    def steadied(self, tail_max_us: Micros) -> "DiskSpeed":
+    def with_tail_capped(self, tail_max_us: Micros) -> "DiskSpeed":
         return attrs.evolve(self, sync_tail_us=min(self.sync_tail_us, tail_max_us))
 
 
@@ -37,7 +37,7 @@ class DiskSpeed:
 class Disk:
     """The lane of one life. `on_durable` is told of each write before it is performed."""
 
-    _platter: Platter
+    _durable_state: DurableState
     _scheduler: Scheduler
     _draws: Draws
     speed: DiskSpeed
@@ -45,20 +45,20 @@ class Disk:
     _on_written: Callable[[Seq], None]
     _on_failed: Callable[[], None]
     _outstanding: deque[Write] = attrs.field(factory=deque[Write])
-    _latest: Seq = 0  # that was submitted
+    _last_submitted: Seq = 0  # that was submitted
     _is_syncing: bool = False  # unless each write completes on its own
-    _syncs: int = 0
+    _roll_count: int = 0
     _completed: set[Seq] = attrs.field(factory=set[Seq])  # maybe behind one that is not
     _trap: Callable[[], None] | None = None
     _stalled_until: Micros = 0
     _is_failing: bool = False
-    _is_over: bool = False
+    _has_crashed: bool = False
 
     def submit(self, write: Write) -> None:
         """Makes this durable, after every earlier write."""
-        if write.seq != self._latest + 1:
-            raise ImpossibleWrite(f"write {write.seq} follows write {self._latest}")
-        self._latest = write.seq
+        if write.seq != self._last_submitted + 1:
+            raise ImpossibleWrite(f"write {write.seq} follows write {self._last_submitted}")
+        self._last_submitted = write.seq
         self._outstanding.append(write)
         if self._trap is not None:
             self._scheduler.after(0, self._trap)
@@ -79,7 +79,7 @@ class Disk:
         """The next sync fails, and it is not known what of it is durable."""
         self._is_failing = True
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Undoes `fail`, `stall_until` and `set_trap`, unless they have struck."""
         self._is_failing = False
         self._trap = None
@@ -87,9 +87,9 @@ class Disk:
 
     def crash(self) -> None:
         """The power is cut: some subset of what is outstanding survives; a prefix counts."""
-        if self._is_over:
+        if self._has_crashed:
             return
-        self._is_over = True
+        self._has_crashed = True
         chance, survivors = self._roll()[1], len(self._outstanding)
         if self.speed.completes_separately:  # what is not completed survives by a coin's toss
             is_lost = (
@@ -103,20 +103,20 @@ class Disk:
             self._perform_next()
 
     def _roll(self) -> Roll:
-        self._syncs += 1
-        return self._draws.roll(self._syncs)
+        self._roll_count += 1
+        return self._draws.roll(self._roll_count)
 
     def _sync(self, first: Seq) -> None:
         self._is_syncing = True
         sync_us = self.speed.sync_us(self._roll())
-        self._scheduler.after(sync_us, self._finish_sync, first, self._latest)
+        self._scheduler.after(sync_us, self._finish_sync, first, self._last_submitted)
 
     def _finish_sync(self, first: Seq, last: Seq) -> None:
-        if self._is_over:
+        if self._has_crashed:
             return
         now = self._scheduler.now
         if now < self._stalled_until:  # or until it is mended
-            look_again_at = min(self._stalled_until, now + _LOOK_AGAIN_US)
+            look_again_at = min(self._stalled_until, now + _STALL_POLL_INTERVAL_US)
             self._scheduler.at(look_again_at, self._finish_sync, first, last)
             return
         if self._is_failing:
@@ -139,5 +139,5 @@ class Disk:
     def _perform_next(self) -> Seq:
         write = self._outstanding.popleft()
         self._on_durable(write)
-        self._platter.perform(write)
+        self._durable_state.apply_write(write)
         return write.seq

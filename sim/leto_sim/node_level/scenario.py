@@ -11,18 +11,20 @@ import attrs
 from leto.raft import Config
 from leto.raft.types import Micros
 from leto_sim.faults import PlannedFault
-from leto_sim.habits import Habits
-from leto_sim.nemesis.plan import Stage, draw_plan
+from leto_sim.habits import ClientProfile
+from leto_sim.nemesis.plan import PlanBounds, draw_plan
 from leto_sim.node_level.disk import DiskSpeed
-from leto_sim.node_level.network import CALM, Weather
+from leto_sim.node_level.network import CALM_NETWORK, NetworkConditions
 from leto_sim.scenario import AnyScenario, Choices, draw_config, draw_fields
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
 LEASE_DRIFT_MAX: Final = 0.1  # fastest clock against slowest: `leto.raft.leases` allows a ninth
-DRIFT_BESIDE_FAULTS: Final = 0.05  # where clocks also jump and stop, by so much of a lease at once:
+DRIFT_WITH_CLOCK_FAULTS: Final = (
+    0.05  # where clocks also jump and stop, by so much of a lease at once:
+)
 CLOCK_FAULT_MAX: Final = 0.04
-_HABITS: Final[Choices] = {  # few keys, so that the clients meet
+_PROFILE_CHOICES: Final[Choices] = {  # few keys, so that the clients meet
     "clients": range(2, 6),
     "keys": (1, 2, 5, 20),
     "reads": (0.2, 0.5, 0.8),
@@ -33,7 +35,7 @@ _HABITS: Final[Choices] = {  # few keys, so that the clients meet
     "stale_reads": (0.0, 0.0, 0.2),
     "loyalty": (0.3, 0.6, 0.95),
 }
-_WEATHER: Final[Choices] = {  # from a quiet switch to a bad line
+_NETWORK_CHOICES: Final[Choices] = {  # from a quiet switch to a bad line
     "delay_least_us": (50, 500, 3 * MS),
     "delay_tail_us": (50, MS, 10 * MS),
     "loss": (0.0, 0.01, 0.1),
@@ -42,12 +44,12 @@ _WEATHER: Final[Choices] = {  # from a quiet switch to a bad line
     "straggling_us": (100 * MS, 1_000 * MS, 5_000 * MS),
     "capacity": (0, 0, 0, 2, 6, 20),
 }
-_DISK: Final[Choices] = {
+_DISK_CHOICES: Final[Choices] = {
     "sync_least_us": (50, 500, 5 * MS),
     "sync_tail_us": (100, MS, 20 * MS),
     "completes_separately": (False, True),
 }
-_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9)
+_CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9)
 
 
 @attrs.frozen(kw_only=True)
@@ -56,7 +58,7 @@ class Scenario(AnyScenario):
 
     learners: int = 0  # so many of the nodes, the last ones
     priorities: tuple[int, ...] = ()  # of the nodes, the first ones; the others have 1
-    weather: Weather = CALM
+    weather: NetworkConditions = CALM_NETWORK
     disk: DiskSpeed = attrs.field(factory=DiskSpeed)
     machine_us: Micros = 100  # to apply, to read or write a snapshot, on average
     snapshot_us: Micros = 0  # so much longer to write one, of much data
@@ -65,34 +67,36 @@ class Scenario(AnyScenario):
     lease_us: Micros = 0  # of the founding configuration
     tells_deaths: bool = False  # whether nodes notice that a peer's process has died
     heals_core_only: bool = False  # after the storm a quorum goes on before the rest is healed
-    habits: Habits = attrs.field(factory=Habits)
+    habits: ClientProfile = attrs.field(factory=ClientProfile)
     plan: tuple[PlannedFault, ...] = ()
 
 
 def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_000) -> Scenario:
     """The scenario of that seed, of that many nodes or of as many as it draws."""
     rng = stream(seed, "scenario")
-    size = rng.choice(_SIZES)
+    size = rng.choice(_CLUSTER_SIZES)
     size = nodes if nodes is not None else size
-    config, habits = draw_config(rng), draw_fields(rng, Habits, _HABITS)
+    config, habits = draw_config(rng), draw_fields(rng, ClientProfile, _PROFILE_CHOICES)
     # Only one that is longer than an election timeout is ever all that keeps voters back.
     lease_us = config.election_timeout_min_us * rng.choice((1, 2, 4)) if habits.lease_reads else 0
     breaks_clock_bound = bool(lease_us) and rng.randrange(4) == 0
     relies_on_clocks = lease_us > 0 and not breaks_clock_bound
-    drifts = (0.0, DRIFT_BESIDE_FAULTS, LEASE_DRIFT_MAX) if relies_on_clocks else (0.0, 0.1, 1.0)
+    drifts = (
+        (0.0, DRIFT_WITH_CLOCK_FAULTS, LEASE_DRIFT_MAX) if relies_on_clocks else (0.0, 0.1, 1.0)
+    )
     clock_drift = rng.choice(drifts)
     clock_fault_max_us = 5 * config.election_timeout_max_us
     if relies_on_clocks:
-        has_slack = clock_drift <= DRIFT_BESIDE_FAULTS
+        has_slack = clock_drift <= DRIFT_WITH_CLOCK_FAULTS
         clock_fault_max_us = int(lease_us * CLOCK_FAULT_MAX) if has_slack else 0
-    duration_us = _duration_us(events_max, size, config, habits)
-    stage = Stage(
+    duration_us = _estimate_duration_us(events_max, size, config, habits)
+    stage = PlanBounds(
         nodes=size,
-        patience_us=config.election_timeout_max_us,
+        election_timeout_us=config.election_timeout_max_us,
         duration_us=duration_us,
         clock_fault_max_us=clock_fault_max_us,
         lease_us=lease_us,
-        lets_rates_change=not relies_on_clocks,
+        allows_clock_drift=not relies_on_clocks,
     )
     return Scenario(
         seed=seed,
@@ -102,8 +106,8 @@ def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_0
         events_max=events_max,
         duration_us=duration_us,
         config=config,
-        weather=draw_fields(rng, Weather, _WEATHER),
-        disk=draw_fields(rng, DiskSpeed, _DISK),
+        weather=draw_fields(rng, NetworkConditions, _NETWORK_CHOICES),
+        disk=draw_fields(rng, DiskSpeed, _DISK_CHOICES),
         machine_us=rng.choice((10, 100, 5 * MS, 20 * MS)),
         # The log goes on meanwhile, and a leader's snapshot may come first.
         snapshot_us=rng.choice((0, 0, 0, 0, 0, 0, 50, 300, 1_000)) * MS,
@@ -123,7 +127,9 @@ def _draw_priorities(rng: Random, nodes: int) -> tuple[int, ...]:
     return rng.choice(((), (), priorities))
 
 
-def _duration_us(events_max: int, nodes: int, config: Config, habits: Habits) -> Micros:
+def _estimate_duration_us(
+    events_max: int, nodes: int, config: Config, habits: ClientProfile
+) -> Micros:
     heartbeats = (nodes - 1) * 2 * 1_000 * MS / config.heartbeat_interval_us
     operations = habits.clients * 1_000 * MS / (habits.thinking_us + 10 * MS)
     events_a_second = heartbeats + operations * 5 * nodes

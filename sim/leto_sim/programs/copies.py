@@ -1,6 +1,6 @@
 """Carries values between a test and its programs, which have modules of their own.
 
-A function, class or enum of the user's is the same object nowhere else: `carried` finds the one of
+A function, class or enum of the user's is the same object nowhere else: `copy_across` finds the one of
 this name in the modules that are loaded now, and copies what refers to it. Installed packages, the
 world itself and mocks are shared.
 """
@@ -23,23 +23,23 @@ import attrs
 
 ValueT = TypeVar("ValueT")
 
-_OURS: Final = {"leto", "leto_adapters", "leto_sim"}
+_LETO_PACKAGES: Final = {"leto", "leto_adapters", "leto_sim"}
 _PATHS: Final = sysconfig.get_paths()
-_LIBRARIES: Final = tuple(  # an environment's folder may itself lie in the user's project
+_LIBRARY_PATHS: Final = tuple(  # an environment's folder may itself lie in the user's project
     {_PATHS[name] for name in ("stdlib", "platstdlib", "purelib", "platlib")}
     | {site.getusersitepackages()}
 )
-_INSTALLED: Final = {"dist-packages", "site-packages"}
-_SHARED: Final = ("leto_sim.", "unittest.mock")  # by the module of their class
-PLAIN: Final = (bool, int, float, str, bytes, type(None))
-IN_C: Final = tuple(EXTENSION_SUFFIXES)
-_is_own: Final[dict[str, bool]] = {}
-_adopted: Final[set[str]] = set()
+_SITE_DIRECTORIES: Final = {"dist-packages", "site-packages"}
+_SHARED_MODULES: Final = ("leto_sim.", "unittest.mock")  # by the module of their class
+SCALAR_TYPES: Final = (bool, int, float, str, bytes, type(None))
+C_EXTENSION_SUFFIXES: Final = tuple(EXTENSION_SUFFIXES)
+_user_module_cache: Final[dict[str, bool]] = {}
+_adopted_packages: Final[set[str]] = set()
 
 
-def is_own(name: str) -> bool:
+def is_user_module(name: str) -> bool:
     """Whether this module is part of the user's project, and not an installed package."""
-    known = _is_own.get(name)
+    known = _user_module_cache.get(name)
     if known is None:
         module = sys.modules.get(name)
         if module is None:
@@ -47,35 +47,35 @@ def is_own(name: str) -> bool:
         file = getattr(module, "__file__", None)
         places = [file] if file else [*getattr(module, "__path__", ())]
         package = name.partition(".")[0]
-        known = _is_own[name] = (
-            package not in _OURS
+        known = _user_module_cache[name] = (
+            package not in _LETO_PACKAGES
             and name != "__main__"
             and bool(places)
-            and (package in _adopted or not any(map(_is_installed, places)))
-            and not places[0].endswith(IN_C)  # it may refuse to be imported again
+            and (package in _adopted_packages or not any(map(_is_installed, places)))
+            and not places[0].endswith(C_EXTENSION_SUFFIXES)  # it may refuse to be imported again
         )
     return known
 
 
 def adopt(package: str) -> None:
     """From now on this installed package counts as the user's own."""
-    _adopted.add(package)
-    for name in [name for name in _is_own if name.partition(".")[0] == package]:
-        del _is_own[name]
+    _adopted_packages.add(package)
+    for name in [name for name in _user_module_cache if name.partition(".")[0] == package]:
+        del _user_module_cache[name]
 
 
-def is_standard(module: ModuleType) -> bool:
+def is_stdlib_module(module: ModuleType) -> bool:
     """Whether this module comes with Python."""
     return module.__name__.partition(".")[0] in sys.stdlib_module_names
 
 
 def _is_installed(place: str) -> bool:
-    return place.startswith(_LIBRARIES) or not _INSTALLED.isdisjoint(Path(place).parts)
+    return place.startswith(_LIBRARY_PATHS) or not _SITE_DIRECTORIES.isdisjoint(Path(place).parts)
 
 
 @attrs.frozen
 class Packed:
-    """A value as it was when it was packed; `unpacked` makes a new copy each time."""
+    """A value as it was when it was packed; `unpack` makes a new copy each time."""
 
     data: bytes
     shared: Sequence[object]  # what the copies have in common
@@ -86,46 +86,46 @@ class _Shared:
     value: object
 
 
-def packed(value: object) -> Packed:
+def pack(value: object) -> Packed:
     """Raises whatever the value raises that cannot be copied."""
     file, shared = BytesIO(), list[object]()
     _Pickler(file, shared).dump(value)
     return Packed(file.getvalue(), shared)
 
 
-def unpacked(value: Packed) -> Any:  # noqa: ANN401 - whatever was packed
+def unpack(value: Packed) -> Any:  # noqa: ANN401 - whatever was packed
     return _Unpickler(BytesIO(value.data), value.shared).load()
 
 
-def packed_each(values: Sequence[object]) -> Packed:
-    """Values of which each is shared if it has no copy; `unpacked_each` makes copies of the others."""
+def pack_each(values: Sequence[object]) -> Packed:
+    """Values of which each is shared if it has no copy; `unpack_each` makes copies of the others."""
     cells = tuple(map(CellType, values))
-    return packed((cells, tuple(map(_content, cells))))
+    return pack((cells, tuple(map(_cell_content, cells))))
 
 
-def unpacked_each(values: Packed) -> Sequence[Any]:
-    cells, contents = unpacked(values)
-    _fill(cells, contents)
+def unpack_each(values: Packed) -> Sequence[Any]:
+    cells, contents = unpack(values)
+    _fill_cells(cells, contents)
     return [cell.cell_contents for cell in cells]
 
 
-def carried(value: ValueT) -> ValueT:
+def copy_across(value: ValueT) -> ValueT:
     """A copy that refers to the modules that are loaded now, or the value if it has no copy."""
-    if type(value) in PLAIN:
+    if type(value) in SCALAR_TYPES:
         return value
     try:
-        copy: ValueT = unpacked(packed(value))
+        copy: ValueT = unpack(pack(value))
     except Exception:  # noqa: BLE001 - its class may do anything
         return value
     return copy
 
 
-def error_carried(error: BaseException) -> BaseException:
+def rebind_error_class(error: BaseException) -> BaseException:
     """Give the error the class that `except` looks for here; its traceback stays."""
     kind = type(error)
-    if is_own(kind.__module__):
+    if is_user_module(kind.__module__):
         with suppress(AttributeError, ImportError, TypeError):
-            error.__class__ = _found(kind.__module__, kind.__qualname__)
+            error.__class__ = _import_name(kind.__module__, kind.__qualname__)
     return error
 
 
@@ -144,23 +144,34 @@ class _Pickler(pickle.Pickler):
         match value:
             case FunctionType() if value.__module__ == __name__:
                 return NotImplemented
-            case FunctionType() | type() if not is_own(value.__module__):
-                return _itself, (_Shared(value),)
+            case FunctionType() | type() if not is_user_module(value.__module__):
+                return _identity, (_Shared(value),)
             case FunctionType() if "<" in value.__qualname__:  # within another, or a lambda
                 cells = value.__closure__ or ()
-                state = tuple(map(_content, cells)), value.__defaults__, value.__kwdefaults__
-                return _function, (_Shared(value), cells), state, None, None, _complete
+                state = tuple(map(_cell_content, cells)), value.__defaults__, value.__kwdefaults__
+                return (
+                    _rebuild_function,
+                    (_Shared(value), cells),
+                    state,
+                    None,
+                    None,
+                    _set_function_state,
+                )
             case FunctionType() | type():
                 if "<" in value.__qualname__:
-                    return _itself, (_Shared(value),)
-                return _found, (value.__module__, value.__qualname__)
+                    return _identity, (_Shared(value),)
+                return _import_name, (value.__module__, value.__qualname__)
             case ModuleType():
                 name = value.__name__
-                return (import_module, (name,)) if is_own(name) else (_itself, (_Shared(value),))
+                return (
+                    (import_module, (name,))
+                    if is_user_module(name)
+                    else (_identity, (_Shared(value),))
+                )
             case CellType():
-                return _cell, (_Shared(value),)
-        if type(value).__module__.startswith(_SHARED):
-            return _itself, (_Shared(value),)
+                return _rebuild_cell, (_Shared(value),)
+        if type(value).__module__.startswith(_SHARED_MODULES):
+            return _identity, (_Shared(value),)
         return NotImplemented
 
 
@@ -173,59 +184,59 @@ class _Unpickler(pickle.Unpickler):
         return self._shared[number]
 
 
-def _itself(value: object) -> object:
+def _identity(value: object) -> object:
     return value
 
 
-def _found(module: str, name: str) -> Any:  # noqa: ANN401 - a function or class
+def _import_name(module: str, name: str) -> Any:  # noqa: ANN401 - a function or class
     return attrgetter(name)(import_module(module))
 
 
 # --- functions within functions, and the variables that these have in common ----------------
 
 
-cells_made: Final[list[tuple[CellType, CellType]]] = []
+unpacked_cells: Final[list[tuple[CellType, CellType]]] = []
 """Each cell of a closure that was unpacked: the original and its copy."""
-_tried: Final[set[int]] = set()  # cells whose content is being packed, by id
+_cells_being_packed: Final[set[int]] = set()  # cells whose content is being packed, by id
 
 
-def _cell(original: CellType) -> CellType:
+def _rebuild_cell(original: CellType) -> CellType:
     cell = CellType()
-    cells_made.append((original, cell))
+    unpacked_cells.append((original, cell))
     return cell
 
 
-def _function(original: FunctionType, cells: tuple[CellType, ...]) -> FunctionType:
+def _rebuild_function(original: FunctionType, cells: tuple[CellType, ...]) -> FunctionType:
     names = vars(import_module(original.__module__))
     copy = FunctionType(original.__code__, names, original.__name__, None, cells)
     copy.__qualname__, copy.__doc__ = original.__qualname__, original.__doc__
     return copy
 
 
-def _complete(function: FunctionType, state: tuple[Any, ...]) -> None:
+def _set_function_state(function: FunctionType, state: tuple[Any, ...]) -> None:
     contents, function.__defaults__, function.__kwdefaults__ = state
-    _fill(function.__closure__ or (), contents)
+    _fill_cells(function.__closure__ or (), contents)
 
 
-def _fill(cells: Sequence[CellType], contents: Sequence[Sequence[object]]) -> None:
+def _fill_cells(cells: Sequence[CellType], contents: Sequence[Sequence[object]]) -> None:
     for cell, content in zip(cells, contents, strict=True):
         if content:
             (cell.cell_contents,) = content
 
 
-def _content(cell: CellType) -> tuple[object, ...]:
+def _cell_content(cell: CellType) -> tuple[object, ...]:
     """What the cell holds, or what stands for a thing that has no copy; nothing if it is empty."""
     try:
         content = cell.cell_contents
     except ValueError:
         return ()
-    if type(content) in PLAIN or id(cell) in _tried:
+    if type(content) in SCALAR_TYPES or id(cell) in _cells_being_packed:
         return (content,)
-    _tried.add(id(cell))
+    _cells_being_packed.add(id(cell))
     try:
-        packed(content)
+        pack(content)
     except Exception:  # noqa: BLE001 - its class may do anything
         return (_Shared(content),)
     finally:
-        _tried.remove(id(cell))
+        _cells_being_packed.remove(id(cell))
     return (content,)

@@ -1,6 +1,6 @@
 """An asyncio event loop in virtual time, whose connections end at simulated servers.
 
-It is asyncio's own loop but for what it waits with: `turn` runs what is due and returns, and
+It is asyncio's own loop but for what it waits with: `run_turn` runs what is due and returns, and
 `process` calls it again when more is. What would leave the simulated world is refused by name.
 """
 
@@ -39,13 +39,13 @@ if TYPE_CHECKING:
     from leto_sim.programs.stand_ins import Handler
 
 _TURNS_TO_UNWIND: Final = 10
-_INTERRUPTED: Final = 130  # as shells have it
+_EXIT_INTERRUPTED: Final = 130  # as shells have it
 _BACKLOG_BYTES: Final = 64 * 1024  # asyncio's own high-water mark
 ResultT = TypeVar("ResultT")
 Arguments = TypeVarTuple("Arguments")
 ProtocolT = TypeVar("ProtocolT", bound=BaseProtocol)
 
-_OUTSIDE: Final = re.compile(
+_REAL_IO_METHODS: Final = re.compile(
     "(add|connect|sock|subprocess)_|create_[^ft]|get(addr|name)info|send|start"
 )
 """How the methods of a loop begin that reach the real world, unless `Loop` has them itself."""
@@ -84,26 +84,26 @@ class Loop(BaseEventLoop):
         super().__init__()
         self.dials: dict[world.DialId, tuple[Future[Transport], Callable[[], BaseProtocol]]] = {}
         self.connections: dict[world.ConnectionId, Transport] = {}
-        self.handlers: dict[int, Handle] = {}  # of signals
+        self.signal_handlers: dict[int, Handle] = {}  # of signals
         self._process = process
         self._selector = _Selector()
         self._clock_resolution = 1e-6
         self._thread_id: int | None = None
         self._is_abandoned = False
-        self._numbers = count(1)
+        self._ids = count(1)
         self.set_task_factory(cast("Any", self._new_task))
 
     def time(self) -> float:
         return self._process.now_us / 1e6
 
     @property
-    def due_us(self) -> Micros | None:
+    def deadline_us(self) -> Micros | None:
         """When there is something to do."""
         if self._ready:
             return 0
         return ceil(self._scheduled[0].when() * 1e6) if self._scheduled else None
 
-    def turn(self) -> None:
+    def run_turn(self) -> None:
         """Runs all that is ready or due by now, once."""
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(self._asyncgen_firstiter_hook, self._asyncgen_finalizer_hook)
@@ -123,7 +123,7 @@ class Loop(BaseEventLoop):
         for handle in (*self._ready, *self._scheduled):
             handle.cancel()
         for task in all_tasks(self):
-            _keep_for_ever(task)
+            _leak_task(task)
 
     def unwind(self) -> None:
         """Ends the tasks of a program that lives when its world ends, as `asyncio.run` does."""
@@ -134,11 +134,11 @@ class Loop(BaseEventLoop):
                 break
             for task in sorted(pending, key=hash):
                 task.cancel()
-            self.turn()
+            self.run_turn()
         self.abandon()
         self.close()
 
-    def take(self, fact: world.Fact) -> None:
+    def on_fact(self, fact: world.Fact) -> None:
         match fact:
             case world.ConnectionDialled(dial=dial, connection=connection):
                 dialled, new_protocol = self.dials.pop(dial)
@@ -160,10 +160,10 @@ class Loop(BaseEventLoop):
                     known.protocol.data_received(data)
             case world.OutputBacklog(connection=connection, unsent_bytes=unsent_bytes):
                 if known := self.connections.get(connection):
-                    known.hold_back(unsent_bytes)
+                    known.on_backlog(unsent_bytes)
             case world.ConnectionClosed(connection=connection, reason=reason):
                 if known := self.connections.pop(connection, None):
-                    known.ended(reason)
+                    known.on_closed(reason)
             case _:
                 raise AssertionError(f"no such thing happens to a client: {fact}")
 
@@ -179,10 +179,10 @@ class Loop(BaseEventLoop):
     ) -> "tuple[Transport, ProtocolT]":
         """Connects to the first of the name's addresses that accepts."""
         if ssl or sock is not None:
-            self._process.refuse("TLS; use redis://" if ssl else "a real socket")
+            self._process.fail_unsupported("TLS; use redis://" if ssl else "a real socket")
         error: OSError = ConnectionRefusedError(f"{host} has no address")
         for address in self._process.addresses_of(host or "localhost", port or 0):
-            number, dialled = world.DialId(next(self._numbers)), self.create_future()
+            number, dialled = world.DialId(next(self._ids)), self.create_future()
             self.dials[number] = dialled, protocol_factory
             self._process.dial(number, address)
             try:
@@ -202,7 +202,7 @@ class Loop(BaseEventLoop):
         """Each server that the name leads to, the best one first."""
         name = host.decode() if isinstance(host, bytes) else host
         addresses = self._process.addresses_of(name or "localhost", int(port or 0))
-        return [(AF_INET, SOCK_STREAM, IPPROTO_TCP, "", _address(one)) for one in addresses]
+        return [(AF_INET, SOCK_STREAM, IPPROTO_TCP, "", _parse_address(one)) for one in addresses]
 
     def run_in_executor(  # type: ignore[override]  # a future, which is awaited all the same
         self,
@@ -213,7 +213,7 @@ class Loop(BaseEventLoop):
         """Calls it at once, in this thread; the time that it sleeps passes for its caller alone."""
         future: Future[ResultT] = self.create_future()
         settle: Callable[[], None]
-        with self._process.aside() as took_us:
+        with self._process.in_other_thread() as took_us:
             try:
                 settle = partial(future.set_result, func(*args))
             except Exception as error:  # noqa: BLE001 - it is the caller's
@@ -230,28 +230,28 @@ class Loop(BaseEventLoop):
     def add_signal_handler(
         self, sig: int, callback: Callable[[*Arguments], object], *args: *Arguments
     ) -> None:
-        self.handlers[sig] = Handle(callback, args, self)
+        self.signal_handlers[sig] = Handle(callback, args, self)
 
     def remove_signal_handler(self, sig: int) -> bool:
-        return self.handlers.pop(sig, None) is not None
+        return self.signal_handlers.pop(sig, None) is not None
 
     def set_signal(self, sig: int, handler: "Handler") -> None:
         """What `signal.signal` does."""
         if handler == signal.SIG_DFL:
-            self.handlers.pop(sig, None)
+            self.signal_handlers.pop(sig, None)
         elif callable(handler):
-            self.handlers[sig] = Handle(_as_exit, (handler, sig), self)
+            self.signal_handlers[sig] = Handle(_call_signal_handler, (handler, sig), self)
         else:
-            self.handlers[sig] = Handle(lambda: None, (), self)  # SIG_IGN
+            self.signal_handlers[sig] = Handle(lambda: None, (), self)  # SIG_IGN
 
-    def signalled(self, sig: int) -> bool:
+    def deliver_signal(self, sig: int) -> bool:
         """Whether the program has a handler, which is called in its next turn."""
-        if sig in self.handlers:
-            self._ready.append(self.handlers[sig])
-        return sig in self.handlers
+        if sig in self.signal_handlers:
+            self._ready.append(self.signal_handlers[sig])
+        return sig in self.signal_handlers
 
     def _process_events(self, event_list: object) -> None:
-        """There are none: `take` is called for each fact."""
+        """There are none: `on_fact` is called for each fact."""
 
     def _write_to_self(self) -> None:
         """`call_soon_threadsafe` comes from this very thread, so no thread has to be woken."""
@@ -262,21 +262,21 @@ class Loop(BaseEventLoop):
         coro: Coroutine[Any, Any, ResultT] | Generator[Any, None, ResultT],
         **options: Any,  # noqa: ANN401 - they differ from Python to Python
     ) -> Task[ResultT]:
-        number = next(self._numbers)
+        number = next(self._ids)
         options["name"] = options.get("name") or f"Task-{number}"
         return _Task(number, coro, loop=self, **options)
 
 
-def _refusing(name: str) -> Callable[..., NoReturn]:
+def _unsupported_method(name: str) -> Callable[..., NoReturn]:
     def refuse(loop: Loop, *_arguments: object, **_options: object) -> NoReturn:
-        loop._process.refuse(f"{name} of the event loop")  # noqa: SLF001 - it is a method
+        loop._process.fail_unsupported(f"{name} of the event loop")  # noqa: SLF001 - it is a method
 
     return refuse
 
 
 for _name in vars(AbstractEventLoop):
-    if _OUTSIDE.match(_name) and _name not in vars(Loop):
-        setattr(Loop, _name, _refusing(_name))
+    if _REAL_IO_METHODS.match(_name) and _name not in vars(Loop):
+        setattr(Loop, _name, _unsupported_method(_name))
 
 
 class _Socket:
@@ -306,7 +306,7 @@ class Transport(transports.Transport):
     def __init__(
         self, process: "Process", fact: world.ConnectionDialled, protocol: Protocol
     ) -> None:
-        local, remote = _address(fact.local), _address(fact.remote)
+        local, remote = _parse_address(fact.local), _parse_address(fact.remote)
         super().__init__({"sockname": local, "peername": remote, "socket": _Socket(local, remote)})
         self.protocol = protocol
         self._process = process
@@ -318,7 +318,7 @@ class Transport(transports.Transport):
         if not self._is_closing:
             self._process.transmit(self._connection, bytes(data))
 
-    def hold_back(self, unsent_bytes: int) -> None:
+    def on_backlog(self, unsent_bytes: int) -> None:
         was_much, self._unsent_bytes = self._unsent_bytes > _BACKLOG_BYTES, unsent_bytes
         if was_much != (unsent_bytes > _BACKLOG_BYTES):
             (self.protocol.resume_writing if was_much else self.protocol.pause_writing)()
@@ -347,11 +347,11 @@ class Transport(transports.Transport):
     def abort(self) -> None:
         self._close(is_aborted=True)
 
-    def ended(self, reason: str) -> None:
+    def on_closed(self, reason: str) -> None:
         self._is_closing = True
         self.protocol.connection_lost(ConnectionResetError(reason) if "reset" in reason else None)
 
-    def ended_with_process(self) -> None:
+    def on_process_exit(self) -> None:
         """The process has ended: its protocol is not told."""
         self._is_closing = True
 
@@ -361,15 +361,15 @@ class Transport(transports.Transport):
             self._process.close(self._connection, is_aborted=is_aborted)
 
 
-def _as_exit(handler: Callable[[int, None], object], sig: int) -> None:
+def _call_signal_handler(handler: Callable[[int, None], object], sig: int) -> None:
     """Calls it. A `KeyboardInterrupt` of its own ends the program, and not the test."""
     try:
         handler(sig, None)
     except KeyboardInterrupt:
-        raise SystemExit(_INTERRUPTED) from None
+        raise SystemExit(_EXIT_INTERRUPTED) from None
 
 
-def _address(text: str) -> tuple[str, int]:
+def _parse_address(text: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
     return host, int(port)
 
@@ -379,7 +379,7 @@ def _unless_cancelled(future: Future[Any], settle: Callable[[], None]) -> None:
         settle()
 
 
-def _keep_for_ever(task: Task[object]) -> None:
+def _leak_task(task: Task[object]) -> None:
     """Else Python ends its coroutine when nothing refers to it, and runs each `finally`."""
     if sys.implementation.name == "cpython":
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))

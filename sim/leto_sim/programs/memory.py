@@ -22,63 +22,65 @@ from typing import Any, Final, Self
 import attrs
 
 from leto_sim.programs.copies import (
-    PLAIN,
+    SCALAR_TYPES,
     Packed,
     adopt,
-    carried,
-    cells_made,
-    is_own,
-    unpacked_each,
+    copy_across,
+    is_user_module,
+    unpack_each,
+    unpacked_cells,
 )
 from leto_sim.programs.settings import Settings
-from leto_sim.programs.variables import KINDS, Owner, Variable
+from leto_sim.programs.variables import TRACKED_TYPES, MirroredVariable, Owner
 
-_MOCKS: Final = "unittest.mock"
-_CODE: Final = (FunctionType, BuiltinMethodType, type)
-_NOTHING: Final = object()
+_MOCK_MODULE: Final = "unittest.mock"
+_CODE_TYPES: Final = (FunctionType, BuiltinMethodType, type)
+_MISSING: Final = object()
 
 
-class Memory:
+class IsolatedModules:
     def __init__(self) -> None:
         self._modules: Mapping[str, ModuleType] = {}
-        self._tests: Mapping[str, ModuleType] = {}
+        self._test_modules: Mapping[str, ModuleType] = {}
         self._settings: Settings | None = None
-        self._tests_settings = Settings()
-        self._variables: list[Variable] = []
+        self._test_settings = Settings()
+        self._variables: list[MirroredVariable] = []
         self._watched: dict[int, object] = {}  # collections, by id
         self._finder = _Finder(self)
 
     def __enter__(self) -> Self:
-        self._tests = _taken_out()
-        _put_in(self._modules)
+        self._test_modules = _remove_user_modules()
+        _install_modules(self._modules)
         sys.meta_path.insert(0, self._finder)
-        self._tests_settings = Settings()
+        self._test_settings = Settings()
         if self._settings is not None:
-            self._settings.restore(self._tests_settings)
+            self._settings.restore(self._test_settings)
         return self
 
     def __exit__(self, *_: object) -> None:
-        added = [(one, change) for one in self._variables if (change := one.change()) is not None]
+        added = [
+            (one, change) for one in self._variables if (change := one.take_change()) is not None
+        ]
         self._settings = Settings()
-        self._tests_settings.restore(self._settings)
+        self._test_settings.restore(self._settings)
         sys.meta_path.remove(self._finder)
-        self._modules = _taken_out()
-        _put_in(self._tests)
+        self._modules = _remove_user_modules()
+        _install_modules(self._test_modules)
         for variable, change in added:
-            value = variable.tell(change)
-            if variable.name in (known := _imported.get(id(variable.tests), {})):
+            value = variable.apply_to_test(change)
+            if variable.name in (known := _original_variables.get(id(variable.test_owner), {})):
                 known[variable.name] = value  # the test has not replaced it
 
     def load(self, program: Packed) -> Sequence[Any]:
         """What the program is started with; the modules that this names are imported now."""
-        cells_made.clear()
-        loaded = unpacked_each(program)
-        for tests, mine in cells_made:
+        unpacked_cells.clear()
+        loaded = unpack_each(program)
+        for tests, mine in unpacked_cells:
             self._watch(tests, mine, ["cell_contents"])
-        cells_made.clear()
+        unpacked_cells.clear()
         return loaded
 
-    def forget(self) -> None:
+    def clear_modules(self) -> None:
         """The program was killed: its tasks are kept, and are not to keep its modules, too."""
         for module in self._modules.values():
             vars(module).clear()
@@ -87,32 +89,36 @@ class Memory:
         """Has an installed package imported again, too. Returns False if it is written in C."""
         adopt(package)
         names = [name for name in sys.modules if name.partition(".")[0] == package]
-        taken = {name: sys.modules.pop(name) for name in names if is_own(name)}
-        self._tests = {**taken, **self._tests}
-        _Loaded.count = 0
+        taken = {name: sys.modules.pop(name) for name in names if is_user_module(name)}
+        self._test_modules = {**taken, **self._test_modules}
+        _LoadedModules.count = 0
         return bool(taken)
 
-    def tests_module(self, name: str) -> ModuleType | None:
-        return self._tests.get(name)
+    def test_module(self, name: str) -> ModuleType | None:
+        return self._test_modules.get(name)
 
-    def imported(self, module: ModuleType) -> None:
+    def on_imported(self, module: ModuleType) -> None:
         """A module that the test has, too."""
-        for tests, mine in _owners(self._tests[module.__name__], module):
-            for name, value in _replaced(tests):
+        for tests, mine in _paired_namespaces(self._test_modules[module.__name__], module):
+            for name, value in _patched_variables(tests):
                 setattr(mine, name, value)
             self._watch(tests, mine, list(vars(mine)))
 
     def _watch(self, tests: Owner, mine: Owner, names: Sequence[str]) -> None:
         for name in names:
-            value = getattr(mine, name, _NOTHING)
-            if name.startswith("__") or type(value) not in KINDS or id(value) in self._watched:
+            value = getattr(mine, name, _MISSING)
+            if (
+                name.startswith("__")
+                or type(value) not in TRACKED_TYPES
+                or id(value) in self._watched
+            ):
                 continue
-            if type(value) not in PLAIN:  # several modules may have imported the same one
+            if type(value) not in SCALAR_TYPES:  # several modules may have imported the same one
                 self._watched[id(value)] = value
-            self._variables.append(Variable(tests, mine, name))
+            self._variables.append(MirroredVariable(tests, mine, name))
 
 
-class _Loaded:
+class _LoadedModules:
     """The user's own modules that are loaded now, as long as nothing else is imported."""
 
     modules: Mapping[str, ModuleType] = {}
@@ -120,17 +126,20 @@ class _Loaded:
     last: ModuleType | None = None  # of them
 
 
-def _put_in(modules: Mapping[str, ModuleType]) -> None:
+def _install_modules(modules: Mapping[str, ModuleType]) -> None:
     sys.modules.update(modules)
-    _Loaded.modules, _Loaded.count = modules, len(sys.modules)
-    _Loaded.last = next(reversed(sys.modules.values()))
+    _LoadedModules.modules, _LoadedModules.count = modules, len(sys.modules)
+    _LoadedModules.last = next(reversed(sys.modules.values()))
 
 
-def _taken_out() -> Mapping[str, ModuleType]:
+def _remove_user_modules() -> Mapping[str, ModuleType]:
     """The user's own modules, which are no longer loaded then."""
-    own = _Loaded.modules
-    if (len(sys.modules), next(reversed(sys.modules.values()))) != (_Loaded.count, _Loaded.last):
-        own = {name: module for name, module in sys.modules.items() if is_own(name)}
+    own = _LoadedModules.modules
+    if (len(sys.modules), next(reversed(sys.modules.values()))) != (
+        _LoadedModules.count,
+        _LoadedModules.last,
+    ):
+        own = {name: module for name, module in sys.modules.items() if is_user_module(name)}
     for name in own:
         del sys.modules[name]
     return own
@@ -139,8 +148,8 @@ def _taken_out() -> Mapping[str, ModuleType]:
 class _Finder(MetaPathFinder):
     """Finds a module of the test's where the test has found it, whatever `sys.path` is now."""
 
-    def __init__(self, memory: Memory) -> None:
-        self._memory = memory
+    def __init__(self, memory: IsolatedModules) -> None:
+        self._isolated = memory
 
     def find_spec(
         self,
@@ -148,18 +157,18 @@ class _Finder(MetaPathFinder):
         path: Sequence[str] | None,  # noqa: ARG002 - as importlib has it
         target: ModuleType | None = None,  # noqa: ARG002
     ) -> ModuleSpec | None:
-        known = getattr(self._memory.tests_module(fullname), "__spec__", None)
+        known = getattr(self._isolated.test_module(fullname), "__spec__", None)
         if known is None or known.loader is None:
             return None
         spec: ModuleSpec = copy(known)
-        spec.loader = _Loader(known.loader, self._memory)
+        spec.loader = _Loader(known.loader, self._isolated)
         return spec
 
 
 @attrs.define(eq=False)
 class _Loader(Loader):
     _loader: Any  # importlib's or pytest's
-    _memory: Memory
+    _isolated: IsolatedModules
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
         module: ModuleType | None = self._loader.create_module(spec)
@@ -172,20 +181,20 @@ class _Loader(Loader):
             self._loader.exec_module(module)
         except Exception as error:
             # A registry for the process, such as prometheus_client's, knows the module's objects.
-            package = _refused_by(error, module)
-            if package is None or not self._memory.adopt(package):
+            package = _package_that_raised(error, module)
+            if package is None or not self._isolated.adopt(package):
                 raise
             self._loader.exec_module(module)
-        self._memory.imported(module)
+        self._isolated.on_imported(module)
 
 
-def _refused_by(error: Exception, module: ModuleType) -> str | None:
+def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
     """The installed package that the module had called when the error came."""
     frames = [frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__)]
     if module.__name__ not in frames:
         return None
     called = frames[frames.index(module.__name__) :]
-    packages = [name.partition(".")[0] for name in called if not is_own(name)]
+    packages = [name.partition(".")[0] for name in called if not is_user_module(name)]
     is_importlib = not packages or packages[0] in sys.stdlib_module_names
     return None if is_importlib else packages[0]
 
@@ -193,30 +202,32 @@ def _refused_by(error: Exception, module: ModuleType) -> str | None:
 # --- what the test has replaced -------------------------------------------------------------
 
 
-_imported: Final[dict[int, dict[str, object]]] = {}
+_original_variables: Final[dict[int, dict[str, object]]] = {}
 """The variables of the user's modules and classes when all tests had been imported, by id."""
 
 
-def remember_imported() -> None:
+def record_original_variables() -> None:
     """All tests have been imported, and none has run."""
     for name, module in list(sys.modules.items()):
-        if is_own(name):
-            for owner, _ in _owners(module, module):
-                _imported[id(owner)] = dict(vars(owner))
+        if is_user_module(name):
+            for owner, _ in _paired_namespaces(module, module):
+                _original_variables[id(owner)] = dict(vars(owner))
 
 
-def _replaced(tests: Owner) -> Iterator[tuple[str, object]]:
-    before = _imported.get(id(tests))
+def _patched_variables(tests: Owner) -> Iterator[tuple[str, object]]:
+    before = _original_variables.get(id(tests))
     for name, value in list(vars(tests).items()):
-        if type(value).__module__ == _MOCKS:
+        if type(value).__module__ == _MOCK_MODULE:
             yield name, value
-        elif before is None or before.get(name, _NOTHING) is value:
+        elif before is None or before.get(name, _MISSING) is value:
             continue
-        elif issubclass(type(value), _CODE) or (name.isupper() and type(value) in PLAIN):
-            yield name, carried(value)
+        elif issubclass(type(value), _CODE_TYPES) or (
+            name.isupper() and type(value) in SCALAR_TYPES
+        ):
+            yield name, copy_across(value)
 
 
-def _owners(tests: ModuleType, mine: ModuleType) -> Iterator[tuple[Owner, Owner]]:
+def _paired_namespaces(tests: ModuleType, mine: ModuleType) -> Iterator[tuple[Owner, Owner]]:
     """The module, its classes and the objects that it has made of these, each behind the test's."""
     yield tests, mine
     for name, value in list(vars(mine).items()):

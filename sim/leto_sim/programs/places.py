@@ -15,7 +15,7 @@ from typing import Any, Protocol
 import attrs
 
 
-class Other(Protocol):
+class Replacement(Protocol):
     """What takes a function's place."""
 
     @property
@@ -23,15 +23,15 @@ class Other(Protocol):
 
 
 @attrs.frozen(eq=False)
-class _Place:
+class _Binding:
     """An attribute of an object, or an item of a dict or list."""
 
     owner: Any
     key: Any
     real: object
-    other: object
+    replacement: object
 
-    def put(self, value: object, before: object) -> None:
+    def swap(self, value: object, before: object) -> None:
         is_item = isinstance(self.owner, dict | list)
         try:
             now = self.owner[self.key] if is_item else getattr(self.owner, self.key)
@@ -45,31 +45,35 @@ class _Place:
             setattr(self.owner, self.key, value)
 
 
-class _Found:
+class _BindingCache:
     """Finding them takes long, and few come without a new module."""
 
-    others: Mapping[int, Other] = {}
-    places: Sequence[_Place] = ()
+    replacements: Mapping[int, Replacement] = {}
+    bindings: Sequence[_Binding] = ()
     modules: tuple[int, object] = (0, None)  # how many were loaded then, and the last one
 
 
 @contextmanager
-def everywhere(find: Callable[[], Sequence[Other]], but: Mapping[str, object]) -> Generator[None]:
+def patch_everywhere(
+    find: Callable[[], Sequence[Replacement]], but: Mapping[str, object]
+) -> Generator[None]:
     """Puts what `find` finds into all loaded code, until the block ends, `but` not into this."""
     modules = len(sys.modules), next(reversed(sys.modules.values()))
-    if _Found.modules != modules:
+    if _BindingCache.modules != modules:
         gc.unfreeze()  # no search finds what a node of Leto in this process has frozen
-        _Found.others = {id(other.real): other for other in find()}
-        _Found.places = [place for place in _places(_Found.others) if place.owner is not but]
-        _Found.modules = modules
-    others, places, loaded = _Found.others, _Found.places, set(sys.modules)
+        _BindingCache.replacements = {id(other.real): other for other in find()}
+        _BindingCache.bindings = [
+            place for place in _find_bindings(_BindingCache.replacements) if place.owner is not but
+        ]
+        _BindingCache.modules = modules
+    others, places, loaded = _BindingCache.replacements, _BindingCache.bindings, set(sys.modules)
     for place in places:
-        place.put(place.other, place.real)
+        place.swap(place.replacement, place.real)
     try:
         yield
     finally:
         for place in places:
-            place.put(place.real, place.other)
+            place.swap(place.real, place.replacement)
         reals = {id(other): other.real for other in others.values()}
         for name in sys.modules.keys() - loaded:  # these have found nothing but the others
             names = vars(sys.modules[name])
@@ -78,17 +82,17 @@ def everywhere(find: Callable[[], Sequence[Other]], but: Mapping[str, object]) -
             )
 
 
-def _places(others: Mapping[int, Other]) -> Iterator[_Place]:
+def _find_bindings(others: Mapping[int, Replacement]) -> Iterator[_Binding]:
     reals = [other.real for other in others.values()]
     holders = gc.get_referrers(*reals)
     owners = gc.get_referrers(*holders)
-    classes = {id(_names(one)): one for one in owners if isinstance(one, type)}
+    classes = {id(_type_dict(one)): one for one in owners if isinstance(one, type)}
     known = {id(reals), *(id(vars(other)) for other in others.values())}
     for function in owners:
         if isinstance(function, FunctionType) and (defaults := function.__defaults__):
             changed = tuple(others.get(id(value), value) for value in defaults)
             if changed != defaults:
-                yield _Place(function, "__defaults__", defaults, changed)
+                yield _Binding(function, "__defaults__", defaults, changed)
     for holder in holders:
         if id(holder) in known or isinstance(holder, tuple):
             continue
@@ -102,19 +106,19 @@ def _places(others: Mapping[int, Other]) -> Iterator[_Place]:
             ).items()
         for key, value in list(items):
             if other := others.get(id(value)):
-                yield _Place(classes.get(id(holder), holder), key, value, other)
+                yield _Binding(classes.get(id(holder), holder), key, value, other)
 
 
-def _names(kind: type) -> dict[str, Any]:
+def _type_dict(kind: type) -> dict[str, Any]:
     """The dict behind `vars(kind)`, which shows it to readers only."""
     names: dict[str, Any] = gc.get_referents(vars(kind))[0]
     return names
 
 
 @contextmanager
-def method_replaced(kind: type, name: str, method: object) -> Generator[None]:
+def patch_method(kind: type, name: str, method: object) -> Generator[None]:
     """Replaces a method of a type, also of one that is written in C."""
-    names = _names(kind)
+    names = _type_dict(kind)
     real = names[name]
     try:
         _set_method(kind, names, name, method)

@@ -8,14 +8,14 @@ from threading import Event, Thread
 from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import urlsplit
 
-from leto_sim.programs.calls import Calls, Strike
+from leto_sim.programs.calls import CallFault, CallTracker
 from leto_sim.programs.proxy import DOWN_S, Proxy, real_now_us
 
 if TYPE_CHECKING:
     import redis
 
 ResultT = TypeVar("ResultT")
-_PATIENCE_S: Final = 60.0
+_RESTART_TIMEOUT_S: Final = 60.0
 
 
 class NotEmpty(Exception):
@@ -29,10 +29,12 @@ class RealWorld:
         NotEmpty: it has keys already.
     """
 
-    def __init__(self, server: str, strikes: Sequence[Strike] = ()) -> None:
+    def __init__(self, server: str, faults: Sequence[CallFault] = ()) -> None:
         parts = urlsplit(server)
         began_us = real_now_us()
-        self.calls = Calls(lambda: real_now_us() - began_us, lambda _who, _what: None, [*strikes])
+        self.calls = CallTracker(
+            lambda: real_now_us() - began_us, lambda _who, _what: None, [*faults]
+        )
         self._client: redis.Redis = import_module("redis").Redis.from_url(server)
         if count := self._client.dbsize():
             raise NotEmpty(
@@ -58,12 +60,12 @@ class RealWorld:
 
         An error that comes while nothing has struck, or for a minute, is raised.
         """
-        give_up_at = time.monotonic() + _PATIENCE_S
+        give_up_at = time.monotonic() + _RESTART_TIMEOUT_S
         while True:
             try:
                 return main(*arguments)
             except Exception:
-                if not self.calls.struck or time.monotonic() > give_up_at:
+                if not self.calls.injected_faults or time.monotonic() > give_up_at:
                     raise
                 time.sleep(DOWN_S)
 

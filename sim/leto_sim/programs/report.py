@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from leto_sim.programs.calls import Call, Calls
+from leto_sim.programs.calls import Call, CallTracker
 from leto_sim.programs.real_world import RealWorld
-from leto_sim.pytest_plugin import FOLDER, file_name, written
+from leto_sim.pytest_plugin import FOLDER, file_name, write_artifact
 
 if TYPE_CHECKING:
     import pytest
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 _ROWS_MAX: Final = 18
 _ROWS_BEFORE: Final = 5  # what struck first
 _COLUMNS: Final = 110
-_ASKED_COLUMNS: Final = 50
-_AT_ONCE_US: Final = 10_000
+_REQUEST_COLUMNS: Final = 50
+_IMMEDIATE_US: Final = 10_000
 
 
-def explain(
+def add_failure_note(
     error: BaseException,
     world: "World | RealWorld",
     headline: str,
@@ -28,35 +28,37 @@ def explain(
     number: int,
 ) -> None:
     """Adds to the error, which shows it wherever it is shown. `number` is what repeats the run."""
-    lines = [headline, "", *table(world.calls)]
+    lines = [headline, "", *format_call_table(world.calls)]
     if request is not None:
         node = request.node.nodeid.partition("[")[0]
         lines += ["", f'again       pytest "{node}" --leto-seeds {number}..{number}']
         if not isinstance(world, RealWorld) and world.is_recorded:
             page = request.config.rootpath / FOLDER / f"{file_name(request.node.nodeid)}.html"
-            lines += [f"view        {written(page, world.servers.page(headline, world.calls.all))}"]
+            lines += [
+                f"view        {write_artifact(page, world.servers.page(headline, world.calls.all))}"
+            ]
     error.add_note("\n".join(lines))
 
 
-def _has_waited(call: Call, calls: Calls) -> bool:
+def _has_waited(call: Call, calls: CallTracker) -> bool:
     """Whether the request needs a line of its own, before that of its reply."""
     assert call.ended_us is not None, "it has ended"
     others = {other.program for other in calls.all} - {call.program}
-    return call.ended_us - call.sent_us > _AT_ONCE_US or any(
+    return call.ended_us - call.sent_us > _IMMEDIATE_US or any(
         call.sent_us <= time_us < call.ended_us and who not in others
-        for time_us, who, _ in calls.happenings
+        for time_us, who, _ in calls.events
     )
 
 
-def table(calls: Calls) -> Iterator[str]:
+def format_call_table(calls: CallTracker) -> Iterator[str]:
     """In the order of time, at most a screen; what a program asks again, and hears again, is left out."""
     rows: list[tuple[Micros, int, str, str]] = []
     told: dict[tuple[str, str], str] = {}
     for call in calls.all:
         key, outcome = (call.program, call.name), call.outcome
         if told.get(key) != outcome:
-            text = call.text if len(call.text) <= _ASKED_COLUMNS else call.name
-            text = text if len(text) <= _ASKED_COLUMNS else f"{text[: _ASKED_COLUMNS - 1]}…"
+            text = call.text if len(call.text) <= _REQUEST_COLUMNS else call.name
+            text = text if len(text) <= _REQUEST_COLUMNS else f"{text[: _REQUEST_COLUMNS - 1]}…"
             if call.ended_us is None:
                 rows.append((call.sent_us, 1, call.program, f"{text}  →  {outcome}"))
             else:
@@ -65,11 +67,10 @@ def table(calls: Calls) -> Iterator[str]:
                 rows.append((call.ended_us, 1, call.program, f"{text}  →  {outcome}"))
         told[key] = outcome
     rows += [
-        (time_us, 0 if what == "starts" else 2, who, what)
-        for time_us, who, what in calls.happenings
+        (time_us, 0 if what == "starts" else 2, who, what) for time_us, who, what in calls.events
     ]
     rows.sort(key=lambda row: row[:2])
-    struck = sum(calls.struck_us is None or row[0] < calls.struck_us for row in rows)
+    struck = sum(calls.first_fault_us is None or row[0] < calls.first_fault_us for row in rows)
     first = max(0, min(struck - _ROWS_BEFORE, len(rows) - _ROWS_MAX))
     shown = rows[first : first + _ROWS_MAX]
     width = max((len(who) for _, _, who, _ in shown), default=0)

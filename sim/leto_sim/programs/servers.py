@@ -17,22 +17,22 @@ from leto_sim.checkers import Checkers
 from leto_sim.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
 from leto_sim.result import PropertyViolated, SimulationFailed, Violation
-from leto_sim.screen import Asked
+from leto_sim.screen import ClientOperation
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.key_value_run import KeyValueRun
-from leto_sim.server_level.promises import Promises
+from leto_sim.server_level.promises import ReplyChecker
 from leto_sim.server_level.requests import Workload
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog
-from leto_sim.view.document import document, render_page
+from leto_sim.view.document import build_document, render_page
 from leto_sim.world.time import MS, SECOND
 
 KEEPS: Final = {"always": 0, "everysec": SECOND, "nothing": None}
 """What a single server finds again when it has died: `appendfsync`, or no append-only file."""
 
 DOWN_US: Final = SECOND  # until whatever watches over a server has started it again
-_NAMES: Final = {"leto", "localhost", "127.0.0.1", "::1", "redis"}
-_TO_FOUND_US: Final = 60 * SECOND
+_CLUSTER_HOSTNAMES: Final = {"leto", "localhost", "127.0.0.1", "::1", "redis"}
+_BOOTSTRAP_TIMEOUT_US: Final = 60 * SECOND
 _CONFIG: Final = Config(  # calmer than Leto's own: waiting costs less, and a dead leader is noticed
     heartbeat_interval_us=250 * MS,
     election_timeout_min_us=1_500 * MS,
@@ -49,13 +49,13 @@ class _Run(KeyValueRun):
 
     calls: Sequence[Call] = ()  # theirs, for the page
 
-    def operations(self) -> Iterator[Asked]:
+    def operations(self) -> Iterator[ClientOperation]:
         for place, call in enumerate(self.calls):
             is_told = call.ended_us is not None and not call.failure
-            yield Asked(
+            yield ClientOperation(
                 client=call.program,
                 text=call.text,
-                place=place,
+                position=place,
                 invoked_us=call.sent_us,
                 returned_us=call.ended_us if is_told else None,
                 given_up_us=None if is_told else call.ended_us,
@@ -82,13 +82,13 @@ class Servers(ClusterView):
         self.scheduler = run.scheduler
         self.network = run.cluster.network
         super().__init__(run.nemesis)
-        while self.is_changing or not run.is_led:
+        while self.is_changing or not run.has_ready_leader:
             self.step()
-            assert self.now_us < _TO_FOUND_US, "in a calm world a cluster is founded soon"
+            assert self.now_us < _BOOTSTRAP_TIMEOUT_US, "in a calm world a cluster is founded soon"
         self._first_kill: tuple[int, Micros] | None = None  # the event, and when
-        self._kept: dict[str, bytes] = {}  # of a single server's files
-        self._loses_us = KEEPS[keeps] if nodes == 1 else 0
-        if self._loses_us != 0:
+        self._synced_files: dict[str, bytes] = {}  # of a single server's files
+        self._sync_interval_us = KEEPS[keeps] if nodes == 1 else 0
+        if self._sync_interval_us != 0:
             self._sync()
 
     def step(self) -> None:
@@ -101,7 +101,7 @@ class Servers(ClusterView):
     def addresses_of(self, name: str, port: int) -> Sequence[str]:
         """The leader's address first: a name leads to any living node, and most often to that."""
         machines, leader = self._cluster.machines, self._cluster.leader
-        if name in _NAMES:
+        if name in _CLUSTER_HOSTNAMES:
             led_by = "" if leader is None else leader.name
             machines = sorted(machines, key=lambda one: one.name != led_by)
             return [machine.client_address for machine in machines]
@@ -119,13 +119,13 @@ class Servers(ClusterView):
 
     def kill(self, name: str) -> None:
         """The server dies at once, and is started again after a second."""
-        machine = self._level.machine(name)
+        machine = self._nemesis.machine(name)
         if machine.process is None:
             return
         self._cluster.kill(machine)
         self._first_kill = self._first_kill or (self.events, self.now_us)
-        if self._loses_us != 0:
-            self._forget(machine)
+        if self._sync_interval_us != 0:
+            self._drop_unsynced_data(machine)
         self.scheduler.after(DOWN_US, self.start, name)
 
     # --- what one server loses ------------------------------------------------------------
@@ -134,29 +134,29 @@ class Servers(ClusterView):
         """Keeps what its files hold now, until the next time."""
         (machine,) = self._cluster.machines
         directory = machine.directory
-        self._kept = {file.name: directory.read(file.name) for file in directory.listing()}
-        if self._loses_us is not None:
-            self.scheduler.after(self._loses_us, self._sync)
+        self._synced_files = {file.name: directory.read(file.name) for file in directory.listing()}
+        if self._sync_interval_us is not None:
+            self.scheduler.after(self._sync_interval_us, self._sync)
 
-    def _forget(self, machine: ServerMachine) -> None:
+    def _drop_unsynced_data(self, machine: ServerMachine) -> None:
         directory = machine.directory
         for file in directory.listing():
             directory.perform(steps.Delete(file.name))
-        for name, content in self._kept.items():
+        for name, content in self._synced_files.items():
             directory.perform(steps.WriteAt(name, 0, content))
             directory.perform(steps.SyncFile(name))
         directory.perform(steps.SyncDirectory())
         # What Leto promises is not asked of a server that was told to forget.
         cluster = self._cluster
-        cluster.panel, cluster.promises = Checkers(), Promises(lambda _: ())
+        cluster.checker_set, cluster.reply_checker = Checkers(), ReplyChecker(lambda _: ())
         machine.disk = DurableLog(machine.name, directory)
 
     # --- to be looked at --------------------------------------------------------------------
 
-    def note(self, who: str, what: str) -> None:
+    def log_program_event(self, who: str, what: str) -> None:
         """A program has done something: it stands between the servers' events."""
         journal = self._run.journal
-        journal.note(who, what)
+        journal.record_event(who, what)
         if journal.is_traced:
             journal.trace(f"{who} {what}")
 
@@ -169,4 +169,4 @@ class Servers(ClusterView):
             property_name="the test", explanation=failure, event=event, time_us=time_us
         )
         result = attrs.evolve(self._run.result(), violation=violation)
-        return render_page(document(self._recording, result, self._run))
+        return render_page(build_document(self._recording, result, self._run))

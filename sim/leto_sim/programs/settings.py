@@ -11,7 +11,7 @@ class Settings:
     """Environment, search path and logging, as they are when this is made."""
 
     def __init__(self) -> None:
-        self.environment = dict(_environment())
+        self.environment = dict(_raw_environment())
         self.path = sys.path[:]
         self.disabled = logging.root.manager.disable
         self.loggers = {
@@ -42,7 +42,7 @@ class Settings:
 _NEW_LOGGER: Final = (logging.NOTSET, True, False, (), ())
 
 
-def _environment() -> Mapping[Any, Any]:
+def _raw_environment() -> Mapping[Any, Any]:
     """Without the copy that `os.environ` makes of each word."""
     data: Mapping[Any, Any] = vars(os.environ)["_data"]
     return data

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from leto.raft.types import Micros
 from leto.server.world import BytesReceived, ConnectionClosed, ConnectionId, Fact
-from leto_sim.programs.calls import Calls, Line, Moment, Strike
-from leto_sim.programs.copies import Packed, carried, error_carried, packed_each
-from leto_sim.programs.memory import Memory
+from leto_sim.programs.calls import CallFault, CallPhase, CallTracker, ConnectionState
+from leto_sim.programs.copies import Packed, copy_across, pack_each, rebind_error_class
+from leto_sim.programs.memory import IsolatedModules
 from leto_sim.programs.process import TURN_US, Process
 from leto_sim.programs.servers import Servers
-from leto_sim.programs.stand_ins import OutsideTheWorld, seeded_dice, stand_ins
+from leto_sim.programs.stand_ins import OutsideTheWorld, install_fakes, seeded_random
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
 
@@ -28,9 +28,9 @@ TEST: Final = "test"
 _HOUR_US: Final = 3_600 * SECOND
 _RESTART_US: Final = SECOND
 _PAUSE_US: Final = 60 * SECOND  # longer than most locks last
-_GLANCE_US: Final = SECOND // 10
-_REPEATS: Final = 30  # of the test's own client
-_OF_THE_NETWORK: Final = {"ConnectionError", "TimeoutError"}
+_POLL_INTERVAL_US: Final = SECOND // 10
+_RETRIES_MAX: Final = 30  # of the test's own client
+_NETWORK_ERROR_NAMES: Final = {"ConnectionError", "TimeoutError"}
 
 Main: TypeAlias = Callable[..., Coroutine[Any, Any, object]]
 
@@ -50,11 +50,11 @@ class Program:
         self.error: BaseException | None = None  # that its latest life ended with
         self.result: object = None  # of its latest life, if that came to its end
         self.process: Process | None = None
-        self.is_due = False  # it is to be started again
+        self.is_restart_pending = False  # it is to be started again
         self._host = host
         self._world = world
-        self._main = packed_each([main, *arguments])  # as they are now
-        self._lives = 0
+        self._main = pack_each([main, *arguments])  # as they are now
+        self._incarnation = 0
 
     @property
     def is_running(self) -> bool:
@@ -62,17 +62,18 @@ class Program:
 
     def start(self) -> None:
         """Starts it, unless it runs."""
-        self.is_due = False
+        self.is_restart_pending = False
         if self.process is not None or self._world.is_over:
             return
-        self._lives += 1
-        world, dice = self._world, stream(self._world.seed, self.name, self._lives)
-        self.process = Process(self.name, self._host, world.servers, world.ears, dice)
+        self._incarnation += 1
+        world, dice = self._world, stream(self._world.seed, self.name, self._incarnation)
+        self.process = Process(self.name, self._host, world.servers, world.observer, dice)
         world.processes.append(self.process)
-        world.calls.happened(self.name, "starts")
-        self.process.memory = memory = Memory()
+        world.calls.record_event(self.name, "starts")
+        self.process.isolation = memory = IsolatedModules()
         self.process.start(
-            partial(_as_asyncio_runs, partial(_main, memory, self._main)), self._ended
+            partial(_run_and_cancel_rest, partial(_load_and_run, memory, self._main)),
+            self._on_ended,
         )
 
     def kill(self) -> None:
@@ -80,25 +81,25 @@ class Program:
         if self.process is not None:
             self.process.kill()
             self.process = None
-            self._world.calls.happened(self.name, "is killed")
-            self._restart()
+            self._world.calls.record_event(self.name, "is killed")
+            self._schedule_restart()
 
     def stop(self) -> None:
         """Send SIGTERM, as a deployment does; a program without a handler is killed."""
         self.restarts = False
-        if self.process is not None and not self.process.signalled(signal.SIGTERM):
+        if self.process is not None and not self.process.deliver_signal(signal.SIGTERM):
             self.kill()
 
     def pause(self) -> None:
         """The program gets no processor; its events wait until it is resumed."""
         if self.process is not None:
             self.process.pause()
-            self._world.calls.happened(self.name, "stands still")
+            self._world.calls.record_event(self.name, "stands still")
 
     def resume(self) -> None:
         """A paused program continues, and handles its events late."""
         if self.process is not None:
-            self._world.calls.happened(self.name, "goes on")
+            self._world.calls.record_event(self.name, "goes on")
             self.process.resume()
 
     def slow_down(self, turn_us: Micros = TURN_US) -> None:
@@ -112,82 +113,84 @@ class Program:
 
     def reconnect(self) -> None:
         """What was cut is mended."""
-        self._world.servers.network.mend(self._links)
+        self._world.servers.network.restore(self._links)
 
     @property
     def _links(self) -> Sequence[tuple[str, str]]:
         hosts = self._world.servers.hosts
         return [link for host in hosts for link in ((self._host, host), (host, self._host))]
 
-    def _ended(self, result: object, error: BaseException | None) -> None:
-        error = None if error is None else error_carried(error)
-        self.process, self.result, self.error = None, carried(result), error
+    def _on_ended(self, result: object, error: BaseException | None) -> None:
+        error = None if error is None else rebind_error_class(error)
+        self.process, self.result, self.error = None, copy_across(result), error
         how = "ends" if error is None else f"ends with {type(error).__name__}: {error}"
-        self._world.calls.happened(self.name, how)
+        self._world.calls.record_event(self.name, how)
         cleared: list[BaseException] = []  # some errors are their own cause's cause
         while error is not None and error not in cleared:  # what its frames hold ends with it
             clear_frames(error.__traceback__)
             cleared.append(error)
             error = error.__cause__ or error.__context__
         if self.error is not None:
-            self._restart()
+            self._schedule_restart()
 
-    def _restart(self) -> None:
+    def _schedule_restart(self) -> None:
         if self.restarts:
-            self.is_due = True
+            self.is_restart_pending = True
             self._world.servers.scheduler.after(_RESTART_US, self.start)
 
     @property
     def failure(self) -> BaseException | None:
         """An error of its own: nothing was done to it, and it was not for want of a server."""
-        is_excused = self._world.calls.struck or _is_of_the_network(self.error)
+        is_excused = self._world.calls.injected_faults or _is_network_error(self.error)
         return None if is_excused else self.error
 
 
-def _is_of_the_network(error: BaseException | None) -> bool:
+def _is_network_error(error: BaseException | None) -> bool:
     if isinstance(error, BaseExceptionGroup):  # of a task group
-        return all(map(_is_of_the_network, error.exceptions))
+        return all(map(_is_network_error, error.exceptions))
     names = {kind.__name__ for kind in type(error).__mro__}  # each client has its own
-    return not names.isdisjoint(_OF_THE_NETWORK)
+    return not names.isdisjoint(_NETWORK_ERROR_NAMES)
 
 
-class _Ears:
-    """Hears what programs and servers say to each other (`process.Ears`), and strikes."""
+class _FaultInjector:
+    """Hears what programs and servers say to each other (`process.TrafficObserver`), and strikes."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        self._lines: dict[tuple[Process, ConnectionId], Line] = {}
-        self._afterwards: dict[Process, list[tuple[Strike, str]]] = {}  # when it has had its turn
+        self._connections: dict[tuple[Process, ConnectionId], ConnectionState] = {}
+        self._deferred_faults: dict[
+            Process, list[tuple[CallFault, str]]
+        ] = {}  # when it has had its turn
 
-    def sends(self, process: Process, connection: ConnectionId, data: bytes) -> None:
-        line = self._lines.get((process, connection))
+    def on_send(self, process: Process, connection: ConnectionId, data: bytes) -> None:
+        line = self._connections.get((process, connection))
         if line is None:
             end = process.sockets.ends.get(connection)
             if end is None:
                 return  # it has ended, and the program does not know yet
             node = self._world.servers.name_at(end.peer.sockets.host)
-            line = self._lines[process, connection] = Line(process.name, node)
-        if strike := self._world.calls.asks(line, data):
-            self._perform(strike, line.node)
+            line = self._connections[process, connection] = ConnectionState(process.name, node)
+        if strike := self._world.calls.on_request_data(line, data):
+            self._inject(strike, line.node)
 
-    def hears(self, process: Process, fact: Fact) -> bool:
-        line = self._lines.get((process, getattr(fact, "connection", ConnectionId(0))))
+    def on_fact(self, process: Process, fact: Fact) -> bool:
+        line = self._connections.get((process, getattr(fact, "connection", ConnectionId(0))))
         if line is not None and isinstance(fact, ConnectionClosed):
-            self._world.calls.closed(line, fact.reason)
+            self._world.calls.on_closed(line, fact.reason)
         if line is None or not isinstance(fact, BytesReceived):
             return True
-        for strike in self._world.calls.hears(line, fact.data):
-            if strike.moment is Moment.REPLIED:
-                self._afterwards.setdefault(process, []).append((strike, line.node))
-            elif self._perform(strike, line.node) in {line.node, process.name}:
+        for strike in self._world.calls.on_reply_data(line, fact.data):
+            if strike.phase is CallPhase.REPLIED:
+                self._deferred_faults.setdefault(process, []).append((strike, line.node))
+            elif self._inject(strike, line.node) in {line.node, process.name}:
                 return False  # it has died before it could say so
         return True
 
-    def heard(self, process: Process) -> None:
-        for strike, node in self._afterwards.pop(process, ()):
-            self._perform(strike, node)
+    def after_turn(self, process: Process) -> None:
+        for strike, node in self._deferred_faults.pop(process, ()):
+            self._inject(strike, node)
 
-    def _perform(self, strike: Strike, node: str) -> str:
+    def _inject(self, strike: CallFault, node: str) -> str:
         """Returns the name of the killed server or program; empty after a pause."""
         if strike.victim == "pause":
             program = self._world.program(strike.program)
@@ -200,16 +203,16 @@ class _Ears:
         leader = self._world.servers.leader
         victim = node if strike.victim == "node" or leader is None else leader.name
         self._world.servers.kill(victim)
-        self._world.calls.happened(victim, "is killed, and starts again after a second")
+        self._world.calls.record_event(victim, "is killed, and starts again after a second")
         return victim
 
 
-async def _main(memory: Memory, program: Packed) -> object:
+async def _load_and_run(memory: IsolatedModules, program: Packed) -> object:
     main, *arguments = memory.load(program)
     return await main(*arguments)
 
 
-async def _as_asyncio_runs(main: Callable[[], Coroutine[Any, Any, object]]) -> object:
+async def _run_and_cancel_rest(main: Callable[[], Coroutine[Any, Any, object]]) -> object:
     """A main function; what else it has begun is cancelled then.
 
     No method of `Program`: what a killed program holds is never freed, and is not to hold a world.
@@ -245,15 +248,17 @@ class World:
         nodes: int = 3,
         seed: int = 0,
         keeps: str = "everysec",
-        strikes: Sequence[Strike] = (),
+        faults: Sequence[CallFault] = (),
         recorded: bool = False,
     ) -> None:
         self.seed = seed
         self.is_recorded = recorded
         self.on_failure: Callable[[Exception], None] = lambda _error: None  # of the test
         self.servers = Servers(nodes, seed, keeps, recorded=recorded)
-        self.calls = Calls(lambda: self.servers.now_us, self.servers.note, [*strikes])
-        self.ears = _Ears(self)
+        self.calls = CallTracker(
+            lambda: self.servers.now_us, self.servers.log_program_event, [*faults]
+        )
+        self.observer = _FaultInjector(self)
         self.programs: list[Program] = []
         self.processes: list[Process] = []  # every life of every program
         self.is_over = False
@@ -279,7 +284,7 @@ class World:
             pauses = import_module("redis.backoff").ExponentialBackoff(cap=1, base=0.01)
             errors = import_module("redis.exceptions")
             ours = {
-                "retry": retry(pauses, _REPEATS),
+                "retry": retry(pauses, _RETRIES_MAX),
                 "retry_on_error": [errors.ConnectionError, errors.TimeoutError],
             }
             client = import_module("redis.asyncio").Redis.from_url(self.url, **ours | options)
@@ -311,13 +316,15 @@ class World:
             for program in self.programs:
                 if program.failure is not None:
                     raise program.failure
-            left_us = self.calls.news_us + for_us - self.now_us
-            is_at_work = any(program.is_running or program.is_due for program in self.programs)
+            left_us = self.calls.last_activity_us + for_us - self.now_us
+            is_at_work = any(
+                program.is_running or program.is_restart_pending for program in self.programs
+            )
             is_whole = len(self.servers.running) == len(self.servers.nodes)
             is_whole &= not any(one.process and one.process.is_paused for one in self.programs)
             if is_whole and (left_us <= 0 or not is_at_work):
                 return
-            left_us = max(left_us, _GLANCE_US)
+            left_us = max(left_us, _POLL_INTERVAL_US)
             await sleep(min(left_us, SECOND) / SECOND)
 
     # --- for the runner of a test -----------------------------------------------------------
@@ -327,7 +334,7 @@ class World:
         gc_was_on = gc.isenabled()
         gc.disable()  # when it frees something would depend on the process, and be seen
         try:
-            with warnings.catch_warnings(), stand_ins(), seeded_dice(self.seed):
+            with warnings.catch_warnings(), install_fakes(), seeded_random(self.seed):
                 # A program that ends leaves its connections to the operating system.
                 warnings.simplefilter("ignore", ResourceWarning)
                 try:
@@ -350,15 +357,15 @@ class World:
                     await client.aclose()
 
         told: list[tuple[object, BaseException | None]] = []
-        process = Process(TEST, "10.0.3.1", self.servers, self.ears, stream(self.seed, TEST))
+        process = Process(TEST, "10.0.3.1", self.servers, self.observer, stream(self.seed, TEST))
         self.processes.append(process)
         process.start(run, lambda result, error: told.append((result, error)))
         while not told:
             self.servers.step()
-            if self.now_us > process.waits_since + _HOUR_US:
+            if self.now_us > process.idle_since + _HOUR_US:
                 raise TookTooLong("the test has waited for an hour, and nothing will wake it")
         ((result, error),) = told
-        refused = [what for one in self.processes for what in one.refused]
+        refused = [what for one in self.processes for what in one.unsupported_uses]
         if refused and not isinstance(error, OutsideTheWorld):
             raise OutsideTheWorld(
                 f"a program wanted {refused[0]}, which is not simulated"
@@ -371,5 +378,5 @@ class World:
         self.is_over = True
         warnings.simplefilter("ignore")  # whatever programs were at when their world ended
         for process in self.processes:
-            process.let_go()
+            process.release()
         gc.collect(0)

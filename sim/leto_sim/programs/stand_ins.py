@@ -23,10 +23,10 @@ from types import BuiltinMethodType, ModuleType
 from typing import Any, Final, NoReturn, Protocol, TypeAlias
 
 from leto.raft.types import Micros
-from leto_sim.programs.copies import IN_C, is_standard
-from leto_sim.programs.places import bound_methods, everywhere, method_replaced
+from leto_sim.programs.copies import C_EXTENSION_SUFFIXES, is_stdlib_module
+from leto_sim.programs.places import bound_methods, patch_everywhere, patch_method
 
-_REFUSED: Final = {  # by the interpreter's audit events
+_UNSUPPORTED_AUDIT_EVENTS: Final = {  # by the interpreter's audit events
     "_thread.start_joinable_thread": "a thread of its own; asyncio.to_thread is simulated",
     "_thread.start_new_thread": "a thread of its own; asyncio.to_thread is simulated",
     "os.exec": "another process",
@@ -41,8 +41,16 @@ _REFUSED: Final = {  # by the interpreter's audit events
     "socket.sendto": "a real socket",
     "subprocess.Popen": "another process",
 }
-_CLOCKS: Final = {"now", "today", "utcnow", "uuid1", "uuid4", "uuid6", "uuid7"}  # and dice
-_NODE: Final = 0x02_00_00_00_00_01  # the network card, for `uuid.uuid1`; a local address
+_NONDETERMINISTIC_NAMES: Final = {
+    "now",
+    "today",
+    "utcnow",
+    "uuid1",
+    "uuid4",
+    "uuid6",
+    "uuid7",
+}  # and dice
+_UUID_NODE: Final = 0x02_00_00_00_00_01  # the network card, for `uuid.uuid1`; a local address
 
 
 Handler: TypeAlias = Callable[[int, None], object] | int | None  # as `signal.signal` has it
@@ -52,14 +60,14 @@ class OutsideTheWorld(Exception):
     """A simulated program wanted something that no seed decides."""
 
 
-class Running(Protocol):
+class RunningProgram(Protocol):
     """The program that runs just now."""
 
     name: str
-    dice: Random
+    rng: Random
 
     @property
-    def memory(self) -> AbstractContextManager[object]: ...
+    def isolation(self) -> AbstractContextManager[object]: ...
 
     @property
     def now_us(self) -> Micros: ...
@@ -69,41 +77,41 @@ class Running(Protocol):
 
     def sleep(self, for_us: Micros) -> None: ...
 
-    def refuse(self, what: str) -> NoReturn: ...
+    def fail_unsupported(self, what: str) -> NoReturn: ...
 
     def set_signal(self, number: int, handler: Handler) -> Handler: ...
 
     def get_signal(self, number: int) -> Handler: ...
 
-    def signal_itself(self, number: int) -> None: ...
+    def raise_signal(self, number: int) -> None: ...
 
 
-class _Now:
-    program: Running | None = None
+class _Current:
+    program: RunningProgram | None = None
     thread = 0
 
 
-_now = _Now()
+_current = _Current()
 
 
-def running() -> Running | None:
+def current_program() -> RunningProgram | None:
     """The simulated program that runs in this thread, if one does."""
-    return _now.program if _now.thread == get_ident() else None
+    return _current.program if _current.thread == get_ident() else None
 
 
 @contextmanager
-def run_as(program: Running) -> Generator[None]:
+def run_as(program: RunningProgram) -> Generator[None]:
     """What is called in this block belongs to that program."""
-    before = _now.program, _now.thread
-    with program.memory:
-        _now.program, _now.thread = program, get_ident()
+    before = _current.program, _current.thread
+    with program.isolation:
+        _current.program, _current.thread = program, get_ident()
         try:
             yield
         finally:
-            _now.program, _now.thread = before
+            _current.program, _current.thread = before
 
 
-class StandIn:
+class Fake:
     """Takes the place of a function. No function itself: as a class attribute it binds no object."""
 
     def __init__(self, real: Callable[..., Any], simulated: Callable[..., Any]) -> None:
@@ -112,8 +120,8 @@ class StandIn:
         self._simulated = simulated
 
     def __call__(self, *arguments: Any, **options: Any) -> Any:  # noqa: ANN401 - as the real one
-        program = _now.program
-        if program is None or _now.thread != get_ident():
+        program = _current.program
+        if program is None or _current.thread != get_ident():
             return self.real(*arguments, **options)
         return self._simulated(program, *arguments, **options)
 
@@ -121,22 +129,22 @@ class StandIn:
         return self.real.__qualname__  # a pickle names it, as it does the real one
 
 
-def refusing(what: str) -> Callable[..., NoReturn]:
-    def refuse(program: Running, *_arguments: object, **_options: object) -> NoReturn:
-        program.refuse(what)
+def unsupported_function(what: str) -> Callable[..., NoReturn]:
+    def refuse(program: RunningProgram, *_arguments: object, **_options: object) -> NoReturn:
+        program.fail_unsupported(what)
 
     return refuse
 
 
-def _at(program: Running, seconds: float | None) -> float:
+def _seconds_or_now(program: RunningProgram, seconds: float | None) -> float:
     return program.unix_us / 1e6 if seconds is None else seconds
 
 
-def _of_datetime(name: str) -> object:
+def _fake_datetime_method(name: str) -> object:
     real = vars(dt.datetime)[name]
 
     def now(kind: type[dt.datetime], *arguments: Any, **options: Any) -> object:  # noqa: ANN401
-        program = running()
+        program = current_program()
         if program is None:
             return real.__get__(None, kind)(*arguments, **options)
         if name == "utcnow":
@@ -146,13 +154,13 @@ def _of_datetime(name: str) -> object:
     return classmethod(now)
 
 
-def _kill(program: Running, pid: int, number: int) -> None:
+def _fake_kill(program: RunningProgram, pid: int, number: int) -> None:
     if pid != os.getpid():
-        program.refuse("a signal for another process")
-    program.signal_itself(number)
+        program.fail_unsupported("a signal for another process")
+    program.raise_signal(number)
 
 
-def _clock(program: Running, clock: int) -> float:
+def _fake_clock_gettime(program: RunningProgram, clock: int) -> float:
     return (program.unix_us if clock == time.CLOCK_REALTIME else program.now_us) / 1e6
 
 
@@ -173,39 +181,44 @@ _SIMULATED: Final[Sequence[tuple[Any, Callable[..., Any]]]] = (
             time.thread_time_ns,
         )
     ),
-    (time.localtime, lambda program, at=None: _localtime(_at(program, at))),
-    (time.gmtime, lambda program, at=None: _gmtime(_at(program, at))),
-    (time.ctime, lambda program, at=None: _asctime(_localtime(_at(program, at)))),
-    (time.asctime, lambda program, t=None: _asctime(t or _localtime(_at(program, None)))),
+    (time.localtime, lambda program, at=None: _localtime(_seconds_or_now(program, at))),
+    (time.gmtime, lambda program, at=None: _gmtime(_seconds_or_now(program, at))),
+    (time.ctime, lambda program, at=None: _asctime(_localtime(_seconds_or_now(program, at)))),
+    (
+        time.asctime,
+        lambda program, t=None: _asctime(t or _localtime(_seconds_or_now(program, None))),
+    ),
     (
         time.strftime,
-        lambda program, form, t=None: _strftime(form, t or _localtime(_at(program, t))),
+        lambda program, form, t=None: _strftime(form, t or _localtime(_seconds_or_now(program, t))),
     ),
     (time.sleep, lambda program, seconds: program.sleep(round(seconds * 1e6))),
-    (os.urandom, lambda program, size: program.dice.randbytes(size)),
-    (os.kill, _kill),
-    (os._exit, refusing("os._exit, which would end the test")),
-    (os.abort, refusing("os.abort, which would end the test")),
+    (os.urandom, lambda program, size: program.rng.randbytes(size)),
+    (os.kill, _fake_kill),
+    (os._exit, unsupported_function("os._exit, which would end the test")),
+    (os.abort, unsupported_function("os.abort, which would end the test")),
     (socket.gethostname, lambda program: program.name),
     (signal.signal, lambda program, number, handler: program.set_signal(number, handler)),
     (signal.getsignal, lambda program, number: program.get_signal(number)),
-    (signal.raise_signal, lambda program, number: program.signal_itself(number)),
+    (signal.raise_signal, lambda program, number: program.raise_signal(number)),
     # no audit event before Python 3.12
-    (start_new_thread, refusing(_REFUSED["_thread.start_new_thread"])),
+    (start_new_thread, unsupported_function(_UNSUPPORTED_AUDIT_EVENTS["_thread.start_new_thread"])),
 )
 _ON_UNIX: Final[Mapping[ModuleType, Mapping[str, Callable[..., Any]]]] = {  # Windows lacks them
     time: {
-        "clock_gettime": _clock,
-        "clock_gettime_ns": lambda program, clock: round(_clock(program, clock) * 1e6) * 1000,
+        "clock_gettime": _fake_clock_gettime,
+        "clock_gettime_ns": lambda program, clock: (
+            round(_fake_clock_gettime(program, clock) * 1e6) * 1000
+        ),
     },
     signal: {
-        name: refusing(f"signal.{name}")
+        name: unsupported_function(f"signal.{name}")
         for name in ("alarm", "pause", "pthread_kill", "setitimer", "sigtimedwait", "sigwait")
     },
 }
 
-_STAND_INS: Final = [
-    StandIn(real, simulated)
+_FAKES: Final = [
+    Fake(real, simulated)
     for real, simulated in (
         *_SIMULATED,
         *(
@@ -218,67 +231,73 @@ _STAND_INS: Final = [
 ]
 
 
-def _all_stand_ins() -> Sequence[StandIn]:
+def _all_fakes() -> Sequence[Fake]:
     """Those above, and others for what loaded code holds of `datetime`, and for clocks in C."""
-    found = list(_STAND_INS)
+    found = list(_FAKES)
     for kind in (dt.datetime, dt.date):
-        for now in bound_methods(kind, _CLOCKS):
+        for now in bound_methods(kind, _NONDETERMINISTIC_NAMES):
             ask = partial(getattr, kind, now.__name__)
-            found.append(StandIn(now, lambda _program, *tz, ask=ask: ask()(*tz)))
+            found.append(Fake(now, lambda _program, *tz, ask=ask: ask()(*tz)))
     for module in list(sys.modules.values()):
-        if not str(getattr(module, "__file__", "")).endswith(IN_C) or is_standard(module):
+        if not str(getattr(module, "__file__", "")).endswith(
+            C_EXTENSION_SUFFIXES
+        ) or is_stdlib_module(module):
             continue
         found += [
-            StandIn(value, refusing(f"{module.__name__}.{name}, which is written in C"))
+            Fake(value, unsupported_function(f"{module.__name__}.{name}, which is written in C"))
             for name, value in vars(module).items()
-            if name in _CLOCKS and isinstance(value, BuiltinMethodType)
+            if name in _NONDETERMINISTIC_NAMES and isinstance(value, BuiltinMethodType)
         ]
     if anyio := sys.modules.get("anyio.to_thread"):
-        found.append(StandIn(anyio.run_sync, _in_executor))
+        found.append(Fake(anyio.run_sync, _fake_run_sync))
     return found
 
 
-def _in_executor(
-    _program: Running, function: Callable[..., Any], *arguments: object, **_options: object
+def _fake_run_sync(
+    _program: RunningProgram, function: Callable[..., Any], *arguments: object, **_options: object
 ) -> Future[Any]:
     return get_running_loop().run_in_executor(None, copy_context().run, function, *arguments)
 
 
 def _audit(event: str, _arguments: object) -> None:
-    if _now.program is not None and event in _REFUSED and (program := running()) is not None:
-        program.refuse(_REFUSED[event])
+    if (
+        _current.program is not None
+        and event in _UNSUPPORTED_AUDIT_EVENTS
+        and (program := current_program()) is not None
+    ):
+        program.fail_unsupported(_UNSUPPORTED_AUDIT_EVENTS[event])
 
 
 class _Installed:
-    times = 0
+    depth = 0
     is_auditing = False
 
 
 @contextmanager
-def stand_ins() -> Generator[None]:
+def install_fakes() -> Generator[None]:
     """Has them stand wherever loaded code has the real ones, until the block ends."""
     if not _Installed.is_auditing:  # there is no way to take it back
         _Installed.is_auditing = True
         sys.addaudithook(_audit)
-    if _Installed.times:  # within another such block
+    if _Installed.depth:  # within another such block
         yield
         return
     getters = vars(uuid)
     node, generate = getters["_node"], getters["_generate_time_safe"]
-    _Installed.times += 1
-    getters.update(_node=_NODE, _generate_time_safe=None)
+    _Installed.depth += 1
+    getters.update(_node=_UUID_NODE, _generate_time_safe=None)
     try:
-        with everywhere(_all_stand_ins, globals()), ExitStack() as methods:
+        with patch_everywhere(_all_fakes, globals()), ExitStack() as methods:
             for name in ("now", "utcnow"):  # `today` asks `time.time`
-                methods.enter_context(method_replaced(dt.datetime, name, _of_datetime(name)))
+                methods.enter_context(patch_method(dt.datetime, name, _fake_datetime_method(name)))
             yield
     finally:
-        _Installed.times -= 1
+        _Installed.depth -= 1
         getters.update(_node=node, _generate_time_safe=generate)
 
 
 @contextmanager
-def seeded_dice(seed: int) -> Generator[None]:
+def seeded_random(seed: int) -> Generator[None]:
     """The functions of `random` follow the seed in this block, and go on as before behind it."""
     before = random.getstate()
     random.seed(seed)

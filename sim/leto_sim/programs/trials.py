@@ -11,23 +11,23 @@ from typing import Final, Protocol, TypeAlias
 
 import attrs
 
-from leto_sim.programs.calls import Call, Moment, Strike, Victim
+from leto_sim.programs.calls import Call, CallFault, CallPhase, Victim
 from leto_sim.world.randomness import stream
 
-_SECOND_STRIKE: Final = 0.5  # so often, once each call had its turn
+_SECOND_FAULT_PROBABILITY: Final = 0.5  # so often, once each call had its turn
 
 
 @attrs.frozen
 class Trial:
     number: int
     seed: int
-    strikes: tuple[Strike, ...] = ()
+    faults: tuple[CallFault, ...] = ()
 
     def __str__(self) -> str:
-        return "; then ".join(map(str, self.strikes)) or "nothing was killed"
+        return "; then ".join(map(str, self.faults)) or "nothing was killed"
 
 
-class NothingAsked(Exception):
+class NoRequestsMade(Exception):
     """The test would pass whatever its programs do."""
 
 
@@ -38,49 +38,51 @@ class Attempt(Protocol):
     def error(self) -> BaseException | None: ...
 
     @property
-    def asked(self) -> Sequence[Call]:
+    def program_calls(self) -> Sequence[Call]:
         """By the programs, not by the test."""
 
 
-Try: TypeAlias = Callable[[Trial], Attempt]
+TrialRunner: TypeAlias = Callable[[Trial], Attempt]
 
 
 @attrs.frozen
 class Failure:
     trial: Trial  # made small
-    found: Trial  # as it was found
+    original: Trial  # as it was found
     attempt: Attempt
 
 
 @attrs.frozen
-class Passed:
+class SearchPassed:
     runs: int
-    left_out: int  # strikes at a call that had no turn, since there were too few runs
+    skipped: int  # strikes at a call that had no turn, since there were too few runs
 
 
-def search(attempt: Try, victims: Collection[Victim], numbers: range | None) -> Failure | Passed:
+def search_for_failure(
+    attempt: TrialRunner, victims: Collection[Victim], numbers: range | None
+) -> Failure | SearchPassed:
     """The first failure of these trials, or of one for each call."""
     passed = left_out = 0
     first = 0 if numbers is None else numbers.start
-    for trial, told in _trials(victims):
+    for trial, told in _generate_trials(victims):
         if numbers is None and trial.seed > 0:
             break
         if numbers is not None and trial.number >= numbers.stop:
-            if trial.seed > 0 or not trial.strikes:
+            if trial.seed > 0 or not trial.faults:
                 break
             left_out += 1
             continue
-        if trial.number < first and trial.strikes:
+        if trial.number < first and trial.faults:
             continue
         found = attempt(trial)
-        told(found.asked)
+        told(found.program_calls)
         if found.error is not None:
-            return _shrunk(trial, found, attempt)
+            return _shrink_failure(trial, found, attempt)
         passed += trial.number >= first
-    return Passed(passed, left_out)
+    return SearchPassed(passed, left_out)
 
 
-def _trials(
+def _generate_trials(
     victims: Collection[Victim],
 ) -> Iterator[tuple[Trial, Callable[[Sequence[Call]], None]]]:
     """Each is yielded with whom to tell what the programs have asked in it."""
@@ -89,30 +91,32 @@ def _trials(
         asked: list[Call] = []
         yield Trial(next(numbers), seed), asked.extend
         if victims and not asked:
-            raise NothingAsked(
+            raise NoRequestsMade(
                 "no program has asked a server for anything, so there is nothing to strike at;"
                 " start programs with w.start(...), and let them use w.url"
             )
         # What a program asks again and again comes later.
         points = [
-            Strike(call.program, call.name, call.nth, moment, victim)
+            CallFault(call.program, call.name, call.nth, moment, victim)
             for call in asked
             if call.nth <= seed + 1
-            for moment in Moment
+            for moment in CallPhase
             for victim in victims
         ]
         rng = stream(seed, "second strikes")
         for strike in points:
             another = rng.choice(points)
-            is_struck_twice = seed > 0 and rng.random() < _SECOND_STRIKE and another != strike
+            is_struck_twice = (
+                seed > 0 and rng.random() < _SECOND_FAULT_PROBABILITY and another != strike
+            )
             strikes = (strike, another) if is_struck_twice else (strike,)
             yield Trial(next(numbers), seed, strikes), lambda _asked: None
 
 
-def _shrunk(trial: Trial, found: Attempt, attempt: Try) -> Failure:
+def _shrink_failure(trial: Trial, found: Attempt, attempt: TrialRunner) -> Failure:
     """One strike alone, if that is enough: the same failure with less to explain."""
-    for strike in trial.strikes if len(trial.strikes) > 1 else ():
-        smaller = attrs.evolve(trial, strikes=(strike,))
+    for strike in trial.faults if len(trial.faults) > 1 else ():
+        smaller = attrs.evolve(trial, faults=(strike,))
         again = attempt(smaller)
         if type(again.error) is type(found.error):
             return Failure(smaller, trial, again)

@@ -12,11 +12,11 @@ import attrs
 
 from leto_sim.programs.calls import Call, Victim
 from leto_sim.programs.real_world import RealWorld
-from leto_sim.programs.report import explain
+from leto_sim.programs.report import add_failure_note
 from leto_sim.programs.servers import KEEPS
 from leto_sim.programs.simulated_world import TEST, Program, World
-from leto_sim.programs.stand_ins import stand_ins
-from leto_sim.programs.trials import Failure, Trial, search
+from leto_sim.programs.stand_ins import install_fakes
+from leto_sim.programs.trials import Failure, Trial, search_for_failure
 
 if TYPE_CHECKING:
     import pytest
@@ -60,9 +60,9 @@ def test(
 
     def new_world(trial: Trial, *, recorded: bool) -> World | RealWorld:
         if server is not None:
-            return RealWorld(server, trial.strikes)
+            return RealWorld(server, trial.faults)
         return World(
-            nodes=nodes, seed=trial.seed, keeps=keeps, strikes=trial.strikes, recorded=recorded
+            nodes=nodes, seed=trial.seed, keeps=keeps, faults=trial.faults, recorded=recorded
         )
 
     def decorate(main: Callable[..., object]) -> Callable[..., None]:
@@ -82,21 +82,21 @@ def test(
                 world = new_world(trial, recorded=recorded)
                 is_heard = recorded or asked is not None
                 try:
-                    with nullcontext() if is_heard else _unheard():
+                    with nullcontext() if is_heard else _suppress_output():
                         world.run(lambda world: cast("Any", main(*instance, world, **fixtures)))
                 except Exception as error:  # noqa: BLE001 - whatever a test fails with
                     return _Attempt(world, error)
                 return _Attempt(world, None)
 
-            with stand_ins() if server is None else nullcontext():
-                found = search(attempt, victims, numbers)
+            with install_fakes() if server is None else nullcontext():
+                found = search_for_failure(attempt, victims, numbers)
                 if isinstance(found, Failure):
                     again = attempt(found.trial, recorded=True) if server is None else None
-                    raise _explained(found, again, request)
-            if found.left_out and asked is None:
+                    raise _annotate_error(found, again, request)
+            if found.skipped and asked is None:
                 warnings.warn(
                     f"{found.runs} runs are too few to kill something at each call, so this test may"
-                    f" miss a fault: use seeds={found.runs + found.left_out}, or leave out seeds",
+                    f" miss a fault: use seeds={found.runs + found.skipped}, or leave out seeds",
                     stacklevel=2,
                 )
             if request is not None:  # shown by `pytest -rP`
@@ -118,7 +118,7 @@ vars(test)["__test__"] = False  # pytest is not to take it for one
 
 
 @contextmanager
-def _unheard() -> Generator[None]:
+def _suppress_output() -> Generator[None]:
     """What programs print and log is shown of a run that is repeated: by itself, or by a user."""
     before = logging.root.manager.disable
     logging.disable()
@@ -135,18 +135,18 @@ class _Attempt:
     error: BaseException | None
 
     @property
-    def asked(self) -> Sequence[Call]:
+    def program_calls(self) -> Sequence[Call]:
         return [call for call in self.world.calls.all if call.program != TEST]
 
 
-def _explained(
+def _annotate_error(
     failure: Failure, again: _Attempt | None, request: "pytest.FixtureRequest | None"
 ) -> BaseException:
     """The test's own error, with what led to it. `again` is the same run, recorded for the page."""
     found = cast("_Attempt", failure.attempt)
     assert found.error is not None, "it is a failure"
-    number, shown = failure.found.number, again or found
-    explain(found.error, shown.world, f"run {number}: {failure.trial}", request, number)
+    number, shown = failure.original.number, again or found
+    add_failure_note(found.error, shown.world, f"run {number}: {failure.trial}", request, number)
     if type(shown.error) is not type(found.error):
         found.error.add_note(
             "\nThe same run went otherwise when it was repeated: something has a say that no seed"

@@ -6,121 +6,140 @@ from typing import Final
 from leto.raft.actions import Write
 from leto.raft.entries import SnapshotMark
 from leto.server import Limits
-from leto.server.host.timers import IDLE_MAX
-from leto.server.log.deadlines import ANSWERED_MAX
-from leto.wal import SegmentReader, has_file, received_entry, segment_number, snapshot_name
+from leto.server.host.timers import CANCELLED_ENTRIES_MAX
+from leto.server.log.deadlines import COMPLETED_KEPT_MAX
+from leto.wal import SegmentReader, has_file, parse_received_name, segment_number, snapshot_name
 from leto.wal.read_back import TRANSFERS_MAX
 from leto.wire import FRAME_BYTES_MAX
 from leto_sim.checkers import memory
-from leto_sim.checkers.memory import BUSY_MAX, Bounds, Rest, TooMuch, Walk, too_much
+from leto_sim.checkers.memory import (
+    DEFAULT_SIZE_MAX,
+    Bounds,
+    Excess,
+    IdleMemoryCheck,
+    ObjectWalker,
+    find_excess,
+)
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 
-_WALK: Final = Walk(
+_WALKER: Final = ObjectWalker(
     "leto.",
-    memory.CORE_CLOSED
+    memory.CORE_SKIPPED_FIELDS
     | {
         "KeyValueMachine._databases",  # what is replicated
         "Databases._keyspaces",  # the same, as scripts and restores reach it
         "Keyspace._rows",
         "Scripts._databases",  # the same
         "Libraries._databases",
-        "Sources._databases",
+        "SourceCache._databases",
         "Users._databases",
-        "Access.users",
-        "Comparison._content",  # the same as it was, until all nodes have compared it
-        "Comparison._pieces",
-        "Comparing._word",  # the last one
-        "Adjustable.tuning",  # one for each parameter that an operator has set
-        "AlikeStrings._counts",  # of the last script; the number of places is fixed
-        "Outcomes._sums",  # of the last comparisons
-        "Outcomes._votes",
-        "Router.commands",  # how each is served
-        "Router.answers",
-        "Commands.commands",
-        "Commands.answers",
-        "Orders.answers",
-        "NodeCommands.commands",
-        "NodeCommands.answers",
-        "AclCommands.commands",
+        "AccessControl.users",
+        "ConsistencyCheck._frozen_state",  # the same as it was, until all nodes have compared it
+        "ConsistencyCheck._outgoing_chunks",
+        "ChecksumExchange._last_check",  # the last one
+        "RuntimeConfig.tuning",  # one for each parameter that an operator has set
+        "HashCollisionCounter._counts",  # of the last script; the number of places is fixed
+        "ResultChecksum._sums",  # of the last comparisons
+        "ResultChecksum._votes",
+        "Router.handlers",  # how each is served
+        "Router.immediate_handlers",
+        "CommandDispatcher.handlers",
+        "CommandDispatcher.immediate_handlers",
+        "LeaderCommands.extra_handlers",
+        "NodeCommands.handlers",
+        "NodeCommands.immediate_handlers",
+        "AclCommands.handlers",
         "Statistics.calls",  # one for each command
         "Statistics.rejected_calls",
-        "Directing.crossings",
+        "Redirector.cross_slot_stats",
         "Databases.script_calls",
         "Statistics.script_calls",  # the same
         "Statistics.failed_calls",
-        "Statistics.errors",  # a few kinds
-        "Latencies._counts",  # one for each command
-        "Figures._names",  # one for each command, or a few
-        "Figures._took_us",
-        "Figures._counts",
-        "KeyFigures._names",
-        "KeyFigures._took_us",
-        "KeyFigures._counts",
-        "Filling._least",  # one for each of the last minutes
-        "CommitTimes.counts",  # one for each range of times
-        "Switchboard._acceptors",  # one for each port
-        "ClientConnection.answers",  # one for writes and one for reads
-        "ClientConnection.is_quick",  # the same
+        "Statistics.error_counts",  # a few kinds
+        "LatencyMonitor._histograms",  # one for each command
+        "CommandStats._name_cache",  # one for each command, or a few
+        "CommandStats._total_us",
+        "CommandStats._histograms",
+        "KeyspaceStats._name_cache",
+        "KeyspaceStats._total_us",
+        "KeyspaceStats._histograms",
+        "DiskForecast._min_free_bytes",  # one for each of the last minutes
+        "CommitLatency.bucket_counts",  # one for each range of times
+        "ConnectionTable._acceptors",  # one for each port
+        "ClientConnection.reply_rounds",  # one for writes and one for reads
+        "ClientConnection.is_closed_loop",  # the same
         "FrameReader._long_at",  # one for each of two types
-        "Transactions.commands",  # how each of its four is served
-        "Channels.commands",  # the same
-        "SessionTable._left_behind",  # freed bit by bit as time passes in the log: not at rest
-        "Places._marks",  # one for many entries of the log, which snapshots bound
+        "Transactions.handlers",  # how each of its four is served
+        "PubSub.handlers",  # the same
+        "SessionTable._pending_free",  # freed bit by bit as time passes in the log: not at rest
+        "EntryPositions._points",  # one for many entries of the log, which snapshots bound
     },
 )
-_FOR_EACH_CONNECTION: Final = ("Clients.connected", "KeyClients.connected", "Tracking._connected")
-_FOR_EACH_NODE: Final = (  # of any group
-    *("GroupTable._first_slots", "Neighbours.by_id", "_Passage._connections", "Division._moved"),
-    *("Links.refused_for", "Timekeeper._warn_at"),
+_FOR_EACH_CONNECTION: Final = (
+    "ClientTable.connected",
+    "KeyValueClientTable.connected",
+    "ClientTracking._connected",
 )
-_ASKED_MAX: Final = 200  # pipelines that simulated clients wait for at once, all together
+_FOR_EACH_NODE: Final = (  # of any group
+    *(
+        "ShardMap._first_slots",
+        "ShardGossip.remote_shards",
+        "_ProxySession._connections",
+        "Split._moved_node_ids",
+    ),
+    *("Links.rejection_reasons", "LogClock._next_warning_at"),
+)
+_PENDING_PIPELINES_MAX: Final = (
+    200  # pipelines that simulated clients wait for at once, all together
+)
 
 
-def check_at_work(machine: ServerMachine, limits: Limits) -> None:
-    life = machine.life
-    if life is None or not life.has_begun:
+def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
+    life = machine.incarnation
+    if life is None or not life.has_started:
         return
     pipeline = limits.pipeline_commands_max + 1  # and one for what is not a command
     bounds: Bounds = {
-        **memory.CORE_AT_WORK,
+        **memory.CORE_BUSY_BOUNDS,
         "Turn._orders": 0,  # nothing is left of a fact
-        "Clients.touched": 0,
-        "KeyClients.touched": 0,
+        "ClientTable.flush_queue": 0,
+        "KeyValueClientTable.flush_queue": 0,
         "Links.outgoing": 0,
         "Link.outgoing": 0,
-        "ClientConnection.owed": pipeline + _ASKED_MAX,  # with messages and other news
-        "ClientConnection.open_reads": pipeline,
+        "ClientConnection.pending": pipeline
+        + _PENDING_PIPELINES_MAX,  # with messages and other news
+        "ClientConnection.unbatched_reads": pipeline,
         # Pieces behind a command that another node does, bounded by their bytes: they may be tiny.
         "RequestParser._fed": 10_000,
         "FrameReader._buffer": FRAME_BYTES_MAX,
-        "ReplyDeadlines._owed": ANSWERED_MAX + 2 * _ASKED_MAX,
+        "ReplyDeadlines._pending": COMPLETED_KEPT_MAX + 2 * _PENDING_PIPELINES_MAX,
         # What is on the disk has a bound of its own; few files are still on their way.
-        "WriteAheadLog._segments": _segments(machine) + BUSY_MAX,
-        "Places._ends": _segments(machine) + BUSY_MAX,
-        "SnapshotFiles._finished": len(machine.directory.listing()) + BUSY_MAX,
+        "WriteAheadLog._segments": _segment_count(machine) + DEFAULT_SIZE_MAX,
+        "EntryPositions._segment_ends": _segment_count(machine) + DEFAULT_SIZE_MAX,
+        "SnapshotFiles._finished": len(machine.directory.listing()) + DEFAULT_SIZE_MAX,
     }
-    memory.check(machine.name, _WALK.holdings(life.server, "server"), bounds)
+    memory.check_bounds(machine.name, _WALKER.container_sizes(life.server, "server"), bounds)
 
 
-def rest_of(cluster: ServerCluster) -> Rest:
+def make_idle_check(cluster: ServerCluster) -> IdleMemoryCheck:
     """To be awaited once all clients have left; something may still read a useless file."""
 
-    def find() -> Iterator[TooMuch]:
+    def find() -> Iterator[Excess]:
         for machine in cluster.machines:
-            if machine.life is not None and machine.life.has_begun:
-                holdings = _WALK.holdings(machine.life.server, "server")
-                yield from too_much(machine.name, holdings, _at_rest(cluster, machine))
+            if machine.incarnation is not None and machine.incarnation.has_started:
+                holdings = _WALKER.container_sizes(machine.incarnation.server, "server")
+                yield from find_excess(machine.name, holdings, _idle_bounds(cluster, machine))
                 sizes = {file.name: file.size_bytes for file in machine.directory.listing()}
-                yield from [(machine.name, name, sizes[name]) for name in useless_files(machine)]
+                yield from [(machine.name, name, sizes[name]) for name in obsolete_files(machine)]
 
-    return Rest(find)
+    return IdleMemoryCheck(find)
 
 
-def _segments(machine: ServerMachine) -> int:
+def _segment_count(machine: ServerMachine) -> int:
     return sum(segment_number(file.name) is not None for file in machine.directory.listing())
 
 
-def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
+def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
     process, life = machine.running
     connections = len(process.sockets.ends)
     others = len(life.status.configuration.members)
@@ -130,65 +149,69 @@ def _at_rest(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         end.peer.is_gone or end.peer.sockets.host not in hosts
         for end in process.sockets.ends.values()
     )
-    asked = BUSY_MAX if half_open else 0
+    asked = DEFAULT_SIZE_MAX if half_open else 0
     bounds = {
-        **memory.core_at_rest(life),
-        "Switchboard._endpoints": connections,
-        "Clients.connected": half_open,
-        "Clients._held": half_open,
-        "KeyClients.connected": half_open,
-        "KeyClients._held": half_open,
-        "ClientConnection.owed": asked,
-        "ClientConnection.library": asked,  # its name and version
+        **memory.core_idle_bounds(life),
+        "ConnectionTable._endpoints": connections,
+        "ClientTable.connected": half_open,
+        "ClientTable._buffered_bytes_by_client": half_open,
+        "KeyValueClientTable.connected": half_open,
+        "KeyValueClientTable._buffered_bytes_by_client": half_open,
+        "ClientConnection.pending": asked,
+        "ClientConnection.library_info": asked,  # its name and version
         "RequestParser._fed": asked,
         "RequestParser._arguments": asked,
         "Links._links": connections,
-        "Links._newest": others,
-        "Routes._routes": others,
-        "Links._once_members": cluster.lives,
-        "_Round.awaited": others,  # nodes that were to compare, and may have been away
-        "_Round.digests": others,
-        "AlikeStrings._counts": BUSY_MAX,  # of the last script
-        "Tracking._connected": half_open,
-        "Links._refusals": BUSY_MAX,  # one for each reason for which peers were refused
-        "Links.with_readers": others,  # for a minute after the last read
-        "Hints._to_ask": cluster.lives,  # addresses that are asked one by one
-        "ClientAddresses.hellos": cluster.lives,
-        "Channels.hearers": 3,  # one for each kind of channel
-        "Proposer._heard": cluster.lives,
-        "Timers._waiting": 4 * IDLE_MAX,  # those that were taken back, since it was busy
-        "Access.refused": BUSY_MAX,  # what ACL LOG shows
-        "SlowCommands._found": BUSY_MAX,  # what SLOWLOG shows
-        "Latencies._moments": BUSY_MAX,  # what LATENCY HISTORY shows
-        "Leadership._names": BUSY_MAX,  # by which clients have asked a Sentinel for the master
-        "Interpreter._functions": BUSY_MAX,  # scripts that Lua has compiled
-        "Registration.functions": BUSY_MAX,  # those of the library that was last used
-        "Waiting._taken": BUSY_MAX,  # keys from which clients have taken something
-        "Releases._hellos": cluster.lives,
-        "Clocks._ahead_ms": cluster.lives,
-        "Timekeeper._warn_at": others,
-        "HealthLog._seen": 10 + others,  # one for each kind of warning
-        "WriteAheadLog._segments": _segments(machine),
-        "Places._ends": _segments(machine) + BUSY_MAX,  # deleted files stay until a snapshot
+        "Links._newest_links": others,
+        "PeerDialer._routes": others,
+        "Links._ever_members": cluster.incarnation_count,
+        "_CheckRound.awaited_nodes": others,  # nodes that were to compare, and may have been away
+        "_CheckRound.digests": others,
+        "HashCollisionCounter._counts": DEFAULT_SIZE_MAX,  # of the last script
+        "ClientTracking._connected": half_open,
+        "Links._rejection_counts": DEFAULT_SIZE_MAX,  # one for each reason for which peers were refused
+        "Links.peers_with_readers": others,  # for a minute after the last read
+        "PeerDiscovery._probed": cluster.incarnation_count,  # addresses that are asked one by one
+        "ClientAddresses.hellos": cluster.incarnation_count,
+        "PubSub.subscribers": 3,  # one for each kind of channel
+        "Proposer._last_batch_by_node": cluster.incarnation_count,
+        "Timers._heap": 4 * CANCELLED_ENTRIES_MAX,  # those that were taken back, since it was busy
+        "AccessControl.acl_log": DEFAULT_SIZE_MAX,  # what ACL LOG shows
+        "SlowLog._entries": DEFAULT_SIZE_MAX,  # what SLOWLOG shows
+        "LatencyMonitor._spikes": DEFAULT_SIZE_MAX,  # what LATENCY HISTORY shows
+        "Topology._requested_names": DEFAULT_SIZE_MAX,  # by which clients have asked a Sentinel for the master
+        "Interpreter._functions": DEFAULT_SIZE_MAX,  # scripts that Lua has compiled
+        "Registration.functions": DEFAULT_SIZE_MAX,  # those of the library that was last used
+        "BlockedClients._fairness_debts": DEFAULT_SIZE_MAX,  # keys from which clients have taken something
+        "PeerVersions._hellos": cluster.incarnation_count,
+        "PeerClocks._offsets_ms": cluster.incarnation_count,
+        "LogClock._next_warning_at": others,
+        "HealthLog._next_log_at": 10 + others,  # one for each kind of warning
+        "WriteAheadLog._segments": _segment_count(machine),
+        "EntryPositions._segment_ends": _segment_count(machine)
+        + DEFAULT_SIZE_MAX,  # deleted files stay until a snapshot
         "SnapshotFiles._finished": 1,
-        "ReadBack._reads": TRANSFERS_MAX,  # those that were given up
-        "SessionTable._sessions": BUSY_MAX,  # clients may come back to them
-        "LiveSession.results": _ASKED_MAX,
+        "SnapshotVerifier._reads": TRANSFERS_MAX,  # those that were given up
+        "SessionTable._sessions": DEFAULT_SIZE_MAX,  # clients may come back to them
+        "LiveSession.results": _PENDING_PIPELINES_MAX,
     }
     if cluster.scenario.divisions:
         # Nodes of other groups are clients, also for their own clients that have not left.
         bounds |= dict.fromkeys(_FOR_EACH_CONNECTION, connections)
-        bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.lives)
-        bounds |= {"Passing._passages": half_open, "GroupConnection._handshake": BUSY_MAX}
+        bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.incarnation_count)
+        bounds |= {
+            "ShardProxy._sessions": half_open,
+            "ShardConnection._handshake": DEFAULT_SIZE_MAX,
+        }
     return bounds
 
 
-def useless_files(machine: ServerMachine) -> Iterator[str]:
-    mark = machine.disk.platter.snapshot
+def obsolete_files(machine: ServerMachine) -> Iterator[str]:
+    mark = machine.disk.durable_state.snapshot
     if mark is not None and not machine.is_damaged:  # else it is not known what was in them
         yield from _old_segments(machine, mark)
     for file in machine.directory.listing():
-        part = received_entry(file.name)
+        part = parse_received_name(file.name)
         if mark is None:
             is_of_use = part is not None
         elif part is not None:  # the beginning of a later snapshot
@@ -205,7 +228,7 @@ def _old_segments(machine: ServerMachine, mark: SnapshotMark) -> Iterator[str]:
         number = segment_number(file.name)
         if number is None:
             continue
-        if number >= machine.disk.named_in:
+        if number >= machine.disk.snapshot_segment:
             return
         frames = SegmentReader(number).feed(machine.directory.read(file.name))
         writes = [frame.record for frame in frames if isinstance(frame.record, Write)]

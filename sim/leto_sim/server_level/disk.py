@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from leto_sim.server_level.cluster import ServerMachine
 
 SECTOR_BYTES = 512
-_SAVING: Final = steps.Rename | steps.Delete
+_RENAME_OR_DELETE: Final = steps.Rename | steps.Delete
 RETRY_US: Final = 100_000  # how soon a step that found no room is tried again
 
 
@@ -37,43 +37,43 @@ class StepFailed(Exception):
 class SimulatedFile:
     content: bytearray = attrs.field(factory=bytearray)  # what a read returns
     synced_size: int = 0  # the length that the platters know
-    _platter: dict[int, bytes] = attrs.field(factory=dict[int, bytes], init=False)
+    _old_sectors: dict[int, bytes] = attrs.field(factory=dict[int, bytes], init=False)
     # Of each sector written since the last sync: what the platters still hold.
 
     def write_at(self, offset: int, data: bytes) -> None:
         """Writes; a hole between the end and `offset` reads as zeros."""
         if offset > len(self.content):
             self.resize(offset)
-        self._remember(offset, offset + len(data))
+        self._save_old_sectors(offset, offset + len(data))
         self.content[offset : offset + len(data)] = data
 
     def resize(self, size_bytes: int) -> None:
         size_before = len(self.content)
-        self._remember(min(size_bytes, size_before), max(size_bytes, size_before))
+        self._save_old_sectors(min(size_bytes, size_before), max(size_bytes, size_before))
         del self.content[size_bytes:]
         self.content.extend(bytes(size_bytes - len(self.content)))
 
     def sync(self) -> None:
-        self._platter.clear()
+        self._old_sectors.clear()
         self.synced_size = len(self.content)
 
-    def synced(self, offset: int = 0) -> bytes:
+    def synced_content(self, offset: int = 0) -> bytes:
         """What is sure to survive from `offset` on: the content as of the last sync."""
-        if not self._platter:
+        if not self._old_sectors:
             return bytes(self.content[offset : self.synced_size])
-        return bytes(self._with_sectors(self._platter, self.synced_size)[offset:])
+        return bytes(self._with_sectors(self._old_sectors, self.synced_size)[offset:])
 
     def damage(self, offset: int, data: bytes) -> None:
         self.content[offset : offset + len(data)] = data
         for position, byte in enumerate(data, offset):
             sector, place = divmod(position, SECTOR_BYTES)
-            old = self._platter.get(sector)
+            old = self._old_sectors.get(sector)
             if old is not None and place < len(old):
-                self._platter[sector] = old[:place] + bytes([byte]) + old[place + 1 :]
+                self._old_sectors[sector] = old[:place] + bytes([byte]) + old[place + 1 :]
 
     def cut_power(self, rng: Random, loss: float) -> None:
         """Loses each unsynced sector with the probability `loss`; the rest is on the platters."""
-        lost = {sector: old for sector, old in self._platter.items() if rng.random() < loss}
+        lost = {sector: old for sector, old in self._old_sectors.items() if rng.random() < loss}
         old, new = self.synced_size, len(self.content)
         between = rng.randint(min(old, new), max(old, new))
         self.content = self._with_sectors(lost, rng.choice((old, new, between)))
@@ -89,11 +89,11 @@ class SimulatedFile:
         del image[size_bytes:]
         return image
 
-    def _remember(self, start: int, end: int) -> None:
+    def _save_old_sectors(self, start: int, end: int) -> None:
         for sector in range(start // SECTOR_BYTES, -(-end // SECTOR_BYTES)):
-            if sector not in self._platter:
+            if sector not in self._old_sectors:
                 begin = sector * SECTOR_BYTES
-                self._platter[sector] = bytes(self.content[begin : begin + SECTOR_BYTES])
+                self._old_sectors[sector] = bytes(self.content[begin : begin + SECTOR_BYTES])
 
 
 class SimulatedDirectory:
@@ -117,7 +117,7 @@ class SimulatedDirectory:
         """A read returns what it read."""
         match step:
             case steps.WriteAt(file=name, offset=offset, data=data):
-                self._created(name).write_at(offset, data)
+                self._open_or_create(name).write_at(offset, data)
             case steps.SyncFile(file=name):
                 file = self._file(name)
                 file.sync()
@@ -131,10 +131,10 @@ class SimulatedDirectory:
             case steps.Truncate(file=name, size_bytes=size_bytes):
                 self._file(name).resize(size_bytes)
             case steps.Rename(file=name, to=to):
-                self._name(to, self._file(name))
+                self._set_name(to, self._file(name))
             case steps.Delete(file=name):
                 if name in self._names:
-                    self._name(name, None)
+                    self._set_name(name, None)
             case _:
                 assert_never(step)
         return None
@@ -144,7 +144,7 @@ class SimulatedDirectory:
         if isinstance(step, steps.WriteAt):
             data = step.data[: rng.randint(0, len(step.data))]
             if data:
-                self._created(step.file).write_at(step.offset, data)
+                self._open_or_create(step.file).write_at(step.offset, data)
 
     def cut_power(self, rng: Random) -> None:
         loss = rng.choice((0.0, 0.5, rng.random(), 1.0))
@@ -156,7 +156,7 @@ class SimulatedDirectory:
         for _, file in sorted(self._names.items()):
             file.cut_power(rng, loss)
 
-    def _name(self, name: str, file: SimulatedFile | None) -> None:
+    def _set_name(self, name: str, file: SimulatedFile | None) -> None:
         _rename(self._names, name, file)
         self._unsynced.append((name, file))
 
@@ -170,9 +170,9 @@ class SimulatedDirectory:
             raise StepFailed(f"there is no file {name!r}")
         return file
 
-    def _created(self, name: str) -> SimulatedFile:
+    def _open_or_create(self, name: str) -> SimulatedFile:
         if name not in self._names:
-            self._name(name, SimulatedFile())
+            self._set_name(name, SimulatedFile())
         return self._names[name]
 
 
@@ -185,7 +185,7 @@ def _rename(names: dict[str, SimulatedFile], name: str, file: SimulatedFile | No
     names[name] = file
 
 
-class Room(Enum):
+class FreeSpace(Enum):
     ENOUGH = "enough"
     RESERVE = "the server's reserve"
     NONE = "none"
@@ -205,36 +205,44 @@ class DiskTiming:
 
 
 @attrs.define(eq=False)
-class DiskLane:
+class DiskQueue:
     """Performs the jobs of one life of a process one after another, in virtual time."""
 
     _directory: SimulatedDirectory
     _scheduler: Scheduler
     _rng: Random
     timing: DiskTiming
-    _tell: Callable[[world.Fact], None]
+    _deliver: Callable[[world.Fact], None]
     cannot_read: bool = False  # written by the faults
-    room: Room = Room.ENOUGH  # the same
-    at_saving: Callable[[], None] | None = None  # called in the middle of the next job that does
+    free_space: FreeSpace = FreeSpace.ENOUGH  # the same
+    on_rename_or_delete: Callable[[], None] | None = (
+        None  # called in the middle of the next job that does
+    )
     _queue: deque[world.DiskJob] = attrs.field(factory=deque[world.DiskJob])
-    _ends: deque[Micros] = attrs.field(factory=deque[Micros])  # when each of them is done
+    _finish_times: deque[Micros] = attrs.field(factory=deque[Micros])  # when each of them is done
     _failing: bool = False
     _closed: bool = False
 
     def submit(self, job: world.DiskJob) -> None:
         if self._closed:
             return
-        begin = max(self._ends[-1], self._scheduler.now) if self._ends else self._scheduler.now
+        begin = (
+            max(self._finish_times[-1], self._scheduler.now)
+            if self._finish_times
+            else self._scheduler.now
+        )
         end = begin + sum(self.timing.duration_us(step, self._rng) for step in job.steps)
         self._queue.append(job)
-        self._ends.append(end)
-        if self.at_saving is not None and any(isinstance(one, _SAVING) for one in job.steps):
-            self._scheduler.at(self._rng.randint(begin, end), self.at_saving)
-            self.at_saving = None
+        self._finish_times.append(end)
+        if self.on_rename_or_delete is not None and any(
+            isinstance(one, _RENAME_OR_DELETE) for one in job.steps
+        ):
+            self._scheduler.at(self._rng.randint(begin, end), self.on_rename_or_delete)
+            self.on_rename_or_delete = None
         self._scheduler.at(end, self._end_job)
 
     def stall(self, duration_us: Micros) -> None:
-        self._ends = deque([end + duration_us for end in self._ends])
+        self._finish_times = deque([end + duration_us for end in self._finish_times])
 
     def fail(self) -> None:
         """Lets the next job to end fail, somewhere on its way."""
@@ -248,7 +256,7 @@ class DiskLane:
             done = self._rng.randint(0, len(steps))
             with suppress(StepFailed):
                 for step in steps[:done]:
-                    if self._finds_no_room(step):
+                    if self._is_out_of_space(step):
                         return
                     self._directory.perform(step)
                 for step in steps[done : done + 1]:
@@ -257,17 +265,17 @@ class DiskLane:
     def _end_job(self) -> None:
         if self._closed:
             return
-        if self._ends[0] > self._scheduler.now:  # the disk stalled meanwhile
-            self._scheduler.at(self._ends[0], self._end_job)
-        elif any(map(self._finds_no_room, self._queue[0].steps)):
+        if self._finish_times[0] > self._scheduler.now:  # the disk stalled meanwhile
+            self._scheduler.at(self._finish_times[0], self._end_job)
+        elif any(map(self._is_out_of_space, self._queue[0].steps)):
             self._scheduler.after(RETRY_US, self._end_job)
-            self._tell(world.DiskRoomMeasured(0))
+            self._deliver(world.DiskSpaceMeasured(0))
         else:
-            self._ends.popleft()
-            self._tell(self._perform(self._queue.popleft()))
+            self._finish_times.popleft()
+            self._deliver(self._perform(self._queue.popleft()))
 
-    def _finds_no_room(self, step: steps.Step) -> bool:
-        return self.room is Room.NONE and isinstance(step, steps.WriteAt)
+    def _is_out_of_space(self, step: steps.Step) -> bool:
+        return self.free_space is FreeSpace.NONE and isinstance(step, steps.WriteAt)
 
     def _perform(self, job: world.DiskJob) -> world.Fact:
         steps_done = self._rng.randint(0, len(job.steps)) if self._failing else len(job.steps)
@@ -290,73 +298,85 @@ class DiskLane:
 
 
 @attrs.frozen(eq=False)
-class Wound:
+class InjectedDamage:
     name: str
     file: SimulatedFile
     offset: int
-    after: bytes
-    life: int  # of the machine's server, in which it was inflicted
+    damaged_bytes: bytes
+    incarnation: int  # of the machine's server, in which it was inflicted
 
-    def is_open_in(self, directory: SimulatedDirectory) -> bool:
+    def is_present_in(self, directory: SimulatedDirectory) -> bool:
         """Whether a server that starts there would come across it."""
         if directory.durable_files.get(self.name) is not self.file:
             return False
-        return self.file.synced(self.offset)[: len(self.after)] == self.after
+        return (
+            self.file.synced_content(self.offset)[: len(self.damaged_bytes)] == self.damaged_bytes
+        )
 
     def __str__(self) -> str:
-        return f"{len(self.after)} bytes of {self.name} at offset {self.offset}"
+        return f"{len(self.damaged_bytes)} bytes of {self.name} at offset {self.offset}"
 
 
-def inflict(damage: DiskDamage, machine: "ServerMachine", rng: Random) -> Wound | None:
+def inject_damage(
+    damage: DiskDamage, machine: "ServerMachine", rng: Random
+) -> InjectedDamage | None:
     """Damages a whole file that a boot must find whole; None if chance finds nothing to do."""
-    files, places = machine.directory.durable_files, _places(machine)
+    files, places = machine.directory.durable_files, _damageable_files(machine)
     if not places:
         return None
     # The last is the snapshot, or the newest segment.
     name, size_bytes = rng.choice((places[-1], rng.choice(places)))
-    file, content = files[name], files[name].synced()
+    file, content = files[name], files[name].synced_content()
     if damage is DiskDamage.FLIPPED:
         offset = rng.randrange(size_bytes)
         after = bytes([content[offset] ^ 1 << rng.randrange(8)])
     else:
         offset = SECTOR_BYTES * rng.randrange(-(-size_bytes // SECTOR_BYTES))
         damaged_bytes = min(SECTOR_BYTES, size_bytes - offset)
-        other = files[rng.choice(sorted(files))].synced() if damage is DiskDamage.ASTRAY else b""
+        other = (
+            files[rng.choice(sorted(files))].synced_content()
+            if damage is DiskDamage.ASTRAY
+            else b""
+        )
         sector = SECTOR_BYTES * rng.randrange(-(-len(other) // SECTOR_BYTES) or 1)
         after = other[sector : sector + damaged_bytes].ljust(damaged_bytes, b"\0")
-    is_wounded = any(wound.file is file for wound in machine.wounds)
+    is_wounded = any(wound.file is file for wound in machine.damages)
     if is_wounded or content[offset : offset + len(after)] == after:
         return None
     file.damage(offset, after)
-    machine.wounds.append(Wound(name, file, offset, after, machine.lives))
-    return machine.wounds[-1]
+    machine.damages.append(InjectedDamage(name, file, offset, after, machine.incarnation_count))
+    return machine.damages[-1]
 
 
-def check_noticed(machine: "ServerMachine", status: Status) -> None:
+def check_damage_detected(machine: "ServerMachine", status: Status) -> None:
     """No server goes on from a log or a snapshot that was damaged before it started."""
-    mark = machine.disk.platter.snapshot
+    mark = machine.disk.durable_state.snapshot
     has_restored = mark is not None and status.last_applied >= mark.last_included.index
     restored = snapshot_name(mark.last_included) if mark is not None and has_restored else ""
-    for wound in machine.wounds:
+    for wound in machine.damages:
         is_read = segment_number(wound.name) is not None or wound.name == restored
-        if wound.life < machine.lives and is_read and wound.is_open_in(machine.directory):
+        if (
+            wound.incarnation < machine.incarnation_count
+            and is_read
+            and wound.is_present_in(machine.directory)
+        ):
             what = f"{machine.name} has restored {wound}"
             raise PropertyViolated("nothing damaged is restored", what, node=machine.name)
 
 
-def _places(machine: "ServerMachine") -> list[tuple[str, int]]:
+def _damageable_files(machine: "ServerMachine") -> list[tuple[str, int]]:
     """The files that a boot must find whole, by name, and how many bytes of each."""
     # Spared is what tells damage from a torn tail: the frames behind the furthest sync mark.
     found: list[tuple[str, int]] = []
-    synced, files = machine.disk.reader.furthest, machine.directory.durable_files
+    synced, files = machine.disk.reader.furthest_synced, machine.directory.durable_files
     for name in sorted(files):
         number = segment_number(name)
         if number is not None and number <= synced.segment:
             reader = SegmentReader(number)
-            reader.feed(files[name].synced() if number < synced.segment else b"")
+            reader.feed(files[name].synced_content() if number < synced.segment else b"")
             is_last = number == synced.segment
             found.append((name, synced.offset if is_last else reader.end.offset))
-    mark = machine.disk.platter.snapshot
+    mark = machine.disk.durable_state.snapshot
     if mark is not None and has_file(mark) and snapshot_name(mark.last_included) in files:
         found.append((snapshot_name(mark.last_included), mark.size_bytes))
     return [place for place in found if place[1]]

@@ -11,51 +11,51 @@ import attrs
 from leto.raft.types import Index, Micros
 from leto_sim.lincheck.model import Operation
 from leto_sim.lincheck.strings import KeyCommand, KeyOperation, KeyReply, Verb
-from leto_sim.server_level.promises import Cut, Fate, Promises, token_of
+from leto_sim.server_level.promises import RecoveryPoint, ReplyChecker, RequestOutcome, token_of
 
 
 class History:
     """Every operation on every key, in one total order of invocations and returns."""
 
-    def __init__(self, promises: Promises, now: Callable[[], Micros] = int) -> None:
-        self.promises = promises
-        promises.place = lambda: self.place
+    def __init__(self, promises: ReplyChecker, now: Callable[[], Micros] = int) -> None:
+        self.reply_checker = promises
+        promises.history_position = lambda: self.position
         self.operations: list[KeyOperation] = []  # ended, and not refused: those never happened
         self.times_us: list[Micros] = [0]  # of every place in the order
         self.given_up_us: dict[int, Micros] = {}  # by invocation
         self._now = now
         self._open: dict[int, KeyOperation] = {}  # by invocation
-        self._cuts: list[Cut] = []
+        self._recovery_points: list[RecoveryPoint] = []
 
     @property
-    def place(self) -> int:
+    def position(self) -> int:
         return len(self.times_us) - 1
 
-    def invoked(self, key: bytes, command: KeyCommand, client: str = "") -> int:
+    def begin_operation(self, key: bytes, command: KeyCommand, client: str = "") -> int:
         self.times_us.append(self._now())
-        self._open[self.place] = Operation(
-            key=key, command=command, invoked=self.place, client=client
+        self._open[self.position] = Operation(
+            key=key, command=command, invoked=self.position, client=client
         )
-        return self.place
+        return self.position
 
-    def ended(self, invoked: int, fate: Fate, result: KeyReply = None) -> None:
+    def end_operation(self, invoked: int, fate: RequestOutcome, result: KeyReply = None) -> None:
         operation = self._open.pop(invoked)
-        if fate is Fate.ACKNOWLEDGED:
+        if fate is RequestOutcome.ACKNOWLEDGED:
             self.times_us.append(self._now())
-            operation = attrs.evolve(operation, returned=self.place, result=result)
-        elif fate is Fate.UNKNOWN:
+            operation = attrs.evolve(operation, returned=self.position, result=result)
+        elif fate is RequestOutcome.UNKNOWN:
             self.given_up_us[invoked] = self._now()
-        if fate is not Fate.REFUSED:
+        if fate is not RequestOutcome.REJECTED:
             self.operations.append(operation)
 
     def close(self) -> None:
         self.operations += self._open.values()
         self._open.clear()
 
-    def forced(self, agreed: Index) -> None:
-        self._cuts.append(self.promises.forced(agreed))
+    def on_forced_recovery(self, agreed: Index) -> None:
+        self._recovery_points.append(self.reply_checker.on_forced_recovery(agreed))
 
-    def judged(self) -> Iterator[Sequence[KeyOperation]]:
+    def histories_to_check(self) -> Iterator[Sequence[KeyOperation]]:
         """What was seen up to each forced configuration, and at last all that is not void.
 
         Unknown writes that no node ever applied are left out: they took no effect, or the reads
@@ -65,36 +65,40 @@ class History:
             operation
             for operation in self.operations
             if operation.returned is not None
-            or self.promises.may_be_applied(operation.command.argument)
-            or any(token_of(operation.command.argument) in cut.applied for cut in self._cuts)
+            or self.reply_checker.may_be_applied(operation.command.argument)
+            or any(
+                token_of(operation.command.argument) in cut.applied for cut in self._recovery_points
+            )
         ]
-        for cut in self._cuts:
-            yield [seen for one in operations if (seen := _as_of(cut, one)) is not None]
-            operations = [left for one in operations if (left := _left(cut, one)) is not None]
+        for cut in self._recovery_points:
+            yield [seen for one in operations if (seen := _before_recovery(cut, one)) is not None]
+            operations = [
+                left for one in operations if (left := _after_recovery(cut, one)) is not None
+            ]
         yield operations
 
 
-def _as_of(cut: Cut, operation: KeyOperation) -> KeyOperation | None:
+def _before_recovery(cut: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
     """As it stood at that moment: what was not answered by then never was."""
-    if operation.invoked > cut.at:
+    if operation.invoked > cut.position:
         return None
-    if operation.returned is not None and operation.returned <= cut.at:
+    if operation.returned is not None and operation.returned <= cut.position:
         return operation
     token = token_of(operation.command.argument)
-    return None if token and token not in cut.applied else _without_answer(operation)
+    return None if token and token not in cut.applied else _without_reply(operation)
 
 
-def _left(cut: Cut, operation: KeyOperation) -> KeyOperation | None:
+def _after_recovery(cut: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
     is_known = operation.returned is not None and operation.returned <= cut.known_until
-    if operation.invoked > cut.at or is_known:
+    if operation.invoked > cut.position or is_known:
         return operation
     token = token_of(operation.command.argument)
     if token:
-        return None if token in cut.void else operation
-    return _without_answer(operation)
+        return None if token in cut.discarded else operation
+    return _without_reply(operation)
 
 
-def _without_answer(operation: KeyOperation) -> KeyOperation | None:
+def _without_reply(operation: KeyOperation) -> KeyOperation | None:
     if operation.command.verb is Verb.GET:
         return None
     return attrs.evolve(operation, returned=None, result=None)

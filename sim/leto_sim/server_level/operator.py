@@ -19,35 +19,35 @@ from leto.raft.events import ConfigurationForced
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.world import Stop
-from leto_sim.checkers.situations import Situation
+from leto_sim.checkers.situations import CoveragePoint
 from leto_sim.faults import DiskDamage
-from leto_sim.nemesis.operator import MachineNow, Operator, Survivor
+from leto_sim.nemesis.operator import MachineState, Operator, Survivor
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
-from leto_sim.server_level.disk import inflict
-from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Manners, Question, fate_of
+from leto_sim.server_level.disk import inject_damage
+from leto_sim.server_level.promises import RequestOutcome
+from leto_sim.server_level.redis_client import ClientBehaviour, ClientRequest, request_outcome_of
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
-HEALTHY_SERVER: Final = "a server stops only for a reason"
-RECOVERED: Final = "a recovery that is answered with OK has removed the lost members"
+NO_UNEXPECTED_EXIT: Final = "a server stops only for a reason"
+RECOVERY_REMOVES_LOST: Final = "a recovery that is answered with OK has removed the lost members"
 RESTART_US: Final = 300 * MS  # on average
 _ROUND_US: Final = 100 * MS
-_AWAY_MAX_US: Final = 5_000 * MS
-_RUNS_ON_US: Final = 1_000 * MS  # a server that was removed, if it has not ended by then
-_ELSEWHERE_SHARE: Final = 0.5  # of the machines whose disk is lost
-IS_REMOVED: Final = "move its data directory away"
-_IS_TOO_OLD: Final = "upgrade it first"
-_IS_TAKEN: Final = "belongs to a member with other data"
-_IS_DAMAGED: Final = "the data directory is damaged"
-_MANNERS: Final = Manners(think_us=50 * MS, retry_us=100 * MS)
+_DOWNTIME_MAX_US: Final = 5_000 * MS
+_REMOVAL_GRACE_US: Final = 1_000 * MS  # a server that was removed, if it has not ended by then
+_NEW_ADDRESS_SHARE: Final = 0.5  # of the machines whose disk is lost
+REMOVED_MESSAGE: Final = "move its data directory away"
+_TOO_OLD_MESSAGE: Final = "upgrade it first"
+_NAME_TAKEN_MESSAGE: Final = "belongs to a member with other data"
+_DAMAGED_MESSAGE: Final = "the data directory is damaged"
+_BEHAVIOUR: Final = ClientBehaviour(think_us=50 * MS, retry_us=100 * MS)
 
 
 @attrs.define(eq=False)
-class _Leaving:
+class _PendingRemoval:
     machine: ServerMachine
-    hang_up: Callable[[], None] = lambda: None  # ends the asking for it to leave
+    disconnect: Callable[[], None] = lambda: None  # ends the asking for it to leave
 
 
 class ServerOperator(Operator[ServerMachine]):
@@ -56,50 +56,54 @@ class ServerOperator(Operator[ServerMachine]):
         self.on_forced: Callable[[Index], None] = lambda _: None  # told the last agreed entry
         self._cluster = cluster
         self._rng = stream(cluster.scenario.seed, "operator")
-        self._leaving: _Leaving | None = None  # one at a time
-        self._untold = 0  # of how many servers the others are still to be told where they are
-        self._inquiries = 0
+        self._removal: _PendingRemoval | None = None  # one at a time
+        self._pending_moves = (
+            0  # of how many servers the others are still to be told where they are
+        )
+        self._request_count = 0
         self._survivors: dict[str, Survivor] = {}  # that have answered
         # How to hang up on servers that are asked how they stand, or told to go on, by name.
-        self._asked: dict[str, Callable[[], None]] = {}
+        self._recovery_requests: dict[str, Callable[[], None]] = {}
         cluster.on_stop = self._on_stop
 
     @property
     def is_idle(self) -> bool:
-        return self.changes_nothing and self._cluster.is_whole
+        return self.has_no_pending_change and self._cluster.is_fully_formed
 
     @property
-    def changes_nothing(self) -> bool:
-        return not (self._untold or self.is_recovering or self._leaving)
+    def has_no_pending_change(self) -> bool:
+        return not (self._pending_moves or self.is_recovering or self._removal)
 
     @property
     def is_recovering(self) -> bool:
         """Also while a machine that was given up is not back."""
         is_gone = any(machine.is_gone for machine in self._cluster.machines)
-        return self.has_lost_quorum or is_gone or bool(self._asked)
+        return self.has_lost_quorum or is_gone or bool(self._recovery_requests)
 
     @property
-    def settled(self) -> Configuration | None:
+    def stable_configuration(self) -> Configuration | None:
         leader = self._cluster.leader
         return None if leader is None or not self.is_idle else leader.status.configuration
 
-    def now(self, machine: ServerMachine) -> MachineNow:
-        process, life = machine.process, machine.life
-        own = None if life is None else life.own_machine
-        return MachineNow(
+    def machine_state(self, machine: ServerMachine) -> MachineState:
+        process, life = machine.process, machine.incarnation
+        own = None if life is None else life.user_machine
+        return MachineState(
             name=machine.name,
             node_id=machine.node_id,
-            platter=machine.disk.platter,
-            node=life if life is not None and life.has_begun else None,
+            durable_state=machine.disk.durable_state,
+            node=life if life is not None and life.has_started else None,
             is_up=process is not None,
             is_paused=process is not None and process.processor.is_paused,
             is_damaged=machine.is_damaged,
-            lives=machine.lives,
+            incarnation_count=machine.incarnation_count,
             machine=None if own is None else own.machine,
         )
 
-    def machines_now(self) -> Sequence[MachineNow]:
-        return [self.now(machine) for machine in self._cluster.machines if not machine.is_gone]
+    def machine_states(self) -> Sequence[MachineState]:
+        return [
+            self.machine_state(machine) for machine in self._cluster.machines if not machine.is_gone
+        ]
 
     def may_lose(self, machine: ServerMachine) -> bool:
         """One at a time."""
@@ -108,34 +112,34 @@ class ServerOperator(Operator[ServerMachine]):
 
     # --- commands -------------------------------------------------------------------------
 
-    def ask(
+    def send_command(
         self,
         addresses: Sequence[str],
         words: Sequence[bytes],
         is_settled: Callable[[Reply], bool],
-        then: Callable[[Reply], None],
-        manners: Manners = _MANNERS,
+        transform: Callable[[Reply], None],
+        manners: ClientBehaviour = _BEHAVIOUR,
     ) -> Callable[[], None]:
         """Asks until there is an answer that settles it; what it returns hangs up before."""
-        self._inquiries += 1
-        name, open_questions = f"operator{self._inquiries}", [tuple(words)]
+        self._request_count += 1
+        name, open_questions = f"operator{self._request_count}", [tuple(words)]
 
-        def next_errands() -> Sequence[Question]:
-            return [Question(open_questions.pop(), heard)] if open_questions else ()
+        def next_errands() -> Sequence[ClientRequest]:
+            return [ClientRequest(open_questions.pop(), heard)] if open_questions else ()
 
         def heard(reply: Reply) -> None:
             if is_settled(reply):
-                hang_up()
-                then(reply)
+                disconnect()
+                transform(reply)
             else:
                 open_questions.append(tuple(words))
 
-        def hang_up() -> None:
+        def disconnect() -> None:
             if name in self._cluster.clients:
                 self._cluster.scheduler.after(0, self._cluster.clients.pop(name).kill)
 
         self._cluster.run_client(name, addresses, next_errands, manners)
-        return hang_up
+        return disconnect
 
     def move_server(self, machine: ServerMachine) -> bool:
         """Has the server JOIN where it is to be found from now on; false if that cannot be now."""
@@ -143,12 +147,12 @@ class ServerOperator(Operator[ServerMachine]):
             return False
 
         def told(_: Reply) -> None:
-            self._untold -= 1
+            self._pending_moves -= 1
 
-        self._cluster.move(machine)
-        self._untold += 1
+        self._cluster.change_peer_port(machine)
+        self._pending_moves += 1
         words = (b"JOIN", machine.peer_address.encode(), machine.name.encode())
-        self.ask(self._cluster.addresses, words, has_moved, told)
+        self.send_command(self._cluster.addresses, words, has_moved, told)
         return True
 
     # --- nodes that leave -----------------------------------------------------------------
@@ -157,165 +161,189 @@ class ServerOperator(Operator[ServerMachine]):
         """Damages something that the disk had synced; false if that cannot be borne."""
         if not self.may_lose(machine):
             return False
-        if wound := inflict(damage, machine, self._rng):
-            self._cluster.remark(f"{machine.name}: {wound}: {damage.value}")
+        if wound := inject_damage(damage, machine, self._rng):
+            self._cluster.log_event(f"{machine.name}: {wound}: {damage.value}")
         return True
 
     def replace_node(self, machine: ServerMachine) -> None:
         if self.may_lose(machine):
-            self._have_leave(machine, self._start_over, _RUNS_ON_US)
+            self._request_leave(machine, self._wipe_and_restart, _REMOVAL_GRACE_US)
 
-    def _admit(self) -> None:
+    def _add_blank_node(self) -> None:
         leader = self._cluster.leader
         assert leader is not None, "the configuration is settled"
         self._cluster.add_machine(self._cluster.machine_of(leader).client_address)
 
     def _remove(self, machine: ServerMachine) -> None:
-        self._have_leave(machine, self._let_go, _RUNS_ON_US)
+        self._request_leave(machine, self._on_removed, _REMOVAL_GRACE_US)
 
-    def _let_go(self, machine: ServerMachine) -> None:
+    def _on_removed(self, machine: ServerMachine) -> None:
         """Switches it off; or leaves it alone, to see whether it learns that it was removed."""
         if self._cluster.scenario.workload.anything and machine.process is not None:
-            self._cluster.let_go(machine)
+            self._cluster.mark_removed(machine)
         else:
             self._cluster.retire(machine)
 
     def _replace_disk(self, machine: ServerMachine, *, at_once: bool) -> None:
         del at_once  # servers know no other way than one after the other
-        self._leaving = _Leaving(machine)
-        machine.is_stranger = True
-        if self._rng.random() < _ELSEWHERE_SHARE:
-            self._cluster.move(machine)  # a stranger at another address is one all the same
-        self._start_over(machine)
+        self._removal = _PendingRemoval(machine)
+        machine.awaits_old_member_removal = True
+        if self._rng.random() < _NEW_ADDRESS_SHARE:
+            self._cluster.change_peer_port(
+                machine
+            )  # a stranger at another address is one all the same
+        self._wipe_and_restart(machine)
 
-    def _have_leave(
+    def _request_leave(
         self, machine: ServerMachine, then: Callable[[ServerMachine], None], after_us: Micros = 0
     ) -> None:
         """LEAVE removes the old member; its server runs on so long, and should end by itself."""
-        leaving = self._leaving = _Leaving(machine)
+        leaving = self._removal = _PendingRemoval(machine)
 
         def go_on() -> None:
-            if self._leaving is leaving:  # it was not given up meanwhile
-                self._leaving = None
+            if self._removal is leaving:  # it was not given up meanwhile
+                self._removal = None
                 then(machine)
 
         def left(_: Reply) -> None:
-            if self._leaving is leaving:
-                self._cluster.remark(f"{machine.name} has left")
+            if self._removal is leaving:
+                self._cluster.log_event(f"{machine.name} has left")
                 if after_us:
                     self._cluster.scheduler.after(after_us, go_on)
                 else:
                     go_on()
 
-        addresses = [each.client_address for each in self._cluster.machines if not each.is_stranger]
-        leaving.hang_up = self.ask(addresses, (b"LEAVE", machine.name.encode()), has_left, left)
+        addresses = [
+            each.client_address
+            for each in self._cluster.machines
+            if not each.awaits_old_member_removal
+        ]
+        leaving.disconnect = self.send_command(
+            addresses, (b"LEAVE", machine.name.encode()), has_left, left
+        )
 
-    def _start_over(self, machine: ServerMachine) -> None:
+    def _wipe_and_restart(self, machine: ServerMachine) -> None:
         others = [other for other in self._cluster.machines if other is not machine]
         self._cluster.wipe(machine, self._rng.choice(others).client_address)
         self._cluster.start(machine)
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
-        self._cluster.remark(f"{machine.name} exits {stop.exit_code}: {stop.message}")
+        self._cluster.log_event(f"{machine.name} exits {stop.exit_code}: {stop.message}")
         was_removed = machine in self._cluster.removed
-        is_leaving = was_removed or (self._leaving is not None and self._leaving.machine is machine)
-        if is_leaving and machine.is_stranger and "LEAVE" in stop.message:
-            self._have_leave(machine, self._admit_stranger)
-        elif self._cluster.scenario.joins_all and machine.lost_id and _IS_TAKEN in stop.message:
+        is_leaving = was_removed or (self._removal is not None and self._removal.machine is machine)
+        if is_leaving and machine.awaits_old_member_removal and "LEAVE" in stop.message:
+            self._request_leave(machine, self._start_replacement)
+        elif (
+            self._cluster.scenario.joins_all
+            and machine.lost_id
+            and _NAME_TAKEN_MESSAGE in stop.message
+        ):
             # The empty machine has joined automatically, just before the operator wiped it again.
-            self._have_leave(machine, self._admit_stranger)
-        elif machine.is_damaged and _IS_DAMAGED in stop.message:
+            self._request_leave(machine, self._start_replacement)
+        elif machine.is_damaged and _DAMAGED_MESSAGE in stop.message:
             if not is_leaving:
-                self._have_leave(machine, self._start_over)
-        elif not (is_leaving and IS_REMOVED in stop.message):
-            is_told_why = machine.level < COMMAND_LEVEL and _IS_TOO_OLD in stop.message
+                self._request_leave(machine, self._wipe_and_restart)
+        elif not (is_leaving and REMOVED_MESSAGE in stop.message):
+            is_told_why = machine.command_level < COMMAND_LEVEL and _TOO_OLD_MESSAGE in stop.message
             if not machine.may_stop and not is_told_why:
                 what = f"{machine.name} exits {stop.exit_code}: {stop.message}"
-                raise PropertyViolated(HEALTHY_SERVER, what, node=machine.name)
+                raise PropertyViolated(NO_UNEXPECTED_EXIT, what, node=machine.name)
             delay_us = int(self._rng.expovariate(1.0) * RESTART_US)
             self._cluster.scheduler.after(delay_us, self._cluster.start, machine)
 
-    def _admit_stranger(self, machine: ServerMachine) -> None:
-        machine.is_stranger = False
+    def _start_replacement(self, machine: ServerMachine) -> None:
+        machine.awaits_old_member_removal = False
         self._cluster.start(machine)
 
     # --- a quorum that is lost ------------------------------------------------------------
 
     def lose_quorum(self, machines: Sequence[ServerMachine], *, best_first: bool = False) -> None:
         """Not with a user's machine: it could not be said which of its answers are void."""
-        if not (machines and self._cluster.runs_own_machine):
+        if not (machines and self._cluster.runs_user_machine):
             super().lose_quorum(machines, best_first=best_first)
 
-    def force_in_vain(self, machine: ServerMachine) -> None:
+    def attempt_needless_recovery(self, machine: ServerMachine) -> None:
         others = [other.name for other in self._cluster.machines if other is not machine]
-        is_led = machine.takes_part and machine.life and machine.life.status.leader is not None
-        if is_led and others and self.is_idle and not self._cluster.runs_own_machine:
-            self._tell(machine.name, [self._rng.choice(others)])
+        is_led = (
+            machine.is_active
+            and machine.incarnation
+            and machine.incarnation.status.leader is not None
+        )
+        if is_led and others and self.is_idle and not self._cluster.runs_user_machine:
+            self._request_recovery(machine.name, [self._rng.choice(others)])
 
-    def _give_up(self, node_id: NodeId) -> None:
+    def _destroy_node(self, node_id: NodeId) -> None:
         for machine in self._cluster.machines:
             if machine.node_id != node_id or machine.is_gone:
                 continue
-            self._cluster.give_up(machine)
-            machine.is_stranger = False
-            self._asked.pop(machine.name, lambda: None)()
-            if self._leaving is not None and self._leaving.machine is machine:
-                self._leaving.hang_up()  # what is asked of its name would befall the next one
-                self._leaving = None
+            self._cluster.destroy(machine)
+            machine.awaits_old_member_removal = False
+            self._recovery_requests.pop(machine.name, lambda: None)()
+            if self._removal is not None and self._removal.machine is machine:
+                self._removal.disconnect()  # what is asked of its name would befall the next one
+                self._removal = None
 
-    def _give_up_all(self, machines: Collection[MachineNow]) -> None:
+    def _destroy_nodes(self, machines: Collection[MachineState]) -> None:
         """With one file for all settings, the others are away while empty machines start."""
-        super()._give_up_all(machines)
+        super()._destroy_nodes(machines)
         cluster = self._cluster
         for machine in cluster.machines if machines and cluster.scenario.joins_all else ():
             if not machine.is_gone:
                 cluster.kill(machine)
-                away_us = int(self._rng.random() * _AWAY_MAX_US)
+                away_us = int(self._rng.random() * _DOWNTIME_MAX_US)
                 cluster.scheduler.after(away_us, cluster.start, machine)
 
-    def _ask_survivors(self) -> None:
-        if not self._asked:
+    def _poll_survivors(self) -> None:
+        if not self._recovery_requests:
             self._survivors = {}
             for machine in [one for one in self._cluster.machines if not one.is_gone]:
                 name, address = machine.name, [machine.client_address]
-                heard = partial(self._heard, name)
-                self._asked[name] = self.ask(address, (b"INFO", b"raft"), is_carried_out, heard)
+                heard = partial(self._on_survivor_info, name)
+                self._recovery_requests[name] = self.send_command(
+                    address, (b"INFO", b"raft"), is_acknowledged, heard
+                )
 
-    def _heard(self, name: str, reply: Reply) -> None:
-        del self._asked[name]
-        self._survivors[name] = read_info(name, reply)
-        if not self._asked:
+    def _on_survivor_info(self, name: str, reply: Reply) -> None:
+        del self._recovery_requests[name]
+        self._survivors[name] = parse_survivor_info(name, reply)
+        if not self._recovery_requests:
             left = [one.name for one in self._cluster.machines if not one.is_gone]
-            self._order([one for name, one in self._survivors.items() if name in left])
+            self._start_recovery([one for name, one in self._survivors.items() if name in left])
 
-    def _tell(self, name: str, lost: Sequence[str]) -> None:
+    def _request_recovery(self, name: str, lost: Sequence[str]) -> None:
         machine = next(one for one in self._cluster.machines if one.name == name)
-        node_id, forcings = machine.node_id, self._cluster.panel.forcings
+        node_id, forcings = machine.node_id, self._cluster.checker_set.forced_recoveries
         if node_id is None or not lost:
             return
-        self._inquiries += 1
-        order = ConfigurationForced(RequestId(self._inquiries), ())
-        forcings.may_be_told(node_id, order)
+        self._request_count += 1
+        order = ConfigurationForced(RequestId(self._request_count), ())
+        forcings.add_request(node_id, order)
 
         def heard(reply: Reply) -> None:
-            self._asked.pop(name, None)
-            if fate_of(reply) is not Fate.UNKNOWN:
-                forcings.is_not_told(node_id, order.request_id)
+            self._recovery_requests.pop(name, None)
+            if request_outcome_of(reply) is not RequestOutcome.UNKNOWN:
+                forcings.remove_request(node_id, order.request_id)
             said = reply.message if isinstance(reply, ErrorReply) else str(reply)
-            self._cluster.remark(f"{name}, without {', '.join(lost)}: {said}")
-            if reply == OK and all(any(map(one.configuration.named, lost)) for one in forcings.all):
-                raise PropertyViolated(RECOVERED, f"no node goes on without {', '.join(lost)}")
+            self._cluster.log_event(f"{name}, without {', '.join(lost)}: {said}")
+            if reply == OK and all(
+                any(map(one.configuration.named, lost)) for one in forcings.recoveries
+            ):
+                raise PropertyViolated(
+                    RECOVERY_REMOVES_LOST, f"no node goes on without {', '.join(lost)}"
+                )
             if "a quorum seems to be alive" in said:
-                self._cluster.panel.situations.occurred(Situation.FORCING_REFUSED)
+                self._cluster.checker_set.coverage.record(CoveragePoint.FORCING_REFUSED)
 
         words = (b"RAFT", b"RECOVER", b"LOST", *(each.encode() for each in lost))
-        self._asked[name] = self.ask([machine.client_address], words, lambda _: True, heard)
+        self._recovery_requests[name] = self.send_command(
+            [machine.client_address], words, lambda _: True, heard
+        )
 
-    def _forced(self, forced: Configuration) -> None:
-        super()._forced(forced)
-        self.on_forced(self._cluster.panel.forcings.all[-1].agreed)
+    def _on_forced(self, forced: Configuration) -> None:
+        super()._on_forced(forced)
+        self.on_forced(self._cluster.checker_set.forced_recoveries.recoveries[-1].last_kept_index)
 
-    def _restore(self) -> None:
+    def _restore_cluster_size(self) -> None:
         leader = self._cluster.leader
         assert leader is not None, "the cluster goes on"
         address = self._cluster.machine_of(leader).client_address
@@ -328,15 +356,15 @@ class ServerOperator(Operator[ServerMachine]):
                 continue
             self._cluster.cut_power(machine)
             # It is still a member where nothing was forced: others have become voters.
-            come_back = partial(self._come_back, machine, address)
-            self.ask(left, (b"LEAVE", machine.name.encode()), has_left, come_back)
+            come_back = partial(self._replace_if_destroyed, machine, address)
+            self.send_command(left, (b"LEAVE", machine.name.encode()), has_left, come_back)
 
-    def _come_back(self, machine: ServerMachine, address: str, _: Reply) -> None:
+    def _replace_if_destroyed(self, machine: ServerMachine, address: str, _: Reply) -> None:
         if machine.is_gone:
-            self._cluster.replace_gone(machine, address)
+            self._cluster.replace_destroyed(machine, address)
 
 
-def read_info(name: str, reply: Reply) -> Survivor:
+def parse_survivor_info(name: str, reply: Reply) -> Survivor:
     text = reply.decode() if isinstance(reply, bytes) else ""
     fields = dict(line.split(":", 1) for line in text.split("\r\n") if ":" in line)
     members = [value for key, value in fields.items() if key.startswith("member")]
@@ -354,9 +382,9 @@ def has_moved(reply: Reply) -> bool:
     return reply == OK or (isinstance(reply, ErrorReply) and "first" in reply.message)
 
 
-def is_carried_out(reply: Reply) -> bool:
-    return fate_of(reply) is Fate.ACKNOWLEDGED
+def is_acknowledged(reply: Reply) -> bool:
+    return request_outcome_of(reply) is RequestOutcome.ACKNOWLEDGED
 
 
-def is_heard_of(reply: Reply) -> bool:
-    return fate_of(reply) is not Fate.REFUSED
+def is_not_rejected(reply: Reply) -> bool:
+    return request_outcome_of(reply) is not RequestOutcome.REJECTED

@@ -15,101 +15,105 @@ from leto.server import ReadMode
 from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
 from leto_sim.clients import Client, OpenRequest
-from leto_sim.habits import Habits
-from leto_sim.parts import Parts
+from leto_sim.habits import ClientProfile
+from leto_sim.parts import SystemUnderTest
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
-from leto_sim.server_level.observer import ServerLife
+from leto_sim.server_level.observer import ServerIncarnation
 from leto_sim.server_level.process import Process
-from leto_sim.server_level.promises import Fate
-from leto_sim.workloads import Query, Seen
+from leto_sim.server_level.promises import RequestOutcome
+from leto_sim.workloads import HistoryEntry, Query
 from leto_sim.world.randomness import stream
 
 ONE_ANSWER: Final = "exactly one answer to each request of a program"
 
 
-class Clientele:
-    def __init__(self, cluster: ServerCluster, parts: Parts, habits: Habits) -> None:
-        self.history: list[Seen] = []
+class ProgramClientPool:
+    def __init__(
+        self, cluster: ServerCluster, parts: SystemUnderTest, habits: ClientProfile
+    ) -> None:
+        self.history: list[HistoryEntry] = []
         self.cluster = cluster
         self.workload = parts.workload
-        self.habits = habits
+        self.profile = habits
         is_leased = cluster.scenario.reads is ReadMode.LEASE
         self.policies = [ReadPolicy.INDEX, *([ReadPolicy.LEASE] if is_leased else [])]
         self.has_proposed = False
-        self._numbers = count(1)
-        self._owed: dict[int, Process] = {}  # by number
+        self._request_ids = count(1)
+        self._pending: dict[int, Process] = {}  # by number
 
     @property
-    def is_answered(self) -> bool:
-        self._owed = {n: process for n, process in self._owed.items() if not process.has_ended}
-        return not self._owed
+    def is_idle(self) -> bool:
+        self._pending = {
+            n: process for n, process in self._pending.items() if not process.has_ended
+        }
+        return not self._pending
 
-    def asked(self, process: Process) -> int:
-        number = next(self._numbers)
-        self._owed[number] = process
+    def begin_request(self, process: Process) -> int:
+        number = next(self._request_ids)
+        self._pending[number] = process
         return number
 
-    def answered(self, number: int) -> None:
-        if self._owed.pop(number, None) is None:
+    def end_request(self, number: int) -> None:
+        if self._pending.pop(number, None) is None:
             raise PropertyViolated(ONE_ANSWER, f"request {number} is answered twice")
 
 
 class ProgramClient(Client[ServerMachine, str]):
     """One client. A leader is known by its address."""
 
-    def __init__(self, name: str, clientele: Clientele) -> None:
-        cluster, habits = clientele.cluster, clientele.habits
+    def __init__(self, name: str, client_pool: ProgramClientPool) -> None:
+        cluster, habits = client_pool.cluster, client_pool.profile
         rng = stream(cluster.scenario.seed, "program", name)
-        workload, history = clientele.workload, clientele.history
+        workload, history = client_pool.workload, client_pool.history
         super().__init__(name, cluster.scheduler, workload, habits, rng, history)
-        self._all = clientele
+        self._pool = client_pool
 
-    def _choose(self, _requests: Sequence[OpenRequest]) -> ServerMachine | None:
-        machines = [machine for machine in self._all.cluster.machines if machine.takes_part]
+    def _choose_node(self, _requests: Sequence[OpenRequest]) -> ServerMachine | None:
+        machines = [machine for machine in self._pool.cluster.machines if machine.is_active]
         wanted = [machine for machine in machines if machine.client_address == self._leader]
-        if wanted and self._rng.random() < self._habits.loyalty:
+        if wanted and self._rng.random() < self._profile.loyalty:
             return wanted[0]
         return self._rng.choice(machines) if machines else None
 
-    def _ask(self, node: ServerMachine, requests: Sequence[OpenRequest]) -> None:
+    def _send(self, node: ServerMachine, requests: Sequence[OpenRequest]) -> None:
         process, life = node.running
-        program, promises = life.server.program, self._all.cluster.promises
+        program, promises = life.server.program, self._pool.cluster.reply_checker
         for one in requests:
-            number = one.number = self._all.asked(process)
-            told = partial(self._told, one, number, node)
+            number = one.attempt_id = self._pool.begin_request(process)
+            told = partial(self._on_result, one, number, node)
             if one.is_read:
-                program.read(self._rng.choice(self._all.policies), told)
+                program.read(self._rng.choice(self._pool.policies), told)
                 continue
-            command = self._encoded(one, number)
-            self._all.has_proposed = True
-            promises.asked(command)
-            program.propose(command, partial(self._answered, command, told, life))
-        process.tell(ClockTicked())  # the program's turn
+            command = self._encode(one, number)
+            self._pool.has_proposed = True
+            promises.on_request(command)
+            program.propose(command, partial(self._on_proposal_result, command, told, life))
+        process.deliver(ClockTicked())  # the program's turn
 
-    def _answered(
+    def _on_proposal_result(
         self,
         command: bytes,
         told: Callable[[bytes | NotDone], None],
-        life: ServerLife,
+        life: ServerIncarnation,
         answer: bytes | NotDone,
     ) -> None:
-        if life.own_machine is not None and life.own_machine.is_other:
+        if life.user_machine is not None and life.user_machine.returns_wrong_results:
             answer = Unknown("the program around this node is another one")
-        self._all.cluster.promises.told(command, fate_of_answer(answer))
+        self._pool.cluster.reply_checker.on_outcome(command, outcome_of_result(answer))
         told(answer)
 
-    def _told(
+    def _on_result(
         self,
         one: OpenRequest,
         number: int,
         machine: ServerMachine,
         answer: bytes | Readable | NotDone,
     ) -> None:
-        self._all.answered(number)
-        if one.is_settled or one.number != number:
+        self._pool.end_request(number)
+        if one.is_settled or one.attempt_id != number:
             return  # it lost its patience before
-        now, own = self._scheduler.now, machine.life and machine.life.own_machine
+        now, own = self._scheduler.now, machine.incarnation and machine.incarnation.user_machine
         match answer:
             case bytes():
                 self._leader = machine.client_address
@@ -121,10 +125,10 @@ class ProgramClient(Client[ServerMachine, str]):
             case _:
                 if not one.is_read:
                     self._leader = answer.leader if isinstance(answer, NotLeader) else None
-                self._try_later([one])
+                self._retry_later([one])
 
 
-def fate_of_answer(answer: bytes | NotDone) -> Fate:
+def outcome_of_result(answer: bytes | NotDone) -> RequestOutcome:
     if isinstance(answer, bytes):
-        return Fate.ACKNOWLEDGED
-    return Fate.UNKNOWN if isinstance(answer, Unknown) else Fate.REFUSED
+        return RequestOutcome.ACKNOWLEDGED
+    return RequestOutcome.UNKNOWN if isinstance(answer, Unknown) else RequestOutcome.REJECTED

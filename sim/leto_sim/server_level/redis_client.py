@@ -23,48 +23,50 @@ from leto.resp import (
 )
 from leto.server import world
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.server_log import ALL
+from leto_sim.server_level.promises import RequestOutcome
+from leto_sim.server_level.server_log import UNLIMITED
 from leto_sim.world.time import SECOND
 
 ONE_REPLY: Final = "exactly one reply to each command, in order"
-SENT_TO_A_MEMBER: Final = "clients are sent to a member"
-PASSED_ON: Final = "a node that forwards never tells a plain client MOVED"
-LOST: Final = ErrorReply("UNKNOWN the connection was lost")
+REDIRECTED_TO_MEMBER: Final = "clients are sent to a member"
+NO_MOVED_WHEN_PROXYING: Final = "a node that forwards never tells a plain client MOVED"
+CONNECTION_LOST: Final = ErrorReply("UNKNOWN the connection was lost")
 
-_AT_THE_LEADER: Final = pattern("not leader (.*)|MOVED [0-9]+ (.*)")
+_REDIRECT_PATTERN: Final = pattern("not leader (.*)|MOVED [0-9]+ (.*)")
 _READ_ONLY: Final = "READONLY "
-_NEWS: Final = frozenset({b"message", b"pmessage", b"smessage", b"invalidate"})
-_MONITORED: Final = pattern(r"[0-9.]+ \[.*", DOTALL)
-_REFUSALS: Final = (
+_PUSH_KINDS: Final = frozenset({b"message", b"pmessage", b"smessage", b"invalidate"})
+_MONITOR_LINE: Final = pattern(r"[0-9.]+ \[.*", DOTALL)
+_REJECTION_PREFIXES: Final = (
     *("not leader ", "MOVED ", _READ_ONLY, "MISCONF ", "CLUSTERDOWN ", "LOADING ", "BUSY "),
     *("EXECABORT ", "OOM "),
 )
 
 
 @attrs.frozen(eq=False)
-class Question:
+class ClientRequest:
     arguments: tuple[bytes, ...]
-    heard: Callable[[Reply], None] = lambda _: None  # its one reply, or `LOST`
+    on_reply: Callable[[Reply], None] = lambda _: None  # its one reply, or `LOST`
     is_last: bool = False  # the client hangs up behind it
 
 
-Questions: TypeAlias = Callable[[], Sequence[Question]]  # what to ask next; nothing: not now
+RequestSupplier: TypeAlias = Callable[
+    [], Sequence[ClientRequest]
+]  # what to ask next; nothing: not now
 
 
 @attrs.define(eq=False)
-class Asking:
-    """The `Questions` of a client that is asked for more until its part in the run is over."""
+class RequestSource:
+    """The `RequestSupplier` of a client that is asked for more until its part in the run is over."""
 
     is_over: bool = attrs.field(default=False, init=False)  # nothing new is begun
     is_done: bool = attrs.field(default=True, init=False)  # nothing has to be asked again
 
-    def __call__(self) -> Sequence[Question]:
+    def __call__(self) -> Sequence[ClientRequest]:
         raise NotImplementedError
 
 
 @attrs.frozen(kw_only=True)
-class Manners:
+class ClientBehaviour:
     begins_us: Micros = 0  # with the first node that it dials
     think_us: Micros = 2_000  # on average, before the next pipeline
     idle_us: Micros = 0  # the same where there was nothing to ask; 0: no longer
@@ -81,38 +83,42 @@ class Manners:
     is_plain: bool = False  # it knows nothing of clusters, and asks nodes that forward
 
 
-def fate_of(reply: Reply) -> Fate:
+def request_outcome_of(reply: Reply) -> RequestOutcome:
     if not isinstance(reply, ErrorReply):
-        return Fate.ACKNOWLEDGED
-    if reply.message.startswith(_REFUSALS):
-        return Fate.REFUSED
-    return Fate.UNKNOWN if reply.message.startswith("UNKNOWN ") else Fate.ACKNOWLEDGED
+        return RequestOutcome.ACKNOWLEDGED
+    if reply.message.startswith(_REJECTION_PREFIXES):
+        return RequestOutcome.REJECTED
+    return (
+        RequestOutcome.UNKNOWN
+        if reply.message.startswith("UNKNOWN ")
+        else RequestOutcome.ACKNOWLEDGED
+    )
 
 
 def is_moved(reply: Reply) -> bool:
     return isinstance(reply, ErrorReply) and reply.message.startswith("MOVED ")
 
 
-def is_news(reply: Reply) -> bool:
+def is_push(reply: Reply) -> bool:
     """Whether it answers nothing: a message, a key that has changed, a line of MONITOR."""
     if isinstance(reply, Simple):
-        return _MONITORED.fullmatch(reply.text) is not None
+        return _MONITOR_LINE.fullmatch(reply.text) is not None
     words = reply.members if isinstance(reply, Push) else reply
-    return isinstance(words, tuple) and bool(words) and words[0] in _NEWS
+    return isinstance(words, tuple) and bool(words) and words[0] in _PUSH_KINDS
 
 
-def flat(reply: Reply) -> Iterator[Reply]:
+def flatten_reply(reply: Reply) -> Iterator[Reply]:
     """The values in a reply, without nesting: RESP3 has maps and pairs where RESP2 has lists."""
     match reply:
         case tuple(members) | SetReply(members=members) | MapReply(pairs=members):
             for member in members:
-                yield from flat(member)
+                yield from flatten_reply(member)
         case _:
             yield reply
 
 
-def words_in(reply: Reply) -> list[bytes]:
-    return [word for word in flat(reply) if isinstance(word, bytes)]
+def strings_in(reply: Reply) -> list[bytes]:
+    return [word for word in flatten_reply(reply) if isinstance(word, bytes)]
 
 
 class RedisClient:
@@ -121,25 +127,29 @@ class RedisClient:
     """
 
     def __init__(
-        self, addresses: Sequence[str], questions: Questions, rng: Random, manners: Manners
+        self,
+        addresses: Sequence[str],
+        questions: RequestSupplier,
+        rng: Random,
+        manners: ClientBehaviour,
     ) -> None:
         self._addresses = addresses
-        self._questions = questions
-        self._connected: Callable[[str], None] = getattr(questions, "connected", lambda _: None)
-        self._told: Callable[[Reply], None] = getattr(questions, "told", lambda _: None)
+        self._source = questions
+        self._on_connected: Callable[[str], None] = getattr(questions, "connected", lambda _: None)
+        self._on_push: Callable[[Reply], None] = getattr(questions, "on_push", lambda _: None)
         self._rng = rng
-        self._manners = manners
+        self._behaviour = manners
         self._target = rng.choice(addresses)
         self._last_dial = 0
         self._connection: world.ConnectionId | None = None
         self._is_dialling = False
         self._parser = ReplyParser()
-        self._outstanding: deque[tuple[Question, Micros]] = deque()
-        self._act_at: Micros | None = manners.begins_us
-        self._is_dozing = False
+        self._outstanding: deque[tuple[ClientRequest, Micros]] = deque()
+        self._next_action_at: Micros | None = manners.begins_us
+        self._is_reading_paused = False
         self._master: str | None = None  # a Sentinel has just said
-        self._is_leaving = False  # the server is to close
-        self.is_resting = False  # and asks for nothing
+        self._has_sent_quit = False  # the server is to close
+        self.is_paused = False  # and asks for nothing
         self._orders: list[world.Order] = []
         self._now: Micros = 0
 
@@ -149,180 +159,180 @@ class RedisClient:
 
     @property
     def deadline(self) -> Micros | None:
-        act_at = self._act_at
+        act_at = self._next_action_at
         if not self._outstanding:
             return act_at
-        patient_until = self._outstanding[0][1] + self._manners.patience_us
+        patient_until = self._outstanding[0][1] + self._behaviour.patience_us
         return patient_until if act_at is None else min(act_at, patient_until)
 
     def handle(self, fact: world.Fact, now: Micros, _unix_ms: int) -> Sequence[world.Order]:
         self._now = now
         match fact:
             case world.ConnectionDialled(dial=dial, connection=connection):
-                self._dialled(dial, connection)
+                self._on_dialled(dial, connection)
             case world.DialFailed(dial=dial) if dial == self._last_dial and self._is_dialling:
                 self._is_dialling = False
-                self._go_elsewhere()
+                self._retry_random_node()
             case world.BytesReceived() if fact.connection == self._connection:
-                self._received(fact.data)
+                self._on_data(fact.data)
             case world.ConnectionClosed() if fact.connection == self._connection:
                 self._connection = None
-                self._go_elsewhere()
+                self._retry_random_node()
             case _:
                 pass  # most often `ClockTicked`; what is due is done in any case
-        if self._outstanding and self._outstanding[0][1] + self._manners.patience_us <= now:
-            self._hang_up()
-        if self._act_at is not None and self._act_at <= now:
-            self._act_at = None
-            self._act()
+        if self._outstanding and self._outstanding[0][1] + self._behaviour.patience_us <= now:
+            self._abort_and_reconnect()
+        if self._next_action_at is not None and self._next_action_at <= now:
+            self._next_action_at = None
+            self._take_next_action()
         orders, self._orders = self._orders, []
         return orders
 
-    def _act(self) -> None:
+    def _take_next_action(self) -> None:
         if self._connection is None:
             if not self._is_dialling:
                 self._is_dialling = True
                 self._last_dial += 1
                 self._orders.append(world.Dial(world.DialId(self._last_dial), self._target))
-        elif self._is_dozing:
-            self._is_dozing = False
+        elif self._is_reading_paused:
+            self._is_reading_paused = False
             self._orders.append(world.ResumeReading(self._connection))
-            self._act_after(self._manners.think_us)
-        elif self._is_leaving:
-            self._hang_up()  # the news that the server has closed does not come
+            self._schedule_next_action(self._behaviour.think_us)
+        elif self._has_sent_quit:
+            self._abort_and_reconnect()  # the news that the server has closed does not come
         else:
             self._send(self._connection)
 
     def _send(self, connection: world.ConnectionId) -> None:
-        manners, asking = self._manners, self._questions
+        manners, asking = self._behaviour, self._source
         has_room = len(self._outstanding) < manners.outstanding_max
-        rests = self.is_resting or getattr(asking, "is_over", False)
+        rests = self.is_paused or getattr(asking, "is_over", False)
         has_ended = rests and getattr(asking, "is_done", True)
-        questions = asking() if has_room and not (self.is_resting or has_ended) else ()
+        questions = asking() if has_room and not (self.is_paused or has_ended) else ()
         if not questions:
-            self._act_after(SECOND if rests else manners.idle_us or manners.think_us)
+            self._schedule_next_action(SECOND if rests else manners.idle_us or manners.think_us)
             return
         self._outstanding.extend((question, self._now) for question in questions)
         pieces = [encode_request(question.arguments) for question in questions]
         if self._rng.random() < manners.farewell_chance:
-            pieces.append(self._quit())
+            pieces.append(self._queue_quit())
         if not manners.sends_singly:
             pieces = [b"".join(pieces)]
         self._orders += [world.Transmit(connection, piece) for piece in pieces]
         if self._rng.random() < manners.abandon_chance or questions[-1].is_last:
-            self._act_at = None
-            self._hang_up()
+            self._next_action_at = None
+            self._abort_and_reconnect()
         elif self._rng.random() < manners.doze_chance:
-            self._is_dozing = True
+            self._is_reading_paused = True
             self._orders.append(world.PauseReading(connection))
-            self._act_after(manners.retry_us)
-        elif self._rng.random() < manners.hurry_chance and not self._is_leaving:
-            self._act_after(manners.think_us)
+            self._schedule_next_action(manners.retry_us)
+        elif self._rng.random() < manners.hurry_chance and not self._has_sent_quit:
+            self._schedule_next_action(manners.think_us)
 
-    def _quit(self) -> bytes:
+    def _queue_quit(self) -> bytes:
         def heard(reply: Reply) -> None:
-            if reply not in (OK, LOST):
+            if reply not in (OK, CONNECTION_LOST):
                 raise PropertyViolated(ONE_REPLY, f"QUIT is answered {reply!r}")
 
-        self._is_leaving = True
-        self._outstanding.append((Question((b"QUIT",), heard), self._now))
+        self._has_sent_quit = True
+        self._outstanding.append((ClientRequest((b"QUIT",), heard), self._now))
         return b"QUIT\r\nPING\r\n"  # QUIT has one answer; what follows is not heard
 
-    def _dialled(self, dial: world.DialId, connection: world.ConnectionId) -> None:
+    def _on_dialled(self, dial: world.DialId, connection: world.ConnectionId) -> None:
         if dial != self._last_dial or not self._is_dialling:
             self._orders.append(world.Close(connection, abort=True))
             return
-        self._is_dialling = self._is_leaving = False
+        self._is_dialling = self._has_sent_quit = False
         self._connection = connection
         self._parser = ReplyParser()
-        self._connected(self._target)
-        self._act_at = self._now
+        self._on_connected(self._target)
+        self._next_action_at = self._now
 
-    def _received(self, data: bytes) -> None:
+    def _on_data(self, data: bytes) -> None:
         self._parser.feed(data)
         leader: str | None = None
         is_refused = is_no_master = False
-        for reply in self._parser.take(ALL):
-            if is_news(reply):
-                self._told(reply)
+        for reply in self._parser.take(UNLIMITED):
+            if is_push(reply):
+                self._on_push(reply)
                 continue
             if not self._outstanding:
                 raise PropertyViolated(ONE_REPLY, f"{reply!r} answers nothing")
             question, _ = self._outstanding.popleft()
-            if self._manners.is_plain and is_moved(reply):
+            if self._behaviour.is_plain and is_moved(reply):
                 what = f"{b' '.join(question.arguments)!r} is answered {reply!r}"
-                raise PropertyViolated(PASSED_ON, what)
-            question.heard(reply)
+                raise PropertyViolated(NO_MOVED_WHEN_PROXYING, what)
+            question.on_reply(reply)
             leader, self._master = self._master or leader, None
             if isinstance(reply, ErrorReply) and not reply.message.startswith("ERR"):
                 is_refused = True
-                if found := _AT_THE_LEADER.fullmatch(reply.message):
+                if found := _REDIRECT_PATTERN.fullmatch(reply.message):
                     leader = found[1] or found[2]
                 is_no_master |= reply.message.startswith(_READ_ONLY)
         if self._parser.error is not None:
             raise PropertyViolated(ONE_REPLY, f"a reply cannot be read: {self._parser.error}")
-        if leader is not None and self._manners.follows:
-            self._follow(leader)
-        elif is_no_master and self._manners.follows and not self._is_leaving:
-            self._ask_for_master()
+        if leader is not None and self._behaviour.follows:
+            self._follow_redirect(leader)
+        elif is_no_master and self._behaviour.follows and not self._has_sent_quit:
+            self._query_sentinel()
         elif not self._outstanding:
             self._end_pipeline(is_refused=is_refused)
 
     def _end_pipeline(self, *, is_refused: bool) -> None:
-        manners = self._manners
-        if self._is_dozing:
+        manners = self._behaviour
+        if self._is_reading_paused:
             return
-        if self._is_leaving:
-            self._act_at = self._now + manners.patience_us
+        if self._has_sent_quit:
+            self._next_action_at = self._now + manners.patience_us
             return
         leave_chance = 0.5 if is_refused else manners.leave_chance
         if self._rng.random() < leave_chance:
             self._target = self._rng.choice(self._addresses)
-            self._leave()
-        self._act_after(manners.retry_us if is_refused else manners.think_us)
+            self._close_connection()
+        self._schedule_next_action(manners.retry_us if is_refused else manners.think_us)
 
-    def _ask_for_master(self) -> None:
+    def _query_sentinel(self) -> None:
         """Every node is a Sentinel, too; if it knows of no master, the next one may."""
 
         def heard(reply: Reply) -> None:
-            known = b":".join(words_in(reply)).decode()
+            known = b":".join(strings_in(reply)).decode()
             self._master = known or self._rng.choice(self._addresses)
 
         assert self._connection is not None, "it has just been told something"
         words = (b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"mymaster")
-        self._outstanding.append((Question(words, heard), self._now))
+        self._outstanding.append((ClientRequest(words, heard), self._now))
         self._orders.append(world.Transmit(self._connection, encode_request(words)))
 
-    def _follow(self, address: str) -> None:
+    def _follow_redirect(self, address: str) -> None:
         if address not in self._addresses:
             what = f"the leader is said to be at {address!r}"
-            raise PropertyViolated(SENT_TO_A_MEMBER, what)
+            raise PropertyViolated(REDIRECTED_TO_MEMBER, what)
         if address != self._target and not self._outstanding:
             self._target = address
-            self._leave()
-            self._act_at = self._now
+            self._close_connection()
+            self._next_action_at = self._now
         elif not self._outstanding:
-            self._act_after(self._manners.retry_us)
+            self._schedule_next_action(self._behaviour.retry_us)
 
-    def _hang_up(self) -> None:
-        self._leave(abort=True)
-        self._go_elsewhere()
+    def _abort_and_reconnect(self) -> None:
+        self._close_connection(abort=True)
+        self._retry_random_node()
 
-    def _leave(self, *, abort: bool = False) -> None:
+    def _close_connection(self, *, abort: bool = False) -> None:
         if self._connection is not None:
             self._orders.append(world.Close(self._connection, abort))
             self._connection = None
-        self._lose_outstanding()
+        self._fail_outstanding()
 
-    def _go_elsewhere(self) -> None:
-        self._lose_outstanding()
+    def _retry_random_node(self) -> None:
+        self._fail_outstanding()
         self._target = self._rng.choice(self._addresses)
-        self._act_after(self._manners.retry_us)
+        self._schedule_next_action(self._behaviour.retry_us)
 
-    def _lose_outstanding(self) -> None:
-        self._is_dozing = False
+    def _fail_outstanding(self) -> None:
+        self._is_reading_paused = False
         while self._outstanding:
-            self._outstanding.popleft()[0].heard(LOST)
+            self._outstanding.popleft()[0].on_reply(CONNECTION_LOST)
 
-    def _act_after(self, mean_us: Micros) -> None:
-        self._act_at = self._now + 1 + int(self._rng.expovariate(1.0) * mean_us)
+    def _schedule_next_action(self, mean_us: Micros) -> None:
+        self._next_action_at = self._now + 1 + int(self._rng.expovariate(1.0) * mean_us)

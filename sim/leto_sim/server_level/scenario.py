@@ -14,20 +14,25 @@ from leto.raft.config import KIB, MIB
 from leto.raft.types import Micros
 from leto.server import Limits, ReadMode, WriteMode
 from leto_sim.faults import DriftClock, JumpClock, PassHours, PlannedServerFault
-from leto_sim.nemesis.plan import MOST_OF_A_SESSION_MS, Stage, draw_interruptions, draw_server_plan
-from leto_sim.scenario import AnyScenario, Choices, changed, draw_config, draw_fields
+from leto_sim.nemesis.plan import (
+    CLOCK_ERROR_MAX_MS,
+    PlanBounds,
+    draw_interruptions,
+    draw_server_plan,
+)
+from leto_sim.scenario import AnyScenario, Choices, draw_config, draw_fields, evolve_nested
 from leto_sim.server_level.disk import DiskTiming
-from leto_sim.server_level.groups.divisions import Division
-from leto_sim.server_level.network import StreamWeather
+from leto_sim.server_level.groups.divisions import PlannedSplit
+from leto_sim.server_level.network import StreamConditions
 from leto_sim.server_level.process import HostClock
-from leto_sim.server_level.redis_client import Manners
+from leto_sim.server_level.redis_client import ClientBehaviour
 from leto_sim.server_level.requests import Workload
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
 _PLAN_US: Final = 30 * SECOND
-_LEAST_PATIENCE_US: Final = 100 * MS
-_WORKLOAD: Final[Choices] = {  # few keys, so that the clients meet
+_REPLY_TIMEOUT_MIN_US: Final = 100 * MS
+_WORKLOAD_CHOICES: Final[Choices] = {  # few keys, so that the clients meet
     "clients": range(2, 7),
     "keys": (1, 2, 4, 10),
     "reads": (0.2, 0.5, 0.8),
@@ -46,7 +51,7 @@ _WORKLOAD: Final[Choices] = {  # few keys, so that the clients meet
     "ruled": (1,),
     "recorded": (4, 6),
 }
-_MANNERS: Final[Choices] = {  # from the patient to the rude
+_BEHAVIOUR_CHOICES: Final[Choices] = {  # from the patient to the rude
     "think_us": (2 * MS, 10 * MS, 50 * MS),
     "retry_us": (20 * MS, 200 * MS),
     "hurry_chance": (0.0, 0.3),
@@ -56,7 +61,7 @@ _MANNERS: Final[Choices] = {  # from the patient to the rude
     "farewell_chance": (0.0, 0.02, 0.1),
     "sends_singly": (False, True),
 }
-_WEATHER: Final[Choices] = {  # from a quiet switch to a bad line
+_NETWORK_CHOICES: Final[Choices] = {  # from a quiet switch to a bad line
     "delay_least_us": (50, 500, 3 * MS),
     "delay_tail_us": (50, MS, 10 * MS),
     "slow_chance": (0.0, 0.01, 0.05),
@@ -65,22 +70,24 @@ _WEATHER: Final[Choices] = {  # from a quiet switch to a bad line
     "window_bytes": (100, 4 * KIB, 256 * KIB),
     "unreachable_us": (2 * SECOND, 2 * SECOND, MS),
 }
-_DISK: Final[Choices] = {
+_DISK_CHOICES: Final[Choices] = {
     "step_us": (5, 50),
     "sync_least_us": (50, 500, 5 * MS),
     "sync_tail_us": (100, MS, 20 * MS),
 }
 _ROUNDS_US: Final = (0, 100, MS, 5 * MS)
-_CLOCK: Final[Choices] = {
+_CLOCK_CHOICES: Final[Choices] = {
     "zero": range(10**12),
     "drift_ppm": (0, -200, 200),
-    "unix_offset_ms": (0, -5_000, MOST_OF_A_SESSION_MS, 2 * MOST_OF_A_SESSION_MS),
+    "unix_offset_ms": (0, -5_000, CLOCK_ERROR_MAX_MS, 2 * CLOCK_ERROR_MAX_MS),
 }
-_SETTING_CLOCKS: Final = (JumpClock, PassHours, DriftClock)
-_SHARE_WITH_TIME: Final = 0.5
+_CLOCK_FAULTS: Final = (JumpClock, PassHours, DriftClock)
+_SHARE_WITH_ACCURATE_CLOCKS: Final = 0.5
 ALL_HAVE_JOINED_US: Final = 2 * SECOND  # most often
-_USUAL: Final = Limits()
-_LIMITS: Final[Choices] = {  # small ones, so that what guards a busy node happens to an idle one
+_DEFAULT_LIMITS: Final = Limits()
+_LIMIT_CHOICES: Final[
+    Choices
+] = {  # small ones, so that what guards a busy node happens to an idle one
     "pipeline_commands_max": (2, 20, 1024),
     "pipeline_bytes_max": (200, 8 * MIB),
     "output_soft_bytes": (10, 1_000, MIB),
@@ -94,7 +101,7 @@ _LIMITS: Final[Choices] = {  # small ones, so that what guards a busy node happe
     "log_ahead_bytes": (600, 8 * KIB),
     "log_piece_bytes": (64 * KIB, 300),
     "snapshot_piece_bytes": (256 * KIB, 256 * KIB, 30),
-    "stop_within_us": [_USUAL.stop_within_us // each for each in (1, 20, 200)],
+    "stop_within_us": [_DEFAULT_LIMITS.stop_within_us // each for each in (1, 20, 200)],
 }
 _LINK_TIMES: Final = (
     "link_silence_max_us",
@@ -103,9 +110,11 @@ _LINK_TIMES: Final = (
     "dial_backoff_max_us",
     "handshake_within_us",
 )
-_ANY_BYTES: Final = 500  # of a piece, since clients that send anything keep some of everything
-_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)
-_TOO_FEW_FOR_AN_OLDER: Final = 2  # that node gets priority 0, and the others must be a quorum
+_FUZZER_DATA_BYTES: Final = (
+    500  # of a piece, since clients that send anything keep some of everything
+)
+_CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)
+_TOO_FEW_FOR_OLD_VERSION: Final = 2  # that node gets priority 0, and the others must be a quorum
 _SHARE_OF_TRANSFERS: Final = 0.2
 _HALF: Final = 0.5
 
@@ -117,33 +126,33 @@ class ServerScenario(AnyScenario):
     writes: WriteMode = WriteMode.REFUSE
     names_hosts: bool = True  # in -listen and -raftbind; or the nodes must find out
     joins_all: bool = False  # -join names all nodes, as if one file had the settings of each
-    weather: StreamWeather = attrs.field(factory=StreamWeather)
+    weather: StreamConditions = attrs.field(factory=StreamConditions)
     disk: DiskTiming = attrs.field(factory=DiskTiming)
     round_us: Micros = 0  # a server takes in what happens in so long at once; 0: each fact alone
     entry_us: Micros = 0  # what a server works for each entry that it applies
     clocks: tuple[HostClock, ...] = ()  # of the machines; those not named keep time
     workload: Workload = attrs.field(factory=Workload)
-    manners: Manners = attrs.field(factory=Manners)
+    manners: ClientBehaviour = attrs.field(factory=ClientBehaviour)
     replicates_registers: bool = False  # for the programs they live in, and no keys and values
     calls_object: bool = False  # with `replicates_registers`: an object takes their place
     secret: str = ""  # of the cluster
     older_level: int = 0  # of the commands that the second node knows at first; 0: of all
     older_at_us: Micros = 0  # when that one starts
-    divisions: tuple[Division, ...] = ()  # one after the other; see `groups.run`
+    divisions: tuple[PlannedSplit, ...] = ()  # one after the other; see `groups.run`
     plan: tuple[PlannedServerFault, ...] = ()
 
     @property
-    def keeps_time(self) -> bool:
+    def has_accurate_time(self) -> bool:
         """Whether the log's time is right, since most clocks are, also while nodes join the first one."""
         wrong = sum(clock.unix_offset_ms != 0 for clock in self.clocks)
         if wrong and (self.joins_all or self.clocks[0].unix_offset_ms):
             return False
-        is_set = any(isinstance(one.fault, _SETTING_CLOCKS) for one in self.plan)
+        is_set = any(isinstance(one.fault, _CLOCK_FAULTS) for one in self.plan)
         return 2 * wrong < self.nodes and not is_set
 
 
 # Clients whose data must not be taken away.
-_JUDGED: Final = (
+_CHECKED_CLIENT_FIELDS: Final = (
     "clients",
     "counters",
     "queues",
@@ -153,7 +162,7 @@ _JUDGED: Final = (
     "guests",
     "expiries",
 )
-_SPECIALS: Final[Mapping[float, Mapping[str, object]]] = {
+_SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
     # There is hardly room for what is not committed: writes are refused behind reads that wait.
     0.15: {
         "config": {"uncommitted_bytes_max": 300, "appends_in_flight_max": 64},
@@ -191,7 +200,9 @@ _SPECIALS: Final[Mapping[float, Mapping[str, object]]] = {
         "replicates_registers": False,
         "workload": {"recorded": 0},
     },
-    0.12: {"workload": {"anything": 4, "is_alone": True} | dict.fromkeys(_JUDGED, 0)},
+    0.12: {
+        "workload": {"anything": 4, "is_alone": True} | dict.fromkeys(_CHECKED_CLIENT_FIELDS, 0)
+    },
 }
 """Shares of the seeds, and what is special about them."""
 
@@ -200,17 +211,20 @@ def draw_server_scenario(
     seed: int, *, nodes: int | None = None, events_max: int = 10_000
 ) -> ServerScenario:
     rng, plan_rng = stream(seed, "server scenario"), stream(seed, "server plan")
-    size = rng.choice(_SIZES)
+    size = rng.choice(_CLUSTER_SIZES)
     size = size if nodes is None else nodes
-    workload, manners = draw_fields(rng, Workload, _WORKLOAD), draw_fields(rng, Manners, _MANNERS)
+    workload, manners = (
+        draw_fields(rng, Workload, _WORKLOAD_CHOICES),
+        draw_fields(rng, ClientBehaviour, _BEHAVIOUR_CHOICES),
+    )
     config = draw_config(rng)
-    stage = Stage(
+    stage = PlanBounds(
         nodes=size,
-        patience_us=config.election_timeout_max_us,
+        election_timeout_us=config.election_timeout_max_us,
         duration_us=_PLAN_US,
         clients=workload.clients,
     )
-    least_bytes = 50 + 2 * workload.value_bytes + 100 * workload.counters + _ANY_BYTES
+    least_bytes = 50 + 2 * workload.value_bytes + 100 * workload.counters + _FUZZER_DATA_BYTES
     if rng.random() < _SHARE_OF_TRANSFERS:
         # Snapshots travel for long, and are interrupted: that is the whole storm. They are taken
         # when the plan says, and clients are slow: so the same one is often offered again.
@@ -237,10 +251,10 @@ def draw_server_scenario(
         reads=rng.choice((ReadMode.LINEARIZABLE, ReadMode.LEASE)),
         writes=stream(seed, "writes").choice([*WriteMode, WriteMode.FORWARD, WriteMode.FORWARD]),
         names_hosts=rng.choice((False, True)),
-        weather=draw_fields(rng, StreamWeather, _WEATHER),
-        disk=draw_fields(rng, DiskTiming, _DISK),
+        weather=draw_fields(rng, StreamConditions, _NETWORK_CHOICES),
+        disk=draw_fields(rng, DiskTiming, _DISK_CHOICES),
         round_us=stream(seed, "rounds").choice(_ROUNDS_US),
-        clocks=tuple(draw_fields(rng, HostClock, _CLOCK) for _ in range(size)),
+        clocks=tuple(draw_fields(rng, HostClock, _CLOCK_CHOICES) for _ in range(size)),
         workload=workload,
         manners=manners,
         replicates_registers=rng.randrange(10) == 0,
@@ -250,16 +264,16 @@ def draw_server_scenario(
         older_at_us=stream(seed, "older").choice((0, SECOND, 5 * SECOND)),
         plan=plan,
     )
-    for share, special in _SPECIALS.items():
+    for share, special in _SPECIAL_CASES.items():
         if rng.random() < share:
-            scenario = changed(scenario, special)
-    if stream(seed, "time").random() < _SHARE_WITH_TIME:  # one clock may be wrong
+            scenario = evolve_nested(scenario, special)
+    if stream(seed, "time").random() < _SHARE_WITH_ACCURATE_CLOCKS:  # one clock may be wrong
         right = [HostClock(zero=clock.zero) for clock in scenario.clocks[:-1]]
         last = scenario.clocks[-1]  # the log begins with the time of any node that may found
         clocks = (*right, HostClock(zero=last.zero) if scenario.joins_all else last)
-        timely = [one for one in scenario.plan if not isinstance(one.fault, _SETTING_CLOCKS)]
+        timely = [one for one in scenario.plan if not isinstance(one.fault, _CLOCK_FAULTS)]
         scenario = attrs.evolve(scenario, clocks=clocks, plan=tuple(timely))
-    if size == _TOO_FEW_FOR_AN_OLDER:
+    if size == _TOO_FEW_FOR_OLD_VERSION:
         scenario = attrs.evolve(scenario, older_level=0)
     if scenario.older_level:  # an order to a new cluster makes it begin with the newest
         later = [planned for planned in scenario.plan if planned.at_us > ALL_HAVE_JOINED_US]
@@ -270,8 +284,8 @@ def draw_server_scenario(
 
 def _draw_limits(rng: Random, config: Config) -> Limits:
     hurry = rng.choice((1, 1, 4, 20))  # of links, which else are patient
-    links = {name: [getattr(_USUAL, name) // hurry] for name in _LINK_TIMES}
+    links = {name: [getattr(_DEFAULT_LIMITS, name) // hurry] for name in _LINK_TIMES}
     # A leader whose disk hangs leads on for an election timeout: some servers give up before.
-    hurried_us = max(_LEAST_PATIENCE_US, config.election_timeout_min_us // 4)
-    replies = (_USUAL.reply_within_us, _USUAL.reply_within_us // 4, hurried_us)
-    return draw_fields(rng, Limits, {**_LIMITS, **links, "reply_within_us": replies})
+    hurried_us = max(_REPLY_TIMEOUT_MIN_US, config.election_timeout_min_us // 4)
+    replies = (_DEFAULT_LIMITS.reply_within_us, _DEFAULT_LIMITS.reply_within_us // 4, hurried_us)
+    return draw_fields(rng, Limits, {**_LIMIT_CHOICES, **links, "reply_within_us": replies})

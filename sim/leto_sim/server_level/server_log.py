@@ -7,25 +7,25 @@ from typing import Final
 
 from leto import wal
 from leto.kv import KeyValueMachine
-from leto.kv.outcomes import Outcomes
+from leto.kv.outcomes import ScriptEffects
 from leto.kv.requests.envelope import OUTCOME
 from leto.raft.actions import Write
 from leto.raft.config import MIB
 from leto.raft.types import EntryId, Index, NodeId
 from leto.resp import Request, RequestParser
-from leto.steps import finish, whole
-from leto.wal.frames import NO_FRAME
+from leto.steps import run_steps, run_to_end
+from leto.wal.frames import END_MARKER
 from leto.wal.records import NOWHERE, decode_record
-from leto_sim.checkers.state_machine import shown
+from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.disk import SimulatedDirectory
-from leto_sim.world.log_on_disk import Platter
+from leto_sim.world.log_on_disk import DurableState
 
-DURABLE_IS_FOUND: Final = "what is durable is found again, and nothing else"
-RUN_AGAIN: Final = "a script does what it does to the state at its place in the log"
+DURABLE_IS_RECOVERED: Final = "what is durable is found again, and nothing else"
+SCRIPT_EFFECTS_MATCH: Final = "a script does what it does to the state at its place in the log"
 TOKEN: Final = pattern(rb"<[a-z0-9]+\.[0-9]+>")
 HEADER_BYTES: Final = 9  # of a command's entry: a version and a stamp in milliseconds
-ALL: Final = 1 << 30  # more than any parser holds
+UNLIMITED: Final = 1 << 30  # more than any parser holds
 
 # Each record is read twice: when it is ordered to be written, and when it is durable.
 read_record = lru_cache(maxsize=4096)(decode_record)
@@ -33,101 +33,105 @@ read_record = lru_cache(maxsize=4096)(decode_record)
 
 class DurableLog:
     def __init__(self, name: str, directory: SimulatedDirectory) -> None:
-        self.platter = Platter()
+        self.durable_state = DurableState()
         self.node_id: NodeId | None = None  # while nothing durable says it
-        self.named_in = 0  # the segment in which the latest life named its latest snapshot
+        self.snapshot_segment = 0  # the segment in which the latest life named its latest snapshot
         self.directory = directory
         self._incarnation = 0
-        self._lived = 0  # the latest incarnation that took part
+        self._last_started_incarnation = 0  # the latest incarnation that took part
         self._name = name
         self.reader = wal.SegmentReader(0)
         self._segments: list[int] = []  # whose names are durable, as of so many changes
-        self._as_of = 0
+        self._segments_version = 0
 
-    def begin_life(self) -> None:
-        if self._incarnation <= self._lived:
-            raise self._violation(f"incarnation {self._incarnation} begins after {self._lived}")
-        self._lived = self._incarnation
-        self.named_in = 0
+    def begin_incarnation(self) -> None:
+        if self._incarnation <= self._last_started_incarnation:
+            raise self._violation(
+                f"incarnation {self._incarnation} begins after {self._last_started_incarnation}"
+            )
+        self._last_started_incarnation = self._incarnation
+        self.snapshot_segment = 0
 
     def catch_up(self, about_to_perform: Callable[[Write], None]) -> None:
         """Read what has become durable. Each write is announced before it counts."""
-        self._read_on(None, about_to_perform)
+        self._read_new_records(None, about_to_perform)
         for number in self._later_segments():
             data = self._synced_from(number, 0)
-            if data.startswith(NO_FRAME):
+            if data.startswith(END_MARKER):
                 continue  # it has not begun
             reader = wal.SegmentReader(number, read_record)
             frames = reader.feed(data)
             if frames and isinstance(frames[0].record, wal.SegmentHead):
-                self._turn_to(number, frames[0].record, about_to_perform)
+                self._switch_segment(number, frames[0].record, about_to_perform)
                 self.reader = reader
                 for frame in frames:
-                    self._perform(frame.record, about_to_perform)
+                    self._apply_record(frame.record, about_to_perform)
 
     def _later_segments(self) -> list[int]:
         """Sorted. Hardly any sync makes a name durable: only then all of them are looked at."""
-        if self._as_of != self.directory.durable_changes:
-            self._as_of = self.directory.durable_changes
+        if self._segments_version != self.directory.durable_changes:
+            self._segments_version = self.directory.durable_changes
             numbers = map(wal.segment_number, self.directory.durable_files)
             self._segments = sorted(number for number in numbers if number is not None)
         return [number for number in self._segments if number > self.reader.segment]
 
-    def _turn_to(
+    def _switch_segment(
         self, number: int, head: wal.SegmentHead, about_to_perform: Callable[[Write], None]
     ) -> None:
         if head.previous.segment == self.reader.segment:
-            self._read_on(head.previous.offset, about_to_perform)
+            self._read_new_records(head.previous.offset, about_to_perform)
         if self.reader.end != head.previous:
-            what = f"segment {number} says that the log ended at {_place(head.previous)}"
-            raise self._violation(f"{what}, where {_place(self.reader.end)} is durable")
+            what = f"segment {number} says that the log ended at {_format_position(head.previous)}"
+            raise self._violation(f"{what}, where {_format_position(self.reader.end)} is durable")
         if head.previous == NOWHERE:
-            self.platter = Platter(head.snapshot)  # a node is born here
-        platter = self.platter
+            self.durable_state = DurableState(head.snapshot)  # a node is born here
+        durable_state = self.durable_state
         told = (head.hard_state, head.snapshot, head.last_index)
-        if told != (platter.hard_state, platter.snapshot, platter.last.index):
-            durable = f"{platter.hard_state}, {platter.snapshot}, {platter.last}"
+        if told != (durable_state.hard_state, durable_state.snapshot, durable_state.last.index):
+            durable = f"{durable_state.hard_state}, {durable_state.snapshot}, {durable_state.last}"
             raise self._violation(f"the head of segment {number} is {head} after {durable}")
         self.node_id = head.identity.node_id
         self._incarnation = head.incarnation
 
-    def _read_on(self, until: int | None, about_to_perform: Callable[[Write], None]) -> None:
+    def _read_new_records(
+        self, until: int | None, about_to_perform: Callable[[Write], None]
+    ) -> None:
         end = self.reader.end
         data = self._synced_from(end.segment, end.offset)
         if until is not None:
             data = data[: max(0, until - end.offset)]
         self.reader.resume()
         for frame in self.reader.feed(data):
-            self._perform(frame.record, about_to_perform)
+            self._apply_record(frame.record, about_to_perform)
 
     def _synced_from(self, segment: int, offset: int) -> bytes:
         file = self.directory.durable_files.get(wal.segment_name(segment))
-        return b"" if file is None else file.synced(offset)
+        return b"" if file is None else file.synced_content(offset)
 
-    def _perform(self, record: wal.Record, about_to_perform: Callable[[Write], None]) -> None:
+    def _apply_record(self, record: wal.Record, about_to_perform: Callable[[Write], None]) -> None:
         if not isinstance(record, Write):
             return
         about_to_perform(record)
         mark = record.snapshot
         if mark is not None:
-            content = self._content(mark.last_included) if wal.has_file(mark) else b""
-            self.platter.keep_content(mark.last_included, content)
-        self.platter.perform(record)
+            content = self._snapshot_content(mark.last_included) if wal.has_file(mark) else b""
+            self.durable_state.store_snapshot(mark.last_included, content)
+        self.durable_state.apply_write(record)
         if mark is not None:
-            self.named_in = self.reader.segment
-            self.platter.compact(mark.before_log, mark.last_included)
+            self.snapshot_segment = self.reader.segment
+            self.durable_state.compact(mark.before_log, mark.last_included)
 
-    def _content(self, last_included: EntryId) -> bytes:
+    def _snapshot_content(self, last_included: EntryId) -> bytes:
         file = self.directory.durable_files.get(wal.snapshot_name(last_included))
         if file is None:
             raise self._violation(f"snapshot {last_included} is named, and its file is not durable")
-        return file.synced()
+        return file.synced_content()
 
     def _violation(self, what: str) -> PropertyViolated:
-        return PropertyViolated(DURABLE_IS_FOUND, f"{self._name}: {what}", node=self._name)
+        return PropertyViolated(DURABLE_IS_RECOVERED, f"{self._name}: {what}", node=self._name)
 
 
-class FoldedMachine:
+class ReferenceKeyValueMachine:
     """Keys and values, as the entries of the log make them."""
 
     def __init__(self, scripts: Mapping[bytes, Request]) -> None:
@@ -142,14 +146,14 @@ class FoldedMachine:
         held_bytes = -1
         while held_bytes != self.machine.memory_bytes:  # until all that has expired is swept
             held_bytes = self.machine.memory_bytes
-            whole(self.machine.advance_time(stamp_ms))
+            run_to_end(self.machine.advance_time(stamp_ms))
         for request in requests_in(command):
             if request[2:3] == (OUTCOME,):
-                self._run_again(request, stamp_ms)
+                self._verify_script_effects(request, stamp_ms)
             self.machine.apply(request, stamp_ms)
         return b""
 
-    def _run_again(self, outcome: Request, stamp_ms: int) -> None:
+    def _verify_script_effects(self, outcome: Request, stamp_ms: int) -> None:
         """The leader ran the script before it had the entry, on a copy of its state."""
         reply = outcome[4]
         script = next(
@@ -157,10 +161,12 @@ class FoldedMachine:
         )
         if not script or b"OOM" in reply or b"MISCONF" in reply:  # by what the leader had room for
             return
-        [again] = finish(Outcomes(self.machine, stamp_ms, MIB).decide([script]))
+        [again] = run_steps(ScriptEffects(self.machine, stamp_ms, MIB).rewrite_requests([script]))
         if again != outcome:
-            told = " and ".join(shown(b" ".join(one[3:])) for one in (outcome, again))
-            raise PropertyViolated(RUN_AGAIN, f"{shown(b' '.join(script))} comes to {told}")
+            told = " and ".join(format_bytes(b" ".join(one[3:])) for one in (outcome, again))
+            raise PropertyViolated(
+                SCRIPT_EFFECTS_MATCH, f"{format_bytes(b' '.join(script))} comes to {told}"
+            )
 
     def snapshot(self) -> bytes:
         return b"".join(self.machine.snapshot())
@@ -171,7 +177,7 @@ def requests_in(data: bytes) -> Sequence[Request]:
     """What an entry has a machine do; each node looks at the same entry. Tickets stand among them."""
     parser = RequestParser()
     parser.feed(data[HEADER_BYTES:])
-    return parser.take(ALL)
+    return parser.take(UNLIMITED)
 
 
 def stamp_of(data: bytes) -> int:
@@ -179,5 +185,5 @@ def stamp_of(data: bytes) -> int:
     return int.from_bytes(data[1:HEADER_BYTES], "big")
 
 
-def _place(position: wal.Position) -> str:
+def _format_position(position: wal.Position) -> str:
     return f"{position.segment}+{position.offset}"

@@ -11,52 +11,52 @@ from leto.resp import ErrorReply, Reply, ReplyParser, Request, RequestParser, Si
 from leto.server import world
 from leto.wal import steps
 from leto.wire import Frame, FrameReader, Ping, Unreadable, decode
-from leto_sim.screen import counted
+from leto_sim.screen import pluralize
 from leto_sim.server_level.network import Pipe
 from leto_sim.server_level.process import Process
-from leto_sim.trace import Form, Journal, canonical, describe_message
-from leto_sim.view.recording import Arrival, Passage, Recording
+from leto_sim.trace import CanonicalValue, Journal, canonical, describe_message
+from leto_sim.view.recording import Arrival, MessageFlight, Recording
 
 DIALS = "dials"
 
 
-class Diary:
+class EventRecorder:
     def __init__(self, journal: Journal) -> None:
         self.frame_recorder: FrameRecorder | None = None  # in a run that is recorded
         self._journal = journal
-        self._parts: list[Form] = []  # what the event that is under way consists of
+        self._parts: list[CanonicalValue] = []  # what the event that is under way consists of
         self._texts: list[str] = []  # the same, in words
-        self._noted = ""  # whose event it is, as far as a traced run is concerned
+        self._process_name = ""  # whose event it is, as far as a traced run is concerned
 
-    def told(self, process: Process, fact: world.Fact | world.Order) -> None:
+    def on_fact(self, process: Process, fact: world.Fact | world.Order) -> None:
         self._parts.append(canonical(fact))
         if self._journal.is_traced:
             if self.frame_recorder is not None:
-                self.frame_recorder.noted(process, fact)
-            self._noted = process.name
+                self.frame_recorder.record(process, fact)
+            self._process_name = process.name
             text = describe_fact(fact)
             self._texts.append(text)
-            if isinstance(fact, world.Log):
+            if isinstance(fact, world.LogLine):
                 self._journal.trace(f"{process.name} {text}")
 
-    ordered = told
+    on_order = on_fact
 
-    def handled(self, process: Process) -> None:
+    def after_turn(self, process: Process) -> None:
         parts, self._parts = self._parts, []
-        self._journal.note(process.name, tuple(parts))
+        self._journal.record_event(process.name, tuple(parts))
         if self._journal.is_traced:
             self._trace(process.name)
 
-    def stopped(self, process: Process, _stop: world.Stop) -> None:
-        self.handled(process)
+    def on_stop(self, process: Process, _stop: world.Stop) -> None:
+        self.after_turn(process)
 
-    def break_off(self) -> None:
+    def flush_partial_event(self) -> None:
         """The run ends in the middle of an event, which is noted too."""
         if self._parts:
             self._journal.halt_at = None  # this ends the run already
-            self._journal.note("broken off", tuple(self._parts))
+            self._journal.record_event("broken off", tuple(self._parts))
             self._texts.append("...")
-            self._trace(self._noted)
+            self._trace(self._process_name)
 
     def _trace(self, name: str) -> None:
         text = f"{name} {'; '.join(self._texts)}"
@@ -65,16 +65,16 @@ class Diary:
 
 
 def describe_fact(value: world.Fact | world.Order) -> str:
-    return _WORDS[type(value)](value)
+    return _FORMATTERS[type(value)](value)
 
 
-def _describe_log(log: world.Log) -> str:
+def _describe_log(log: world.LogLine) -> str:
     told = ", ".join(f"{name} {field}" for name, field in log.fields)
     return f"logs {log.event}{': ' if told else ''}{told}"
 
 
 def _describe_job(job: world.DiskJob) -> str:
-    counts = Counter(_STEPS[type(step)] for step in job.steps)
+    counts = Counter(_DISK_OP_NAMES[type(step)] for step in job.steps)
     told = ", ".join(name if count == 1 else f"{count} x {name}" for name, count in counts.items())
     return f"disk job {job.job}: {told}"
 
@@ -82,14 +82,14 @@ def _describe_job(job: world.DiskJob) -> str:
 def _describe_bytes(data: bytes) -> str:
     """The commands, replies or frames in it; if it begins or ends in the middle of one, its size."""
     parser: RequestParser | ReplyParser
-    for parser in (RequestParser(), ReplyParser()) if data[:1] in _RESP else ():
+    for parser in (RequestParser(), ReplyParser()) if data[:1] in _RESP_TYPE_BYTES else ():
         parser.feed(data)
-        found = parser.take(_SHOWN_MAX)
+        found = parser.take(_DISPLAY_CHARS_MAX)
         if found and parser.error is None and not parser.buffered_bytes:
             return ", ".join(_describe_value(one) for one in found)
-    frames = FrameReader().feed(data) if data[:1] not in _RESP else ()
+    frames = FrameReader().feed(data) if data[:1] not in _RESP_TYPE_BYTES else ()
     told = [text for frame in frames if (text := _describe_frame(frame))]
-    return ", ".join(told) or counted(len(data), "byte")
+    return ", ".join(told) or pluralize(len(data), "byte")
 
 
 def _describe_value(value: Request | Reply) -> str:
@@ -103,13 +103,13 @@ def _describe_value(value: Request | Reply) -> str:
             pass
         case _:
             text = "nil" if value is None else str(value)
-    return text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}..."
+    return text if len(text) <= _DISPLAY_CHARS_MAX else f"{text[:_DISPLAY_CHARS_MAX]}..."
 
 
-_RESP: Final = frozenset(bytes([one]) for one in b"*+-:$_%,>~#=(")
-_SHOWN_MAX: Final = 100
+_RESP_TYPE_BYTES: Final = frozenset(bytes([one]) for one in b"*+-:$_%,>~#=(")
+_DISPLAY_CHARS_MAX: Final = 100
 
-_STEPS: Final[Mapping[type[steps.Step], str]] = {
+_DISK_OP_NAMES: Final[Mapping[type[steps.Step], str]] = {
     steps.ReadAt: "read",
     steps.WriteAt: "write",
     steps.SyncFile: "sync",
@@ -119,12 +119,12 @@ _STEPS: Final[Mapping[type[steps.Step], str]] = {
     steps.Delete: "delete",
 }
 
-_WORDS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] = {
-    world.Started: lambda e: f"starts with {counted(len(e.files), 'file')}",
+_FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] = {
+    world.Started: lambda e: f"starts with {pluralize(len(e.files), 'file')}",
     world.ClockTicked: lambda _: "timer",
     world.FilesRead: lambda _: "reads the operator's files again",
     world.StopRequested: lambda e: f"is asked to stop: {e.reason}",
-    world.DiskRoomMeasured: lambda e: f"{e.free_bytes / 1_000_000:,.0f} MB free on the disk",
+    world.DiskSpaceMeasured: lambda e: f"{e.free_bytes / 1_000_000:,.0f} MB free on the disk",
     world.DiskJobDone: lambda e: f"disk job {e.job} done",
     world.DiskJobFailed: lambda e: f"disk job {e.job} failed: {e.reason}",
     world.BytesReceived: lambda e: f"received {_describe_bytes(e.data)} on {e.connection}",
@@ -133,10 +133,10 @@ _WORDS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] = {
     ),
     world.ConnectionDialled: lambda e: f"reaches {e.remote}: connection {e.connection}",
     world.DialFailed: lambda e: f"reaches nobody: {e.reason}",
-    world.OutputBacklog: lambda e: f"{counted(e.unsent_bytes, 'byte')} unsent on {e.connection}",
+    world.OutputBacklog: lambda e: f"{pluralize(e.unsent_bytes, 'byte')} unsent on {e.connection}",
     world.ConnectionClosed: lambda e: f"connection {e.connection} has ended: {e.reason}",
     world.InputEnded: lambda e: f"all is received on {e.connection}",
-    world.Log: _describe_log,
+    world.LogLine: _describe_log,
     world.Stop: lambda e: (
         f"ends with exit code {e.exit_code}{': ' if e.message else ''}{e.message}"
     ),
@@ -156,7 +156,7 @@ class _Stream:
     target: str
     transmitted: FrameReader = attrs.field(factory=FrameReader)
     received: FrameReader = attrs.field(factory=FrameReader)
-    under_way: deque[Passage | None] = attrs.field(factory=deque[Passage | None])
+    in_flight: deque[MessageFlight | None] = attrs.field(factory=deque[MessageFlight | None])
 
 
 class FrameRecorder:
@@ -166,15 +166,15 @@ class FrameRecorder:
         self._recording = recording
         self._journal = journal
         self._names = names
-        self._dials: dict[tuple[str, str], Passage] = {}  # the latest ones, by their ends
+        self._dials: dict[tuple[str, str], MessageFlight] = {}  # the latest ones, by their ends
         self._streams: dict[Pipe, _Stream] = {}
 
-    def noted(self, process: Process, value: world.Fact | world.Order) -> None:
+    def record(self, process: Process, value: world.Fact | world.Order) -> None:
         event = self._journal.events + 1  # it is noted when it is over
         match value:
             case world.Dial(address=address):
                 ends = (process.name, self._name_at(address))
-                if passage := self._depart(*ends, DIALS, event):
+                if passage := self._record_departure(*ends, DIALS, event):
                     self._dials[ends] = passage
             case world.ConnectionAccepted(remote=remote):
                 if passage := self._dials.pop((self._name_at(remote), process.name), None):
@@ -182,15 +182,17 @@ class FrameRecorder:
             case world.Transmit(connection=connection, data=data):
                 if end := process.sockets.ends.get(connection):
                     stream = self._stream(end.outgoing)
-                    stream.under_way.extend(
-                        self._depart(stream.source, stream.target, _describe_frame(frame), event)
+                    stream.in_flight.extend(
+                        self._record_departure(
+                            stream.source, stream.target, _describe_frame(frame), event
+                        )
                         for frame in stream.transmitted.feed(data)
                     )
             case world.BytesReceived(connection=connection, data=data):
                 if end := process.sockets.ends.get(connection):
                     stream = self._stream(end.incoming)
                     for _ in stream.received.feed(data):
-                        if passage := stream.under_way.popleft():
+                        if passage := stream.in_flight.popleft():
                             passage.arrivals.append(Arrival(event, event))
             case _:
                 pass
@@ -198,11 +200,13 @@ class FrameRecorder:
     def _name_at(self, address: str) -> str:
         return self._names.get(address.partition(":")[0], "")
 
-    def _depart(self, source: str, target: str, text: str, event: int) -> Passage | None:
+    def _record_departure(
+        self, source: str, target: str, text: str, event: int
+    ) -> MessageFlight | None:
         if not (text and target and source in self._names.values()):
             return None  # one of them is a client, or there is nothing to show
-        passage = Passage(source, target, text, event)
-        self._recording.passages.append(passage)
+        passage = MessageFlight(source, target, text, event)
+        self._recording.flights.append(passage)
         return passage
 
     def _stream(self, pipe: Pipe) -> _Stream:

@@ -26,39 +26,39 @@ from typing import Final, cast
 from leto_sim.lincheck.history import Json
 from leto_sim.result import Evidence, RunResult
 from leto_sim.run import Run
-from leto_sim.screen import Asked
+from leto_sim.screen import ClientOperation
 from leto_sim.view.recording import Recording
 
-_WORLD: Final = -1
-_SOMEBODY: Final = -2
-_REMARK: Final = "*"  # begins the trace of what no node was told
+_WORLD_COLUMN: Final = -1
+_CLIENT_COLUMN: Final = -2
+_WORLD_EVENT_PREFIX: Final = "*"  # begins the trace of what no node was told
 
 
-def document(
-    recording: Recording, result: RunResult, course: Run, command: str = ""
+def build_document(
+    recording: Recording, result: RunResult, current_run: Run, command: str = ""
 ) -> Mapping[str, Json]:
     """All that the page knows. `command` replays the run."""
     moments = recording.moments
     evidence = Evidence() if result.violation is None else result.violation.evidence
-    machines = () if result.violation is None else course.describe_machines()
-    asked = sorted(course.operations(), key=lambda one: one.place)
-    names = list(dict.fromkeys(change.standing.name for change in recording.changes))
+    machines = () if result.violation is None else current_run.describe_machines()
+    asked = sorted(current_run.operations(), key=lambda one: one.position)
+    names = list(dict.fromkeys(change.summary.name for change in recording.changes))
     numbers = {name: number for number, name in enumerate(names)}
     return {
         "run": {**cast("Mapping[str, Json]", result.as_json()), "command": command},
         "names": names,
         "events": [moment.event for moment in moments],
         "times_us": [moment.time_us for moment in moments],
-        "lanes": [_lane(moment.text, numbers) for moment in moments],
-        "texts": [_text(moment.text, names) for moment in moments],
+        "lanes": [_column_of(moment.text, numbers) for moment in moments],
+        "texts": [_strip_node_name(moment.text, names) for moment in moments],
         "steps": [
             [position, moment.steps] for position, moment in enumerate(moments) if moment.steps
         ],
         "standings": [
-            [change.moment, numbers[change.standing.name], *change.standing[1:]]
+            [change.moment, numbers[change.summary.name], *change.summary[1:]]
             for change in recording.changes
         ],
-        "messages": list(_messages(recording, numbers)),
+        "messages": list(_encode_messages(recording, numbers)),
         "cuts": [
             [moment, [[numbers.get(end, end) for end in link] for link in links]]
             for moment, links in recording.cuts.items()
@@ -67,10 +67,12 @@ def document(
             [min(moment, len(moments) - 1), *(numbers.get(end, end) for end in ends)]
             for moment, *ends in recording.resets
         ],
-        "operations": list(_operations(recording, asked)),
+        "operations": list(_encode_operations(recording, asked)),
         "witness": {
             "lines": list(dict.fromkeys([*evidence.lines, *machines])),
-            "operations": [place for place, one in enumerate(asked) if one.is_in(evidence)],
+            "operations": [
+                place for place, one in enumerate(asked) if one.is_in_evidence(evidence)
+            ],
             "writes": [
                 [bisect_left(moments, line.event, key=lambda one: one.event), line.text]
                 for line in evidence.events
@@ -79,34 +81,34 @@ def document(
     }
 
 
-def _lane(text: str, numbers: Mapping[str, int]) -> int:
+def _column_of(text: str, numbers: Mapping[str, int]) -> int:
     first = text.partition(" ")[0]
-    return _WORLD if first == _REMARK else numbers.get(first, _SOMEBODY)
+    return _WORLD_COLUMN if first == _WORLD_EVENT_PREFIX else numbers.get(first, _CLIENT_COLUMN)
 
 
-def _text(text: str, names: Sequence[str]) -> str:
+def _strip_node_name(text: str, names: Sequence[str]) -> str:
     """Without the machine's name, which the lane shows."""
     first, _, rest = text.partition(" ")
-    return rest if first in names or first == _REMARK else text
+    return rest if first in names or first == _WORLD_EVENT_PREFIX else text
 
 
-def _messages(recording: Recording, numbers: Mapping[str, int]) -> Iterator[Json]:
+def _encode_messages(recording: Recording, numbers: Mapping[str, int]) -> Iterator[Json]:
     events = [moment.event for moment in recording.moments]
 
     def moment_of(event: int | None) -> int:
         return -1 if event is None else min(bisect_left(events, event), len(events) - 1)
 
-    for passage in recording.passages:
+    for passage in recording.flights:
         if passage.source in numbers and passage.target in numbers:
             sent = moment_of(passage.sent_event)
             arrived = [
-                (moment_of(one.reached_event), moment_of(one.taken_event))
+                (moment_of(one.arrived_event), moment_of(one.handled_event))
                 for one in passage.arrivals
             ]
             yield [numbers[passage.source], numbers[passage.target], passage.text, sent, arrived]
 
 
-def _operations(recording: Recording, asked: Iterable[Asked]) -> Iterator[Json]:
+def _encode_operations(recording: Recording, asked: Iterable[ClientOperation]) -> Iterator[Json]:
     times = [moment.time_us for moment in recording.moments]
     last = len(times) - 1
     for one in asked if times else ():
@@ -116,7 +118,7 @@ def _operations(recording: Recording, asked: Iterable[Asked]) -> Iterator[Json]:
         yield [one.client, one.text, one.result, started, ended, int(ended_us is None)]
 
 
-PROGRAM: Final = (  # parts with one scope: each stands on those before it
+SCRIPT_NAMES: Final = (  # parts with one scope: each stands on those before it
     "run",
     "colours",
     "state",
@@ -130,7 +132,7 @@ PROGRAM: Final = (  # parts with one scope: each stands on those before it
     "moving",
     "beginning",
 )
-_HERE: Final = files("leto_sim.view")
+_RESOURCES: Final = files("leto_sim.view")
 
 
 def render_page(document: Mapping[str, Json]) -> str:
@@ -138,16 +140,16 @@ def render_page(document: Mapping[str, Json]) -> str:
     # Bytes of clients that are not UTF-8 are lone surrogates here. JSON has escapes for these.
     data = data.encode("utf-8", "backslashreplace").decode()
     parts = {
-        "@@STYLE@@": _read("common.css") + _read("page.css"),
-        "@@PROGRAM@@": "\n".join(_read("program", f"{part}.js") for part in PROGRAM),
+        "@@STYLE@@": _read_resource("common.css") + _read_resource("page.css"),
+        "@@PROGRAM@@": "\n".join(_read_resource("program", f"{part}.js") for part in SCRIPT_NAMES),
         # No text of a run may end the element that it stands in.
         "@@RUN@@": data.replace("<", "\\u003c"),
     }
-    page = _read("page.html")
+    page = _read_resource("page.html")
     for mark, part in parts.items():
         page = page.replace(mark, part)
     return page
 
 
-def _read(*path: str) -> str:
-    return _HERE.joinpath(*path).read_text(encoding="utf-8")
+def _read_resource(*path: str) -> str:
+    return _RESOURCES.joinpath(*path).read_text(encoding="utf-8")

@@ -19,21 +19,21 @@ class Links(Generic[EndT]):
         self._slow: dict[tuple[EndT, EndT], int] = {}  # times as long
 
     @property
-    def links_cut(self) -> list[tuple[EndT, EndT]]:
+    def cut_links(self) -> list[tuple[EndT, EndT]]:
         return list(self._cuts)
 
     def cut(self, links: Iterable[tuple[EndT, EndT]]) -> None:
-        """Lets nothing pass on these links, until `mend` was called as often."""
+        """Lets nothing pass on these links, until `restore` was called as often."""
         for link in links:
             self._cuts[link] = self._cuts.get(link, 0) + 1
-        self.on_cut(self.links_cut)
+        self.on_cut(self.cut_links)
 
-    def mend(self, links: Iterable[tuple[EndT, EndT]]) -> None:
+    def restore(self, links: Iterable[tuple[EndT, EndT]]) -> None:
         for link in links:
             times = self._cuts.pop(link, 0)
             if times > 1:
                 self._cuts[link] = times - 1
-        self.on_cut(self.links_cut)
+        self.on_cut(self.cut_links)
 
     def clog(self, link: tuple[EndT, EndT], until: Micros) -> None:
         self._clogged[link] = max(until, self._clogged.get(link, 0))

@@ -38,12 +38,12 @@ class LogImage:
             return self.entries[index - before - 1].id
         return self.before_log if index == before else None
 
-    def between(self, after: Index, up_to: Index) -> list[Entry]:
+    def entries_between(self, after: Index, up_to: Index) -> list[Entry]:
         """The entries after the one index, up to the other, as far as they are here."""
         before = self.before_log.index
         return self.entries[max(after - before, 0) : max(up_to - before, 0)]
 
-    def holds(self, entry: EntryId) -> bool:
+    def contains(self, entry: EntryId) -> bool:
         """Whether the entry is here, or was compacted away (which only committed ones are)."""
         position = entry.index - self.before_log.index - 1
         if position < 0:
@@ -53,7 +53,7 @@ class LogImage:
             entries[position].id is entry or entries[position].id == entry
         )
 
-    def perform(self, write: Write) -> None:
+    def apply_write(self, write: Write) -> None:
         if write.truncate_from is not None:
             kept = write.truncate_from - self.before_log.index - 1
             if not 0 <= kept <= len(self.entries):
@@ -78,42 +78,42 @@ class LogImage:
             self.before_log = before_log
 
 
-class Platter:
+class DurableState:
     """The durable image: term and vote, log, the named snapshot and contents beside the log."""
 
-    def __init__(self, founding: SnapshotMark | None = None, content: bytes = b"") -> None:
+    def __init__(self, initial_snapshot: SnapshotMark | None = None, content: bytes = b"") -> None:
         self.hard_state = HardState()
-        self.snapshot = founding
+        self.snapshot = initial_snapshot
         self.log = LogImage()
         # Contents of our own taking and from a leader; a name decides which of them counts.
         self._contents: dict[EntryId, bytes] = {}
         self._received: dict[EntryId, bytearray] = {}
-        if founding is not None:
-            self._contents[founding.last_included] = content
+        if initial_snapshot is not None:
+            self._contents[initial_snapshot.last_included] = content
 
     @property
     def last(self) -> EntryId:
         return self.log.last
 
-    def holds(self, entry: EntryId) -> bool:
+    def contains(self, entry: EntryId) -> bool:
         """Whether the entry would be found after a power cut, itself or in the snapshot."""
         mark = self.snapshot
         covered = mark is not None and entry.index <= mark.last_included.index
-        return covered or self.log.holds(entry)
+        return covered or self.log.contains(entry)
 
-    def perform(self, write: Write) -> None:
+    def apply_write(self, write: Write) -> None:
         if write.hard_state is not None:
             self.hard_state = write.hard_state
-        self.log.perform(write)
+        self.log.apply_write(write)
         if write.chunk is not None:
-            self._keep_chunk(write.chunk)
+            self._store_chunk(write.chunk)
         if write.snapshot is not None:
-            self._name_snapshot(write.snapshot)
+            self._install_snapshot(write.snapshot)
 
-    def keep_content(self, last_included: EntryId, content: bytes) -> None:
+    def store_snapshot(self, last_included: EntryId, content: bytes) -> None:
         self._contents[last_included] = content
 
-    def content(self, mark: SnapshotMark) -> bytes:
+    def snapshot_content(self, mark: SnapshotMark) -> bytes:
         content = self._contents.get(mark.last_included)
         if content is None or not _is_content_of(mark, content):
             what = f"no content for the snapshot {mark.last_included}, which the log names"
@@ -121,7 +121,7 @@ class Platter:
             raise ImpossibleWrite(f"{what}: {sizes}")
         return content
 
-    def content_piece(self, last_included: EntryId, offset: int, size_bytes: int) -> bytes:
+    def read_snapshot_chunk(self, last_included: EntryId, offset: int, size_bytes: int) -> bytes:
         content = self._contents.get(last_included)
         if content is None:
             raise ImpossibleWrite(f"reads a snapshot that was deleted: {last_included}")
@@ -130,7 +130,7 @@ class Platter:
     def read_entries(self, first: EntryId, last_index: Index) -> tuple[Entry, ...]:
         if first.index <= self.log.before_log.index or self.log.id_at(first.index) != first:
             raise ImpossibleWrite(f"reads entries that are not in the log: {first}")
-        return tuple(self.log.between(first.index - 1, last_index))
+        return tuple(self.log.entries_between(first.index - 1, last_index))
 
     def compact(self, before_log: EntryId, last_included: EntryId) -> None:
         self.log.compact(before_log)
@@ -139,13 +139,13 @@ class Platter:
                 raise ImpossibleWrite(f"deletes the named snapshot {entry}")
             del self._contents[entry]
 
-    def restored(self, node_id: NodeId, incarnation: int) -> Restored:
+    def recover(self, node_id: NodeId, incarnation: int) -> Restored:
         """What a node that starts finds here. Deletes the snapshots that are not named."""
         mark = self.snapshot
         if mark is None:
             self._contents.clear()
         else:
-            self._contents = {mark.last_included: self.content(mark)}
+            self._contents = {mark.last_included: self.snapshot_content(mark)}
             self.log.compact(mark.before_log)
         return Restored(
             node_id=node_id,
@@ -153,16 +153,16 @@ class Platter:
             hard_state=self.hard_state,
             snapshot=mark,
             entries=tuple(self.log.entries),
-            part=self._part(),
+            part=self._partial_snapshot(),
         )
 
-    def _part(self) -> SnapshotPart | None:
+    def _partial_snapshot(self) -> SnapshotPart | None:
         for last, received in self._received.items():
             checksum = zlib.crc32(received)
             return SnapshotPart(last_included=last, size_bytes=len(received), checksum=checksum)
         return None
 
-    def _keep_chunk(self, chunk: SnapshotChunk) -> None:
+    def _store_chunk(self, chunk: SnapshotChunk) -> None:
         if chunk.offset == 0:
             self._received = {chunk.last_included: bytearray()}
         received = self._received.get(chunk.last_included)
@@ -172,7 +172,7 @@ class Platter:
             )
         received += chunk.data
 
-    def _name_snapshot(self, mark: SnapshotMark) -> None:
+    def _install_snapshot(self, mark: SnapshotMark) -> None:
         received = self._received.pop(mark.last_included, None)
         if received is not None and _is_content_of(mark, received):
             self._contents[mark.last_included] = bytes(received)
@@ -183,7 +183,7 @@ class Platter:
                 f" {before.last_included}"
             )
         self.snapshot = mark
-        self.content(mark)  # is all here
+        self.snapshot_content(mark)  # is all here
 
 
 def _is_content_of(mark: SnapshotMark, content: bytes | bytearray) -> bool:

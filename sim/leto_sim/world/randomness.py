@@ -19,7 +19,7 @@ DRAWS_PER_ROLL = 8
 Roll: TypeAlias = tuple[int, ...]
 """Eight draws, each uniform from 0 to `DRAW_RANGE - 1`."""
 
-_take_apart = Struct(f"<{DRAWS_PER_ROLL}I").unpack
+_unpack_roll = Struct(f"<{DRAWS_PER_ROLL}I").unpack
 
 
 def stream(seed: int, *names: str | int) -> Random:
@@ -38,10 +38,10 @@ class Draws:
     def roll(self, number: int) -> Roll:
         hasher = self._base.copy()
         hasher.update(b"%d" % number)
-        return _take_apart(hasher.digest())
+        return _unpack_roll(hasher.digest())
 
 
-def chance(probability: float) -> int:
+def probability_threshold(probability: float) -> int:
     """The threshold below which a draw falls with that probability."""
     return int(probability * DRAW_RANGE)
 

@@ -28,9 +28,11 @@ SECOND: Final = 1_000 * MS
 TRUE_RATE = 1_000_000
 NEVER: Micros = 1 << 62  # when a clock that stands still shows something later
 
-TIME_GOES_ON: Final = "time goes on"
-_CALLS_SHOWN: Final = 5
-LOOK_EVERY_SECONDS: Final = 10.0  # of the processor's time: an event takes less than a thousandth
+TIME_ADVANCES: Final = "time goes on"
+_STACK_FRAMES_MAX: Final = 5
+STALL_CHECK_INTERVAL_SECONDS: Final = (
+    10.0  # of the processor's time: an event takes less than a thousandth
+)
 
 _CLOCK_OFFSETS_US = 10**12
 
@@ -73,30 +75,30 @@ class Clock:
     since: Micros = 0
 
     @classmethod
-    def drawn(cls, rng: Random, drift: float) -> "Clock":
+    def draw(cls, rng: Random, drift: float) -> "Clock":
         """A clock that runs too fast or too slow by up to half of `drift`."""
         deviation = int(rng.uniform(-drift / 2, drift / 2) * TRUE_RATE)
         return cls(rng.randrange(_CLOCK_OFFSETS_US), TRUE_RATE + deviation)
 
-    def at(self, time_us: Micros) -> Micros:
+    def reading_at(self, time_us: Micros) -> Micros:
         return self.offset_us + (time_us - self.since) * self.rate // TRUE_RATE
 
-    def when(self, shown: Micros) -> Micros:
+    def world_time_of(self, shown: Micros) -> Micros:
         """The world's first time at which the clock shows that, or more."""
         if self.rate == 0:
             return self.since if shown <= self.offset_us else NEVER
         return self.since - ((self.offset_us - shown) * TRUE_RATE // self.rate)
 
-    def run_at(self, rate: int, now: Micros) -> None:
-        self.offset_us, self.since, self.rate = self.at(now), now, rate
+    def set_rate(self, rate: int, now: Micros) -> None:
+        self.offset_us, self.since, self.rate = self.reading_at(now), now, rate
 
 
 class Processor(Generic[EventT]):
-    """A process that may be paused or slow: while it `holds_back`, events are to be `put_off`."""
+    """A process that may be paused or slow: while it `is_deferring`, events are to be `defer`."""
 
     def __init__(self, scheduler: Scheduler, handle: Callable[[EventT], None]) -> None:
         self.is_paused = False
-        self.holds_back = False  # paused or slow
+        self.is_deferring = False  # paused or slow
         self.waiting: deque[EventT] = deque()
         self._scheduler = scheduler
         self._handle = handle
@@ -105,12 +107,12 @@ class Processor(Generic[EventT]):
         self._is_busy = False  # with an event that takes its time
         self._is_over = False
 
-    def put_off(self, event: EventT) -> None:
+    def defer(self, event: EventT) -> None:
         self.waiting.append(event)
-        self._work()
+        self._schedule_slow_event()
 
     def pause(self) -> None:
-        self.is_paused = self.holds_back = True
+        self.is_paused = self.is_deferring = True
 
     def resume(self) -> None:
         self.is_paused = False
@@ -123,45 +125,45 @@ class Processor(Generic[EventT]):
             self._catch_up()
 
     @property
-    def is_at_work(self) -> bool:
+    def is_occupied(self) -> bool:
         return self._scheduler.now < self._free_at
 
-    def work_for(self, work_us: Micros) -> None:
+    def occupy_for(self, work_us: Micros) -> None:
         """The event that it has just handled has taken so long: the others wait."""
-        self.holds_back, self._free_at = True, self._scheduler.now + work_us
-        self._scheduler.at(self._free_at, self._end_work)
+        self.is_deferring, self._free_at = True, self._scheduler.now + work_us
+        self._scheduler.at(self._free_at, self._on_free)
 
-    def _end_work(self) -> None:
-        if not (self.is_paused or self.is_at_work or self._is_over):
+    def _on_free(self) -> None:
+        if not (self.is_paused or self.is_occupied or self._is_over):
             self._catch_up()
 
     def end(self) -> None:
         self._is_over = True
 
     def _catch_up(self) -> None:
-        self.holds_back = self._event_us > 0 or self.is_at_work
-        while self.waiting and not (self.holds_back or self._is_over):
+        self.is_deferring = self._event_us > 0 or self.is_occupied
+        while self.waiting and not (self.is_deferring or self._is_over):
             self._handle(self.waiting.popleft())
-        self._work()
+        self._schedule_slow_event()
 
-    def _work(self) -> None:
+    def _schedule_slow_event(self) -> None:
         if (
             self.waiting
             and self._event_us
             and not (self._is_busy or self.is_paused or self._is_over)
         ):
             self._is_busy = True
-            self._scheduler.after(self._event_us, self._finish_work)
+            self._scheduler.after(self._event_us, self._handle_slow_event)
 
-    def _finish_work(self) -> None:
+    def _handle_slow_event(self) -> None:
         self._is_busy = False
-        is_free = not (self.is_paused or self.is_at_work or self._is_over)
+        is_free = not (self.is_paused or self.is_occupied or self._is_over)
         if self.waiting and self._event_us and is_free:
             self._handle(self.waiting.popleft())
-        self._work()
+        self._schedule_slow_event()
 
 
-def duration(us: Micros) -> str:
+def format_duration(us: Micros) -> str:
     """That many microseconds as people read them, such as `1.5 s`."""
     units = ((SECOND, "s"), (MS, "ms"), (1, "µs"))
     size, unit = next((one for one in units if abs(us) >= one[0]), units[-1])
@@ -170,12 +172,14 @@ def duration(us: Micros) -> str:
 
 # --- the real time that a simulation takes ------------------------------------------------
 
-Ring: TypeAlias = Callable[[int, FrameType | None], None]
+SignalHandler: TypeAlias = Callable[[int, FrameType | None], None]
 """May raise an exception wherever the main thread's work happens to be."""
 
 
 @contextmanager
-def alarm(timer: int, number: int, ring: Ring, seconds: float, again: float = 0) -> Generator[None]:
+def signal_timer(
+    timer: int, number: int, ring: SignalHandler, seconds: float, again: float = 0
+) -> Generator[None]:
     """Calls `ring` after so many seconds of a `with` block; `number` is the timer's signal."""
     former = signal.signal(number, ring)
     signal.setitimer(timer, seconds, again)
@@ -186,19 +190,19 @@ def alarm(timer: int, number: int, ring: Ring, seconds: float, again: float = 0)
         signal.signal(number, former)
 
 
-class _Standstill(BaseException):
+class _TimeStalled(BaseException):
     """Raised wherever the run happens to be; nothing in it may catch this."""
 
 
-def _described(call: FrameType) -> str:
+def _describe_frame(call: FrameType) -> str:
     """With the variables that may be keys or values."""
     held = [f"{name}={one[:40]!r}" for name, one in call.f_locals.items() if isinstance(one, bytes)]
     return f"{call.f_code.co_qualname}({', '.join(held)})"
 
 
 @contextmanager
-def noticing_standstill(
-    scheduler: Scheduler, every_seconds: float = LOOK_EVERY_SECONDS
+def detect_stalled_time(
+    scheduler: Scheduler, every_seconds: float = STALL_CHECK_INTERVAL_SECONDS
 ) -> Generator[None]:
     """Ends a run whose time stands still; only in the main thread, where there is a timer."""
     if not hasattr(signal, "setitimer") or current_thread() is not main_thread():
@@ -209,13 +213,15 @@ def noticing_standstill(
     def look(_number: int, frame: FrameType | None) -> None:
         nonlocal seen
         if scheduler.now == seen:
-            calls = [*walk_stack(frame)][:_CALLS_SHOWN]
-            raise _Standstill(", called by ".join(_described(call) for call, _ in calls))
+            calls = [*walk_stack(frame)][:_STACK_FRAMES_MAX]
+            raise _TimeStalled(", called by ".join(_describe_frame(call) for call, _ in calls))
         seen = scheduler.now
 
     try:
-        with alarm(signal.ITIMER_VIRTUAL, signal.SIGVTALRM, look, every_seconds, every_seconds):
+        with signal_timer(
+            signal.ITIMER_VIRTUAL, signal.SIGVTALRM, look, every_seconds, every_seconds
+        ):
             yield
-    except _Standstill as standstill:
-        what = f"what happens at {duration(seen)} has no end: after {every_seconds:g} s, it is in"
-        raise PropertyViolated(TIME_GOES_ON, f"{what} {standstill}") from standstill
+    except _TimeStalled as standstill:
+        what = f"what happens at {format_duration(seen)} has no end: after {every_seconds:g} s, it is in"
+        raise PropertyViolated(TIME_ADVANCES, f"{what} {standstill}") from standstill

@@ -3,8 +3,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from leto.kv.storage import buckets as module
-from leto.kv.storage.buckets import Buckets
-from leto.kv.storage.chance import Chance
+from leto.kv.storage.buckets import BucketedDict
+from leto.kv.storage.chance import Prng
 
 KEYS = st.integers(0, 40).map(lambda number: b"%d" % number)
 CHANGES = st.lists(st.tuples(KEYS, st.none() | st.integers()), max_size=60)
@@ -21,7 +21,7 @@ def change(elements, key, value):
 
 @given(CHANGES, CHANGES)
 def test_elements_are_those_of_a_dict_and_a_copy_made_by_setting_them_is_the_same(before, after):
-    elements, model, again = Buckets(), {}, Buckets()
+    elements, model, again = BucketedDict(), {}, BucketedDict()
     for key, value in before:
         assert model.get(key) == change(elements, key, value)
         model.pop(key, None) if value is None else model.update({key: value})
@@ -40,7 +40,7 @@ def test_elements_are_those_of_a_dict_and_a_copy_made_by_setting_them_is_the_sam
 
 @given(CHANGES, CHANGES)
 def test_a_scan_lists_all_that_lasts_while_buckets_are_split_and_joined(before, after):
-    elements = Buckets()
+    elements = BucketedDict()
     for key, value in before:
         change(elements, key, value)
     lasting, (cursor, found) = set(elements), elements.scan(0, 1)
@@ -56,17 +56,17 @@ def test_a_scan_lists_all_that_lasts_while_buckets_are_split_and_joined(before, 
 
 
 def test_each_element_is_chosen_as_often():
-    elements, chance = Buckets(), Chance()
+    elements, chance = BucketedDict(), Prng()
     for number in range(50):
         elements.set(b"%d" % number, number)
 
-    chosen = [elements.choose(chance) for _ in range(10_000)]
+    chosen = [elements.random_key(chance) for _ in range(10_000)]
 
     assert all(100 < chosen.count(key) < 300 for key in elements)
 
 
 def test_a_change_copies_one_bucket_of_those_that_a_copy_has_too():
-    elements = Buckets()
+    elements = BucketedDict()
     for number in range(50):
         elements.set(b"%d" % number, number)
     copy = elements.copy()

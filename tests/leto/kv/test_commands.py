@@ -20,10 +20,10 @@ def test_what_is_not_in_the_table_is_not_found(name):
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command.name)
 def test_a_declaration_is_consistent(command):
-    functions = [command.function, command.drawing, command.across]
+    functions = [command.function, command.random_function, command.database_function]
     is_special = command.group in {"pubsub", "scripting", "session"}
 
-    assert (command.is_executed and not is_special) == any(functions)
+    assert (command.runs_in_machine and not is_special) == any(functions)
     assert (command.kind is Kind.WRITE) == ("write" in command.flags)
     for one in (command, *command.subcommands.values()):
         assert one.summary

@@ -5,7 +5,7 @@ from leto.kv import KeyValueMachine
 from leto.kv.rdb.checksum import crc64
 from leto.log_words import COMMAND_LEVEL
 from leto.resp import OK, ErrorReply
-from leto.steps import Long
+from leto.steps import Incremental
 
 WRITES = [
     b"SET k text",
@@ -35,7 +35,7 @@ def test_a_few_large_elements_are_dumped_in_steps():
     machine = new_machine()
     machine.apply((b"RPUSH", b"k", *[bytes(2**20)] * 2), 0)
 
-    assert isinstance(machine.begin_read((b"DUMP", b"k"), 0), Long)
+    assert isinstance(machine.begin_read((b"DUMP", b"k"), 0), Incremental)
 
 
 def test_a_node_that_speaks_an_older_level_refuses_what_its_cluster_cannot_read():

@@ -25,4 +25,4 @@ def test_errors_of_sessions_say_whether_something_was_done():
     assert ["NOSESSION", "FORGOTTEN", "BUSY"] == codes
     assert all("not performed now" in error.message for error in told[:2])
     assert "not applied" in told[2].message
-    assert errors.not_for_sessions("get").message.startswith("ERR 'get'")
+    assert errors.not_a_session_write("get").message.startswith("ERR 'get'")

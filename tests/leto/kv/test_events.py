@@ -3,7 +3,7 @@
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.kv.events import parse_classes
+from leto.kv.events import parse_event_classes
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ from leto.kv.events import parse_classes
 def test_clients_hear_what_has_happened_to_keys(commands, events):
     machine, heard = KeyValueMachine(), []
     machine.publish = lambda channel, message, _: heard.append((channel, message))
-    told = machine.tell_events(parse_classes("AE"))
+    told = machine.configure_keyspace_events(parse_event_classes("AE"))
 
     for stamp_ms, line in enumerate(commands.encode().split(b"; ")):
         told.advance_time(stamp_ms)

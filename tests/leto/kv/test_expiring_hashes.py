@@ -1,17 +1,17 @@
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.kv.outcomes import Outcomes
-from leto.log_words import LEVEL, internal
+from leto.kv.outcomes import ScriptEffects
+from leto.log_words import LEVEL, control_command
 from leto.resp import OK, MapReply
-from leto.steps import ELEMENTS_AT_ONCE, Long, finish
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, run_steps
 
 NOW_MS = 1_000_000
 
 
 def new_machine():
     machine = KeyValueMachine()
-    machine.apply(internal(LEVEL, b"4"), NOW_MS)
+    machine.apply(control_command(LEVEL, b"4"), NOW_MS)
     return machine
 
 
@@ -44,7 +44,7 @@ def restored_from(machine):
 
 def test_fields_expire_by_the_logs_time_and_the_key_goes_with_its_last_field(machine):
     do(machine, "HDEL h stays")
-    assert NOW_MS + 100 == machine.next_due_ms
+    assert NOW_MS + 100 == machine.next_expiry_ms
 
     machine.advance_time(NOW_MS + 99)
     assert {b"a": b"1", b"b": b"2"} == fields_of(machine)
@@ -53,7 +53,7 @@ def test_fields_expire_by_the_logs_time_and_the_key_goes_with_its_last_field(mac
     machine.advance_time(NOW_MS + 200)
 
     assert 0 == machine.key_count
-    assert machine.next_due_ms is None
+    assert machine.next_expiry_ms is None
 
 
 def test_a_read_waits_for_the_time_that_takes_a_field_away(machine):
@@ -123,8 +123,8 @@ def test_a_script_sees_fields_expire_and_what_it_changes_is_alike_on_every_node(
     script = b"""redis.call('HPEXPIRE', 'h', 50, 'FIELDS', 1, 'stays')
         return redis.call('HTTL', 'h', 'FIELDS', 3, 'a', 'b', 'stays')"""
 
-    outcomes = Outcomes(machine, NOW_MS + 150, 10_000)
-    (decided,) = finish(outcomes.decide([(b"EVAL", script, b"0")]))
+    outcomes = ScriptEffects(machine, NOW_MS + 150, 10_000)
+    (decided,) = run_steps(outcomes.rewrite_requests([(b"EVAL", script, b"0")]))
 
     assert (-2, 1, 1) == machine.apply(decided, NOW_MS + 150)
     assert (-2, 1, 1) == follower.apply(decided, NOW_MS + 150)
@@ -148,7 +148,7 @@ def test_very_many_fields_expire_in_steps_that_end_as_if_it_were_one():
     first, second = machines
 
     passing = first.advance_time(NOW_MS + 100)
-    assert isinstance(passing, Long)
+    assert isinstance(passing, Incremental)
     assert sum(1 for _ in passing.steps) > 3
     do(second, "PING", NOW_MS + 100)
 

@@ -7,18 +7,20 @@ from hypothesis import strategies as st
 
 from leto.kv import KeyValueMachine
 from leto.kv.groups import changes
-from leto.kv.groups.slots import NO_SLOT, SEVERAL_SLOTS, slot_in, slot_of
-from leto.kv.groups.table import CROSS_SLOT, Group, GroupNode, GroupTable
-from leto.kv.outcomes import Outcomes
-from leto.kv.requests.transactions import TRANSACTION, transaction
-from leto.kv.storage.keyspace import SHARD_COUNT
-from leto.log_words import COMMAND_LEVEL, internal, reach_level
+from leto.kv.groups.slots import NO_SLOT, SEVERAL_SLOTS, slot_of, slot_of_request
+from leto.kv.groups.table import CROSS_SLOT, Shard, ShardMap, ShardNode
+from leto.kv.outcomes import ScriptEffects
+from leto.kv.requests.transactions import TRANSACTION, encode_transaction
+from leto.kv.storage.keyspace import BUCKET_COUNT
+from leto.log_words import COMMAND_LEVEL, control_command, level_command
 from leto.resp import OK, ErrorReply
-from leto.steps import finish
+from leto.steps import run_steps
 
-OLD = Group(first_slot=0, group_id=1, nodes=(GroupNode(1, "a1", "old:1", "old:1"),))
-NEW = Group(first_slot=8192, group_id=2, born_ms=5, nodes=(GroupNode(2, "b1", "[::1]:2", "new:2"),))
-DIVIDE = changes.divide(1, 8192, (OLD, NEW))
+OLD = Shard(first_slot=0, shard_id=1, nodes=(ShardNode(1, "a1", "old:1", "old:1"),))
+NEW = Shard(
+    first_slot=8192, shard_id=2, created_at_ms=5, nodes=(ShardNode(2, "b1", "[::1]:2", "new:2"),)
+)
+DIVIDE = changes.split_command(1, 8192, (OLD, NEW))
 MOVED_A = ErrorReply("MOVED 15495 ::1:2")
 
 
@@ -29,7 +31,7 @@ def words(text):
 def do(machine, *requests):
     """Put the requests into one entry, as a leader does, and apply it."""
     requests = [words(one) if isinstance(one, str) else one for one in requests]
-    decided = finish(Outcomes(machine, 1_000, 100_000).decide(requests))
+    decided = run_steps(ScriptEffects(machine, 1_000, 100_000).rewrite_requests(requests))
     return [machine.apply(request, 1_000) for request in decided]
 
 
@@ -37,7 +39,7 @@ def do(machine, *requests):
 def whole():
     """The key `a` will move, and `b` will stay."""
     machine = KeyValueMachine()
-    do(machine, reach_level(COMMAND_LEVEL), "SET a moves PX 500", "SET b stays")
+    do(machine, level_command(COMMAND_LEVEL), "SET a moves PX 500", "SET b stays")
     return machine
 
 
@@ -74,7 +76,7 @@ def test_the_slot_of_a_key_is_that_of_redis_cluster(key, slot):
     ids=lambda value: str(value)[:30],
 )
 def test_the_slot_of_a_request_follows_from_all_its_keys(request_, slot):
-    assert slot == slot_in(words(request_))
+    assert slot == slot_of_request(words(request_))
 
 
 def test_requests_after_the_division_are_refused_even_in_its_entry(whole):
@@ -87,7 +89,9 @@ def test_requests_after_the_division_are_refused_even_in_its_entry(whole):
 
 def test_a_transaction_does_nothing_unless_all_its_keys_share_a_slot_here(old):
     def of(watched, *commands):
-        return internal(TRANSACTION, *transaction(watched, [words(one) for one in commands]))
+        return control_command(
+            TRANSACTION, *encode_transaction(watched, [words(one) for one in commands])
+        )
 
     replies = do(
         old,
@@ -129,46 +133,50 @@ def test_keys_of_another_group_are_hidden_until_they_are_deleted(old):
             machine.read(words(one), 0) for one in ("KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY")
         ]
         assert [(b"b",), (b"0", (b"b",)), 1, b"b"] == listed
-        assert b"moves" not in b"".join(machine.dump())
-    old.tell_events("AKE").advance_time(2_000)
+        assert b"moves" not in b"".join(machine.dump_rdb())
+    old.configure_keyspace_events("AKE").advance_time(2_000)
     assert [] == published
 
-    do(copy, changes.sweep(range(SHARD_COUNT)))
-    assert (1, None) == (copy.key_count, copy.stored_groups.swept_shards)
+    do(copy, changes.sweep_command(range(BUCKET_COUNT)))
+    assert (1, None) == (copy.key_count, copy.stored_shard_map.swept_bucket_count)
 
 
 def test_a_part_of_the_sweep_counts_only_in_its_turn(old):
     do(
         old,
-        changes.sweep(range(100, SHARD_COUNT)),
-        changes.sweep(range(100)),
-        changes.sweep(range(50)),
+        changes.sweep_command(range(100, BUCKET_COUNT)),
+        changes.sweep_command(range(100)),
+        changes.sweep_command(range(50)),
     )
 
-    assert 100 == old.stored_groups.swept_shards
+    assert 100 == old.stored_shard_map.swept_bucket_count
 
 
 def test_a_restored_group_has_a_new_id_and_knows_no_other_nodes(old):
-    do(old, changes.restored(9, 7_000))
+    do(old, changes.restored_shard_command(9, 7_000))
 
-    assert (9, range(8192)) == (old.groups.us, old.groups.own_slots)
+    assert (9, range(8192)) == (old.shard_map.own_shard_id, old.shard_map.own_slots)
     assert "CLUSTERDOWN Hash slot not served" == old.read(words("GET a"), 0).message
 
 
 def test_a_group_that_a_restored_one_has_replaced_serves_nothing_and_deletes_nothing(old):
-    restored = attrs.evolve(OLD, group_id=9, born_ms=7_000)
+    restored = attrs.evolve(OLD, shard_id=9, created_at_ms=7_000)
 
-    do(old, changes.learn(1, (restored, NEW)), changes.sweep(range(SHARD_COUNT)))
+    do(
+        old,
+        changes.merge_rows_command(1, (restored, NEW)),
+        changes.sweep_command(range(BUCKET_COUNT)),
+    )
 
     assert old.read(words("GET b"), 0).message.startswith("MOVED 3300")
     assert 2 == old.key_count
 
 
 ROWS = st.builds(
-    Group,
+    Shard,
     first_slot=st.sampled_from([0, 5, 9]),
-    group_id=st.integers(1, 3),
-    born_ms=st.integers(0, 2),
+    shard_id=st.integers(1, 3),
+    created_at_ms=st.integers(0, 2),
     revision=st.integers(0, 2),
     nodes=st.sampled_from([(), OLD.nodes, NEW.nodes]),
 )
@@ -177,6 +185,6 @@ ROWS = st.builds(
 @given(st.lists(ROWS), st.randoms())
 def test_tables_can_be_merged_in_any_order(rows, random):
     shuffled = random.sample(rows, len(rows))
-    half = GroupTable(shuffled[::2], 1).rows
+    half = ShardMap(shuffled[::2], 1).rows
 
-    assert GroupTable(rows, 1).rows == GroupTable((*shuffled[1::2], *half), 1).rows
+    assert ShardMap(rows, 1).rows == ShardMap((*shuffled[1::2], *half), 1).rows

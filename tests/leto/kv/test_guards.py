@@ -9,21 +9,21 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.kv.lua import Sandbox, interpreter
 from leto.kv.lua.patterns import PATTERNS
-from leto.kv.outcomes import Outcomes
-from leto.log_words import LEVEL, internal
+from leto.kv.outcomes import ScriptEffects
+from leto.log_words import LEVEL, control_command
 from leto.resp import ErrorReply
-from leto.steps import Long, finish, whole
+from leto.steps import Incremental, run_steps, run_to_end
 
 
 def leader(clock=None, level=3):
     """Return a function that does a request as a leader does."""
     machine = KeyValueMachine(sandbox=Sandbox(clock))
-    machine.apply(internal(LEVEL, b"%d" % level), 1_000)
+    machine.apply(control_command(LEVEL, b"%d" % level), 1_000)
 
     def do(*words):
         request = tuple([word.encode("latin-1") for word in words])
-        if machine.prepares:
-            (request,) = finish(Outcomes(machine, 1_000, 2**25).decide([request]))
+        if machine.needs_preparation:
+            (request,) = run_steps(ScriptEffects(machine, 1_000, 2**25).rewrite_requests([request]))
         return machine.apply(request, 1_000)
 
     return do
@@ -296,8 +296,8 @@ def test_other_clients_are_served_between_scripts_that_read_for_long():
 
     replies = [machine.begin_read(script, 1_000) for _ in range(6)]
 
-    assert [False, False, True] * 2 == [isinstance(reply, Long) for reply in replies]
-    assert [1] * 6 == [whole(reply) for reply in replies]
+    assert [False, False, True] * 2 == [isinstance(reply, Incremental) for reply in replies]
+    assert [1] * 6 == [run_to_end(reply) for reply in replies]
 
 
 def test_a_script_in_the_log_knows_no_clock():

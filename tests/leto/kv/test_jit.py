@@ -5,7 +5,7 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.kv.lua import runtime
 from leto.resp import ErrorReply, SetReply
-from leto.steps import whole
+from leto.steps import run_to_end
 
 pytestmark = pytest.mark.skipif(not runtime.has_jit(), reason="lupa has no LuaJIT for this machine")
 
@@ -14,7 +14,7 @@ def run(text, *, is_jit=True):
     fork = KeyValueMachine().fork()
     fork.script_record.open(2**20, may_pause=True)
     fork.script_record.is_jit = is_jit
-    return whole(fork.begin((b"EVAL", text.encode(), b"0"), 1_000))
+    return run_to_end(fork.begin((b"EVAL", text.encode(), b"0"), 1_000))
 
 
 def test_a_script_finds_the_names_of_lua_51():

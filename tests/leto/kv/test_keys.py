@@ -1,7 +1,7 @@
 import pytest
 
 from leto.kv import command_for, errors
-from leto.kv.errors import reply_of
+from leto.kv.errors import call_or_error_reply
 from leto.kv.keys import across
 from leto.kv.keys import commands as keys
 from leto.kv.storage.databases import Databases
@@ -25,7 +25,7 @@ def keyspace():
 
 
 def perform(keyspace, request, stamp_ms):
-    return reply_of(command_for(request).function, keyspace, request, stamp_ms)
+    return call_or_error_reply(command_for(request).function, keyspace, request, stamp_ms)
 
 
 def expire(keyspace, *arguments):
@@ -42,13 +42,13 @@ def test_rename_takes_the_value_and_its_due_time_along(keyspace):
     assert OK == keys.rename(keyspace, (b"RENAME", b"soon", b"stays"), NOW_MS)
 
     assert (None, b"v") == (keyspace.get(b"soon"), keyspace.get(b"stays"))
-    assert DUE_MS == keyspace.due_ms(b"stays")
+    assert DUE_MS == keyspace.expires_at_ms(b"stays")
 
 
 def test_rename_to_the_same_key_changes_nothing(keyspace):
     assert OK == keys.rename(keyspace, (b"RENAME", b"soon", b"soon"), NOW_MS)
 
-    assert (b"v", DUE_MS) == (keyspace.get(b"soon"), keyspace.due_ms(b"soon"))
+    assert (b"v", DUE_MS) == (keyspace.get(b"soon"), keyspace.expires_at_ms(b"soon"))
 
 
 @pytest.mark.parametrize(
@@ -61,9 +61,11 @@ def test_rename_to_the_same_key_changes_nothing(keyspace):
     ],
 )
 def test_renamenx_spares_what_is_there(keyspace, key, new_key, reply):
-    assert reply == reply_of(keys.renamenx, keyspace, (b"RENAMENX", key, new_key), NOW_MS)
+    assert reply == call_or_error_reply(
+        keys.renamenx, keyspace, (b"RENAMENX", key, new_key), NOW_MS
+    )
 
-    assert keyspace.due_ms(b"stays") is None
+    assert keyspace.expires_at_ms(b"stays") is None
 
 
 def test_exists_counts_a_key_as_often_as_it_is_named(keyspace):
@@ -74,16 +76,16 @@ def test_expire_takes_seconds_and_pexpire_milliseconds(keyspace):
     assert 1 == expire(keyspace, b"stays", b"7")
     assert 1 == perform(keyspace, (b"PEXPIRE", b"soon", b"7"), NOW_MS)
 
-    assert NOW_MS + 7_000 == keyspace.due_ms(b"stays")
-    assert NOW_MS + 7 == keyspace.due_ms(b"soon")
+    assert NOW_MS + 7_000 == keyspace.expires_at_ms(b"stays")
+    assert NOW_MS + 7 == keyspace.expires_at_ms(b"soon")
 
 
 def test_expireat_takes_seconds_and_pexpireat_milliseconds_since_1970(keyspace):
     assert 1 == perform(keyspace, (b"EXPIREAT", b"stays", b"1007"), NOW_MS)
     assert 1 == perform(keyspace, (b"PEXPIREAT", b"soon", b"1000007"), NOW_MS)
 
-    assert NOW_MS + 7_000 == keyspace.due_ms(b"stays")
-    assert NOW_MS + 7 == keyspace.due_ms(b"soon")
+    assert NOW_MS + 7_000 == keyspace.expires_at_ms(b"stays")
+    assert NOW_MS + 7 == keyspace.expires_at_ms(b"soon")
 
 
 def test_expire_of_no_key_answers_zero(keyspace):
@@ -117,11 +119,11 @@ def test_expire_in_the_past_deletes(keyspace, seconds):
     ],
 )
 def test_expire_obeys_its_conditions(keyspace, key, seconds, options, reply):
-    before = keyspace.due_ms(key)
+    before = keyspace.expires_at_ms(key)
 
     assert reply == expire(keyspace, key, seconds, *options)
 
-    assert (NOW_MS + 1000 * int(seconds) if reply else before) == keyspace.due_ms(key)
+    assert (NOW_MS + 1000 * int(seconds) if reply else before) == keyspace.expires_at_ms(key)
 
 
 @pytest.mark.parametrize(
@@ -135,7 +137,7 @@ def test_expire_obeys_its_conditions(keyspace, key, seconds, options, reply):
 )
 def test_expire_refuses_conditions_that_make_no_sense(keyspace, options, error):
     assert error == expire(keyspace, b"soon", b"bad", *options)
-    assert DUE_MS == keyspace.due_ms(b"soon")
+    assert DUE_MS == keyspace.expires_at_ms(b"soon")
 
 
 @pytest.mark.parametrize("seconds", [MAX, MAX // 1000, MIN, MIN // 1000])
@@ -143,7 +145,7 @@ def test_expire_refuses_a_time_beyond_64_bits(keyspace, seconds):
     error = ErrorReply("ERR invalid expire time in 'expire' command")
 
     assert error == expire(keyspace, b"soon", b"%d" % seconds)
-    assert DUE_MS == keyspace.due_ms(b"soon")
+    assert DUE_MS == keyspace.expires_at_ms(b"soon")
 
 
 def test_persist_tells_if_the_key_would_have_expired(keyspace):

@@ -15,7 +15,7 @@ def keyspace():
 @pytest.fixture
 def slow_sweep(monkeypatch):
     """Expired keys stay in memory: what is seen must not depend on the sweep."""
-    monkeypatch.setattr(module, "_SWEPT_KEYS", 0)
+    monkeypatch.setattr(module, "_KEYS_PER_SWEEP", 0)
 
 
 def expiring(keyspace, *keys, due_ms):
@@ -28,10 +28,10 @@ def test_a_key_is_due_between_the_stamp_and_the_readers(keyspace):
     expiring(keyspace, b"k", due_ms=100)
     keyspace.put(b"stays", b"v")
 
-    assert not keyspace.is_due(b"k", 99)
-    assert keyspace.is_due(b"k", 100)
-    assert not keyspace.is_due(b"stays", 100)
-    assert not keyspace.is_due(b"none", 100)
+    assert not keyspace.expires_by(b"k", 99)
+    assert keyspace.expires_by(b"k", 100)
+    assert not keyspace.expires_by(b"stays", 100)
+    assert not keyspace.expires_by(b"none", 100)
 
 
 @pytest.mark.usefixtures("slow_sweep")
@@ -40,7 +40,7 @@ def test_an_expired_key_is_not_due_again(keyspace):
 
     keyspace.advance_time(100)
 
-    assert not keyspace.is_due(b"k", 200)
+    assert not keyspace.expires_by(b"k", 200)
 
 
 @pytest.mark.usefixtures("slow_sweep")
@@ -79,11 +79,11 @@ def test_what_was_cleared_leaves_memory_little_by_little(keyspace):
 
     keyspace.clear()
 
-    left = len(keyspace._flushed)
-    while keyspace._flushed:
+    left = len(keyspace._buckets_to_free)
+    while keyspace._buckets_to_free:
         keyspace.advance_time(0)
-        assert len(keyspace._flushed) < left
-        left = len(keyspace._flushed)
+        assert len(keyspace._buckets_to_free) < left
+        left = len(keyspace._buckets_to_free)
 
 
 def test_memory_is_estimated_from_sizes_and_counts(keyspace):
@@ -107,12 +107,12 @@ class AgainstAPlainModel(RuleBasedStateMachine):
     def __init__(self):
         super().__init__()
         self.patch = pytest.MonkeyPatch()
-        self.patch.setattr(module, "SHARD_COUNT", 4)  # so that keys meet in one
-        self.patch.setattr(module, "_SHARD_MASK", 3)
-        self.patch.setattr(module, "_SWEPT_KEYS", self.swept_keys)
+        self.patch.setattr(module, "BUCKET_COUNT", 4)  # so that keys meet in one
+        self.patch.setattr(module, "_BUCKET_MASK", 3)
+        self.patch.setattr(module, "_KEYS_PER_SWEEP", self.swept_keys)
         self.keyspace = Keyspace()
         self.model = {}
-        self.stamp_ms = self.held_until_ms = 0
+        self.stamp_ms = self.expiry_paused_until_ms = 0
         self.views = []
         self.cursor = 0
         self.listed = []  # by the scan under way
@@ -156,9 +156,9 @@ class AgainstAPlainModel(RuleBasedStateMachine):
         self.expire()
 
     @rule(until_ms=st.integers(min_value=0, max_value=80))
-    def hold_expiry(self, until_ms):
-        self.keyspace.hold_expiry(until_ms)
-        self.held_until_ms = until_ms
+    def pause_expiry(self, until_ms):
+        self.keyspace.pause_expiry(until_ms)
+        self.expiry_paused_until_ms = until_ms
         self.expire()
 
     @rule()
@@ -185,19 +185,19 @@ class AgainstAPlainModel(RuleBasedStateMachine):
 
     @precondition(lambda self: self.views)
     @rule()
-    def let_go(self):
-        self.views.pop()[0].let_go()
+    def release(self):
+        self.views.pop()[0].release()
 
     def expire(self):
         for key, (_, due_ms) in list(self.model.items()):
-            if due_ms is not None and max(due_ms, self.held_until_ms) <= self.stamp_ms:
+            if due_ms is not None and max(due_ms, self.expiry_paused_until_ms) <= self.stamp_ms:
                 del self.model[key]
 
     @invariant()
     def agrees_with_the_model(self):
         entries = {key: (value, due_ms) for key, value, due_ms in self.keyspace.freeze().entries()}
         due_times = [
-            max(due_ms, self.held_until_ms)
+            max(due_ms, self.expiry_paused_until_ms)
             for _, due_ms in self.model.values()
             if due_ms is not None
         ]
@@ -205,7 +205,7 @@ class AgainstAPlainModel(RuleBasedStateMachine):
         assert list(entries) == list(self.keyspace)
         assert len(self.model) == self.keyspace.key_count
         assert len(due_times) == self.keyspace.expiring_count
-        assert min(due_times, default=None) == self.keyspace.next_due_ms
+        assert min(due_times, default=None) == self.keyspace.next_expiry_ms
         assert all(value == self.keyspace.get(key) for key, (value, _) in self.model.items())
 
     @invariant()

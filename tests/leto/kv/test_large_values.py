@@ -7,7 +7,7 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.log_words import CLOCK, DATABASE
 from leto.resp import RESP3, encode_parts, encode_reply
-from leto.steps import finish
+from leto.steps import run_steps
 
 MEMBERS = tuple([b"%d" % number for number in range(100_000)])
 
@@ -53,11 +53,11 @@ def test_what_only_a_snapshot_has_shown_is_freed_little_by_little():
     machine.apply((b"SADD", b"s", *MEMBERS), 0)
     snapshot = machine.snapshot()
     machine.apply((b"DEL", b"s"), 0)
-    while machine.has_unfreed:
+    while machine.has_unfreed_values:
         machine.advance_time(1)
 
     for _ in snapshot:
-        assert not machine.has_unfreed
+        assert not machine.has_unfreed_values
 
     assert 10 < sum(1 for _ in machine.free_in_steps())
 
@@ -140,7 +140,7 @@ def test_a_long_reply_is_made_as_it_is_written(machine, request_):
     parts = list(begun.parts)
 
     assert len(parts) > 4
-    assert encode_reply(whole, RESP3) == b"".join(finish(encode_parts(parts, RESP3)))
+    assert encode_reply(whole, RESP3) == b"".join(run_steps(encode_parts(parts, RESP3)))
 
 
 @pytest.mark.parametrize(
@@ -201,7 +201,7 @@ def test_a_list_that_is_searched_in_steps_is_shown_as_it_was():
     begun = machine.begin_read((b"LPOS", b"list", b"y", b"RANK", b"-1"), 1)
     machine.apply((b"LPUSH", b"list", b"z"), 1)
 
-    assert 50_000 == finish(begun.steps)
+    assert 50_000 == run_steps(begun.steps)
     assert 50_001 == machine.read((b"LPOS", b"list", b"y"), 1)
 
 
@@ -243,4 +243,4 @@ def test_what_is_deleted_has_been_freed_after_some_steps(request_):
     for _ in islice(machine.free_in_steps(), 1_000):
         pass
 
-    assert not machine.has_unfreed
+    assert not machine.has_unfreed_values

@@ -5,7 +5,7 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.kv.lua import runtime
 from leto.resp import ErrorReply
-from leto.steps import whole
+from leto.steps import run_to_end
 
 READER = """
     local function reader(text)
@@ -25,7 +25,7 @@ def run(request):
         fork = KeyValueMachine().fork()
         fork.script_record.open(2**20, may_pause=True)
         fork.script_record.is_jit = is_jit
-        return whole(fork.begin((b"EVAL", (READER + text).encode(), b"0"), 1_000))
+        return run_to_end(fork.begin((b"EVAL", (READER + text).encode(), b"0"), 1_000))
 
     return run
 

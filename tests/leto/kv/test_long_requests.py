@@ -3,7 +3,7 @@
 import pytest
 
 from leto.kv import KeyValueMachine, Kind, find_command
-from leto.kv.errors import reply_of
+from leto.kv.errors import call_or_error_reply
 from leto.resp import ErrorReply
 
 MANY = [b"%d" % (number * 7919 % 5_000) for number in range(5_001)]  # the last one is the first
@@ -51,7 +51,7 @@ def test_a_request_done_in_steps_is_as_if_it_were_done_at_once(machines, request
 
     reply = in_steps.apply(request_, 1)
 
-    assert reply_of(function, at_once.keyspace(0), request_, 1) == reply
+    assert call_or_error_reply(function, at_once.keyspace(0), request_, 1) == reply
     assert at_once.digest() == in_steps.digest()
 
 

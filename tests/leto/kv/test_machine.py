@@ -50,13 +50,13 @@ def test_what_cannot_be_applied_is_an_error_and_changes_nothing(machine, request
 
 
 def test_keys_expire_as_the_log_goes_on(machine):
-    assert 1_100 == machine.next_due_ms
+    assert 1_100 == machine.next_expiry_ms
 
     machine.apply((b"SET", b"other", b"v"), 1_100)
 
     assert machine.read((b"GET", b"soon"), 1_100) is None
     assert 1_100 == machine.stamp_ms
-    assert machine.next_due_ms is None
+    assert machine.next_expiry_ms is None
 
 
 def test_a_relative_time_counts_from_the_logs_time_not_from_an_older_stamp(machine):
@@ -64,7 +64,7 @@ def test_a_relative_time_counts_from_the_logs_time_not_from_an_older_stamp(machi
 
     machine.apply((b"PEXPIRE", b"k", b"10"), 900)
 
-    assert 1_060 == machine.next_due_ms
+    assert 1_060 == machine.next_expiry_ms
 
 
 def test_a_read_changes_nothing_even_when_its_stamp_is_later(machine):
@@ -178,7 +178,7 @@ def test_a_restored_machine_goes_on_like_the_one_that_was_frozen(before, after):
 
     assert run(machine, after) == run(restored, after)
     assert b"".join(machine.snapshot()) == b"".join(restored.snapshot())
-    assert machine.next_due_ms == restored.next_due_ms
+    assert machine.next_expiry_ms == restored.next_expiry_ms
 
 
 def test_the_state_does_not_depend_on_the_hash_seed():
@@ -259,7 +259,7 @@ def test_while_expiry_is_held_keys_stay_though_they_are_due():
     for one in (machine, copy):
         assert 3 == one.key_count
         assert 0 == one.read((b"PTTL", b"past"), 5_000)
-        assert 11_200 == one.next_due_ms
+        assert 11_200 == one.next_expiry_ms
         assert not one.read_must_wait((b"GET", b"early"), 9_000)
         assert one.read_must_wait((b"GET", b"early"), 11_200)
     copy.advance_time(11_200)  # it is held no longer than was said
@@ -267,4 +267,4 @@ def test_while_expiry_is_held_keys_stay_though_they_are_due():
     for one in (machine, copy):
         assert 1 == one.key_count
         assert b"2" == one.read((b"GET", b"kept"), 0)
-        assert 60_000 == one.next_due_ms
+        assert 60_000 == one.next_expiry_ms

@@ -2,11 +2,11 @@
 
 import pytest
 
-from leto.kv import KeyValueMachine, level_of
-from leto.kv.outcomes import Outcomes
-from leto.log_words import LEVEL, internal
+from leto.kv import KeyValueMachine, required_command_level
+from leto.kv.outcomes import ScriptEffects
+from leto.log_words import LEVEL, control_command
 from leto.resp import ErrorReply
-from leto.steps import finish
+from leto.steps import run_steps
 from tests.support.newest_commands import BEFORE, COMMANDS, OPTIONS
 
 NOW_MS = 1_000_000
@@ -17,7 +17,7 @@ def machine_of(level):
     machine = KeyValueMachine()
     for line in BEFORE:
         do(machine, line)
-    machine.apply(internal(LEVEL, b"%d" % level), NOW_MS)
+    machine.apply(control_command(LEVEL, b"%d" % level), NOW_MS)
     return machine
 
 
@@ -39,7 +39,7 @@ def test_an_option_is_a_mistake_until_every_node_knows_it(line):
 
 @pytest.mark.parametrize("line", [*OPTIONS, *COMMANDS])
 def test_what_is_new_asks_for_the_level(line):
-    assert 4 == level_of(tuple(line.encode().split()))
+    assert 4 == required_command_level(tuple(line.encode().split()))
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def test_what_is_new_asks_for_the_level(line):
     ["SET text IFNE", "XADD stream * mode ACKED", "XREADGROUP GROUP CLAIM me STREAMS CLAIM >"],
 )
 def test_a_value_that_looks_like_an_option_does_not(line):
-    assert level_of(tuple(line.encode().split())) < 4
+    assert required_command_level(tuple(line.encode().split())) < 4
 
 
 @pytest.mark.parametrize(
@@ -56,8 +56,10 @@ def test_a_value_that_looks_like_an_option_does_not(line):
 def test_a_script_cannot_put_newer_commands_into_the_log(call):
     machine = machine_of(3)
 
-    outcomes = Outcomes(machine, NOW_MS, 10_000)
-    (decided,) = finish(outcomes.decide([(b"EVAL", f"return redis.call({call})".encode(), b"0")]))
+    outcomes = ScriptEffects(machine, NOW_MS, 10_000)
+    (decided,) = run_steps(
+        outcomes.rewrite_requests([(b"EVAL", f"return redis.call({call})".encode(), b"0")])
+    )
 
     assert isinstance(machine.apply(decided, NOW_MS), ErrorReply)
     assert b"h" not in machine.read((b"KEYS", b"*"), NOW_MS)

@@ -2,7 +2,7 @@ from zlib import crc32
 
 import pytest
 
-from leto.kv import KeyValueMachine, errors, level_of
+from leto.kv import KeyValueMachine, errors, required_command_level
 from leto.resp import OK
 
 
@@ -58,7 +58,11 @@ def test_a_dump_of_redis_is_for_nodes_that_know_it():
     theirs = machine.read((b"DUMP", b"k"), 0)
     restore = (b"RESTORE", b"other", b"0")
 
-    assert 2 == level_of((*restore, ours))
-    assert 3 == level_of((*restore, theirs)) == level_of((b"FUNCTION", b"RESTORE", theirs))
+    assert 2 == required_command_level((*restore, ours))
+    assert (
+        3
+        == required_command_level((*restore, theirs))
+        == required_command_level((b"FUNCTION", b"RESTORE", theirs))
+    )
     assert errors.NOT_A_DUMP == KeyValueMachine().apply((*restore, theirs), 0)
     assert OK == machine.apply((*restore, ours), 0)

@@ -2,7 +2,7 @@ import pytest
 
 from leto.kv import errors
 from leto.kv.commands.options import read_options
-from leto.kv.errors import reply_of
+from leto.kv.errors import call_or_error_reply
 
 
 def words(text):
@@ -12,8 +12,8 @@ def words(text):
 def test_options_have_their_numbers_and_texts():
     options = read_options(words("SORT a LIMIT 1 2 desc GET x GET y BY z ASC"))
 
-    assert (1, 2) == (options.number("LIMIT", 0), options.number("count", 0))
-    assert [b"x", b"y"] == options.texts("GET")
+    assert (1, 2) == (options.get_int("LIMIT", 0), options.get_int("count", 0))
+    assert [b"x", b"y"] == options.get_all("GET")
     assert ["LIMIT", "GET", "BY", "ASC"] == list(options)
 
 
@@ -28,8 +28,10 @@ def test_options_have_their_numbers_and_texts():
     ],
 )
 def test_what_the_syntax_does_not_have_is_an_error(request_):
-    assert errors.SYNTAX == reply_of(read_options, words(request_))
+    assert errors.SYNTAX == call_or_error_reply(read_options, words(request_))
 
 
 def test_the_first_mistake_is_told():
-    assert errors.NOT_AN_INTEGER == reply_of(read_options, words("LPOS a b RANK x NOSUCH"))
+    assert errors.NOT_AN_INTEGER == call_or_error_reply(
+        read_options, words("LPOS a b RANK x NOSUCH")
+    )

@@ -5,12 +5,12 @@ from itertools import chain
 
 import pytest
 
-from leto.kv import KeyValueMachine, lean
-from leto.kv.outcomes import Outcomes, has_script
-from leto.kv.requests.transactions import TRANSACTION, transaction
-from leto.log_words import COMMAND_LEVEL, LEVEL, internal
+from leto.kv import KeyValueMachine, deny_growth
+from leto.kv.outcomes import ScriptEffects, has_script
+from leto.kv.requests.transactions import TRANSACTION, encode_transaction
+from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
 from leto.resp import NULL_ARRAY, OK, ErrorReply
-from leto.steps import finish
+from leto.steps import run_steps
 
 ROOM_BYTES = 10_000
 
@@ -22,7 +22,7 @@ class Cluster:
         self.leader, self.follower = KeyValueMachine(), KeyValueMachine()
         self.stamp_ms = 1_000
         self.index = 0
-        self.apply([internal(LEVEL, b"%d" % COMMAND_LEVEL)])
+        self.apply([control_command(LEVEL, b"%d" % COMMAND_LEVEL)])
 
     def apply(self, requests):
         self.stamp_ms += 10
@@ -36,8 +36,8 @@ class Cluster:
 
     def do(self, *requests):
         """Put these into one entry, and apply it."""
-        outcomes = Outcomes(self.leader, self.stamp_ms + 10, ROOM_BYTES)
-        decided = finish(outcomes.decide(requests))
+        outcomes = ScriptEffects(self.leader, self.stamp_ms + 10, ROOM_BYTES)
+        decided = run_steps(outcomes.rewrite_requests(requests))
         assert not any(map(has_script, decided))
         return self.apply(decided)
 
@@ -124,7 +124,7 @@ def test_a_session_has_its_script_done_once_though_it_comes_twice_in_an_entry(cl
 def test_a_transaction_with_a_script_is_done_whole_or_not_at_all(cluster):
     (token,) = cluster.leader.read((b"DATABASE", b"0", b"WATCH", b"a"), 0)
     commands = [(b"SET", b"a", b"1"), script("return redis.call('incr', 'a')"), (b"GET", b"a")]
-    request = internal(TRANSACTION, *transaction({(0, b"a"): token}, commands))
+    request = control_command(TRANSACTION, *encode_transaction({(0, b"a"): token}, commands))
 
     replies = cluster.do(request, request)
 
@@ -166,11 +166,11 @@ def test_a_script_deletes_tens_of_thousands_of_keys_in_steps(cluster):
         [(b"MSET", *chain.from_iterable((key, b"x") for key in keys)), (b"SET", b"a", b"1")]
     )
     clear = "for _, key in ipairs(redis.call('KEYS', ARGV[1])) do redis.call('DEL', key) end"
-    outcomes = Outcomes(cluster.leader, cluster.stamp_ms + 10, 32 * 1024 * 1024)
-    steps = outcomes.decide([script(clear, b"cache:*")])
+    outcomes = ScriptEffects(cluster.leader, cluster.stamp_ms + 10, 32 * 1024 * 1024)
+    steps = outcomes.rewrite_requests([script(clear, b"cache:*")])
 
     assert next(steps) is None  # others are served
-    assert cluster.apply(finish(steps)) == [None]
+    assert cluster.apply(run_steps(steps)) == [None]
 
     assert cluster.leader.read((b"KEYS", b"*"), 0) == (b"a",)
 
@@ -187,12 +187,12 @@ def test_a_script_reads_long_replies_in_steps(cluster):
           return sum
         end
         return {sum(), select(2, pcall(sum)), #redis.pcall('LRANGE', 'list', 1, -1)}"""
-    outcomes = Outcomes(cluster.leader, cluster.stamp_ms + 10, ROOM_BYTES)
-    steps = outcomes.decide([script(read)])
+    outcomes = ScriptEffects(cluster.leader, cluster.stamp_ms + 10, ROOM_BYTES)
+    steps = outcomes.rewrite_requests([script(read)])
 
     for _ in range(8):
         assert next(steps) is None  # others are served
-    assert cluster.apply(finish(steps)) == [(4_000, 4_000, 3_999)]
+    assert cluster.apply(run_steps(steps)) == [(4_000, 4_000, 3_999)]
     assert cluster.leader.read((b"EVAL_RO", read.encode(), b"0"), 0) == (4_000, 4_000, 3_999)
 
 
@@ -203,7 +203,9 @@ def test_a_fork_is_freed_without_a_search_for_garbage(cluster):
     gc.disable()
 
     try:
-        finish(Outcomes(cluster.leader, cluster.stamp_ms, ROOM_BYTES).decide([incr]))
+        run_steps(
+            ScriptEffects(cluster.leader, cluster.stamp_ms, ROOM_BYTES).rewrite_requests([incr])
+        )
         garbage_count = gc.collect()
     finally:
         gc.enable()
@@ -215,9 +217,9 @@ def test_an_outcome_has_not_read_what_an_earlier_script_of_its_entry_has_read(cl
     reading = (b"EVAL_RO", b"return redis.call('get', 'a')", b"0")
     too_large = script("redis.call('set', 'c', ARGV[1])", b"x" * ROOM_BYTES)
     writing = script("return redis.call('incr', 'b')")
-    outcomes = Outcomes(cluster.leader, cluster.stamp_ms, ROOM_BYTES)
+    outcomes = ScriptEffects(cluster.leader, cluster.stamp_ms, ROOM_BYTES)
 
-    decided = finish(outcomes.decide([reading, too_large, writing]))
+    decided = run_steps(outcomes.rewrite_requests([reading, too_large, writing]))
 
     assert [b"1", b"0", b"0"] == [outcome[3] for outcome in decided]
 
@@ -227,12 +229,16 @@ MOVE = script("return redis.call('rpush', 'active', redis.call('lpop', 'waiting'
 
 def test_a_rejected_script_or_transaction_leaves_nothing_for_the_rest_of_its_entry(cluster):
     full = ErrorReply("MISCONF full")
-    commands = [(b"INCR", b"n"), script("redis.call('lpush', 'waiting', 1)"), lean(MOVE, full)]
+    commands = [
+        (b"INCR", b"n"),
+        script("redis.call('lpush', 'waiting', 1)"),
+        deny_growth(MOVE, full),
+    ]
 
     replies = cluster.do(
         (b"RPUSH", b"waiting", b"job"),
-        lean(MOVE, full),
-        internal(TRANSACTION, *transaction({}, commands)),
+        deny_growth(MOVE, full),
+        control_command(TRANSACTION, *encode_transaction({}, commands)),
         script("return {redis.call('exists', 'n'), redis.call('llen', 'waiting')}"),
         MOVE,
     )
@@ -242,7 +248,11 @@ def test_a_rejected_script_or_transaction_leaves_nothing_for_the_rest_of_its_ent
 
 
 def test_a_script_in_an_old_log_still_stops_halfway(cluster):
-    requests = [(b"RPUSH", b"waiting", b"job"), lean(MOVE, ErrorReply("OOM full")), (b"DBSIZE",)]
+    requests = [
+        (b"RPUSH", b"waiting", b"job"),
+        deny_growth(MOVE, ErrorReply("OOM full")),
+        (b"DBSIZE",),
+    ]
 
     _, moved, key_count = cluster.apply(requests)
 

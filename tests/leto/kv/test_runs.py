@@ -3,7 +3,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from leto.kv.storage import runs as module
-from leto.kv.storage.runs import Runs
+from leto.kv.storage.runs import ChunkedList
 
 ELEMENTS = st.lists(st.binary(max_size=2), max_size=9)
 CHANGES = st.lists(
@@ -14,7 +14,7 @@ CHANGES = st.lists(
 
 @pytest.fixture(autouse=True)
 def short_runs(monkeypatch):
-    monkeypatch.setattr(module, "RUN_LENGTH", 4)
+    monkeypatch.setattr(module, "CHUNK_LENGTH", 4)
 
 
 def change(runs, model, changes):
@@ -38,7 +38,7 @@ def change(runs, model, changes):
 
 @given(CHANGES, CHANGES, CHANGES)
 def test_elements_are_those_of_a_list_and_a_copy_does_not_change(before, after, copys):
-    runs, model = Runs(), []
+    runs, model = ChunkedList(), []
     change(runs, model, before)
     copy, copied = runs.copy(), model.copy()
     change(runs, model, after)
@@ -49,18 +49,18 @@ def test_elements_are_those_of_a_list_and_a_copy_does_not_change(before, after, 
         assert other[::-1] == list(reversed(one))
         assert len(other) == len(one)
         assert other == [one.get(index) for index in range(len(other))]
-        assert all(0 < len(run) <= 4 for run in one._runs)
+        assert all(0 < len(run) <= 4 for run in one._chunks)
         for start in range(len(other)):
             for stop in range(start, len(other) + 1):
-                assert other[start:stop] == list(one.part(start, stop))
+                assert other[start:stop] == list(one.iter_range(start, stop))
 
 
 def test_what_was_taken_from_keeps_few_runs():
-    runs = Runs()
+    runs = ChunkedList()
     runs.extend([b"%d" % number for number in range(1_000)])
     for index in range(999, 0, -1):
         if index % 10:
             runs.pop(index)
 
     assert 100 == len(runs)
-    assert len(runs._runs) < 100
+    assert len(runs._chunks) < 100

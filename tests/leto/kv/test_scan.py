@@ -1,7 +1,7 @@
 import pytest
 
 from leto.kv import errors
-from leto.kv.errors import reply_of
+from leto.kv.errors import call_or_error_reply
 from leto.kv.keys.scan import scan
 from leto.kv.storage.keyspace import Keyspace
 
@@ -63,7 +63,9 @@ def test_what_does_not_fit_is_not_listed(keyspace, options, count):
 
 @pytest.mark.parametrize("cursor", [b"x", b"0 ", b"1.5"])
 def test_what_is_no_cursor_is_refused(keyspace, cursor):
-    assert errors.INVALID_CURSOR == reply_of(scan, keyspace, (b"SCAN", cursor, b"nonsense"), 0)
+    assert errors.INVALID_CURSOR == call_or_error_reply(
+        scan, keyspace, (b"SCAN", cursor, b"nonsense"), 0
+    )
 
 
 @pytest.mark.parametrize(
@@ -76,7 +78,7 @@ def test_what_is_no_cursor_is_refused(keyspace, cursor):
     ],
 )
 def test_options_that_make_no_sense_are_refused(keyspace, options, error):
-    assert error == reply_of(scan, keyspace, (b"SCAN", b"0", *options), 0)
+    assert error == call_or_error_reply(scan, keyspace, (b"SCAN", b"0", *options), 0)
 
 
 def test_an_empty_pattern_fits_the_empty_key_alone():

@@ -4,10 +4,10 @@ import pytest
 
 from leto.kv import KeyValueMachine
 from leto.kv.lua import runtime
-from leto.kv.outcomes import Outcomes
-from leto.log_words import LEVEL, internal
+from leto.kv.outcomes import ScriptEffects
+from leto.log_words import LEVEL, control_command
 from leto.resp import ErrorReply
-from leto.steps import finish
+from leto.steps import run_steps
 
 MIB = 1024 * 1024
 TOO_MUCH_MEMORY = ErrorReply("ERR the script needs too much memory, and has changed nothing")
@@ -19,15 +19,17 @@ class Leader:
     def __init__(self, level=3):
         self.machine = KeyValueMachine()
         self.do(LEVEL, b"%d" % level, is_internal=True)
-        self.is_logged = level < 3
+        self.is_legacy_script = level < 3
 
     def do(self, *request, is_internal=False):
         if is_internal:
-            return self.machine.apply(internal(*request), 1_000)
+            return self.machine.apply(control_command(*request), 1_000)
         words = tuple([word.encode() if isinstance(word, str) else word for word in request])
-        if words[0] != b"EVAL" or self.is_logged:
+        if words[0] != b"EVAL" or self.is_legacy_script:
             return self.machine.apply(words, 1_000)
-        (decided,) = finish(Outcomes(self.machine, 1_000, 32 * MIB).decide([words]))
+        (decided,) = run_steps(
+            ScriptEffects(self.machine, 1_000, 32 * MIB).rewrite_requests([words])
+        )
         return self.machine.apply(decided, 1_000)
 
     def eval(self, text, *arguments):
@@ -264,13 +266,13 @@ def test_a_script_leaves_nothing_for_the_next_one():
 def test_a_machine_keeps_its_lua():
     leader = Leader()
     leader.eval("return 1")
-    kept = leader.machine._sandbox._kept
+    kept = leader.machine._sandbox._idle_interpreter
 
     leader.eval("redis.call('SET', KEYS[1] or 'key', 'value') return cjson.encode({1})")
     leader.machine.read((b"EVAL_RO", b"return 1", b"0"), 1_000)
     leader.eval("error('a mistake')")
 
-    assert leader.machine._sandbox._kept is kept
+    assert leader.machine._sandbox._idle_interpreter is kept
 
 
 @pytest.mark.parametrize("count", [0, 1, 99, 100, 101])
@@ -337,8 +339,10 @@ def test_a_script_that_runs_again_in_luajit_writes_once(with_alike):
     requests = [(b"INCR", b"runs"), (b"EVAL", script, b"0"), (b"EVAL", b"return 'next'", b"0")]
     machine = with_alike.machine
 
-    outcomes = Outcomes(machine, 1_000, 32 * MIB)
-    answers = [machine.apply(decided, 1_000) for decided in finish(outcomes.decide(requests))]
+    outcomes = ScriptEffects(machine, 1_000, 32 * MIB)
+    answers = [
+        machine.apply(decided, 1_000) for decided in run_steps(outcomes.rewrite_requests(requests))
+    ]
 
     assert [1, len(ALIKE), b"next"] == answers
     assert b"2" == with_alike.do("GET", "runs")

@@ -3,10 +3,10 @@
 import pytest
 
 from leto.kv import KeyValueMachine, command_for, errors
-from leto.kv.errors import reply_of
+from leto.kv.errors import call_or_error_reply
 from leto.kv.requests.sessions import session_reply
 from leto.kv.storage.keyspace import Keyspace
-from leto.log_words import COMMAND_LEVEL, reach_level
+from leto.log_words import COMMAND_LEVEL, level_command
 from leto.resp import OK, RESP2, encode_reply
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, SessionTable
 
@@ -20,26 +20,26 @@ class Machine:
         self.keyspace = Keyspace()
         self.table = SessionTable()
 
-    def ask(self, *arguments):
+    def execute(self, *arguments):
         return session_reply(
             self.table, (b"SESSION", *arguments), self._execute, b"default", COMMAND_LEVEL
         )
 
     def _execute(self, request):
-        return reply_of(command_for(request).function, self.keyspace, request, 0)
+        return call_or_error_reply(command_for(request).function, self.keyspace, request, 0)
 
 
 @pytest.fixture
 def machine():
     machine = Machine()
-    assert 1 == machine.ask(b"REGISTER")
+    assert 1 == machine.execute(b"REGISTER")
     return machine
 
 
 def test_a_command_that_comes_again_is_performed_once_and_answered_alike(machine):
     command = (b"PERFORM", b"1", b"1", b"1", b"INCR", b"k")
 
-    replies = [machine.ask(*command) for _ in range(3)]
+    replies = [machine.execute(*command) for _ in range(3)]
 
     assert [1, 1, 1] == replies
     assert b"1" == machine.keyspace.get(b"k")
@@ -61,26 +61,26 @@ def test_every_kind_of_reply_is_repeated_as_it_was(machine, command):
     other = Machine()
     for keyspace in (machine.keyspace, other.keyspace):
         keyspace.put(b"k", b"old\r\n")
-    other.ask(b"REGISTER")
+    other.execute(b"REGISTER")
 
-    first = machine.ask(b"PERFORM", b"1", b"1", b"1", *command)
+    first = machine.execute(b"PERFORM", b"1", b"1", b"1", *command)
 
-    assert first == machine.ask(b"PERFORM", b"1", b"1", b"1", *command)
-    assert first == other.ask(b"PERFORM", b"1", b"1", b"1", *command)
+    assert first == machine.execute(b"PERFORM", b"1", b"1", b"1", *command)
+    assert first == other.execute(b"PERFORM", b"1", b"1", b"1", *command)
 
 
 def test_a_session_is_closed_once(machine):
-    assert OK == machine.ask(b"CLOSE", b"1")
+    assert OK == machine.execute(b"CLOSE", b"1")
 
-    assert errors.no_session(1) == machine.ask(b"CLOSE", b"1")
-    assert errors.no_session(1) == machine.ask(b"PERFORM", b"1", b"1", b"1", b"INCR", b"k")
+    assert errors.no_session(1) == machine.execute(b"CLOSE", b"1")
+    assert errors.no_session(1) == machine.execute(b"PERFORM", b"1", b"1", b"1", b"INCR", b"k")
 
 
 def test_a_reply_that_was_given_up_is_not_known_any_more(machine):
-    machine.ask(b"PERFORM", b"1", b"1", b"1", b"INCR", b"k")
-    machine.ask(b"PERFORM", b"1", b"2", b"2", b"INCR", b"k")
+    machine.execute(b"PERFORM", b"1", b"1", b"1", b"INCR", b"k")
+    machine.execute(b"PERFORM", b"1", b"2", b"2", b"INCR", b"k")
 
-    again = machine.ask(b"PERFORM", b"1", b"1", b"1", b"INCR", b"k")
+    again = machine.execute(b"PERFORM", b"1", b"1", b"1", b"INCR", b"k")
 
     assert errors.reply_forgotten(1) == again
 
@@ -88,9 +88,9 @@ def test_a_reply_that_was_given_up_is_not_known_any_more(machine):
 def test_too_many_unanswered_commands_are_refused(machine):
     numbers = [b"%d" % number for number in range(1, COMMANDS_IN_FLIGHT_MAX + 2)]
     for number in numbers[:-1]:
-        machine.ask(b"PERFORM", b"1", number, b"1", b"INCR", b"k")
+        machine.execute(b"PERFORM", b"1", number, b"1", b"INCR", b"k")
 
-    reply = machine.ask(b"PERFORM", b"1", numbers[-1], b"1", b"INCR", b"k")
+    reply = machine.execute(b"PERFORM", b"1", numbers[-1], b"1", b"INCR", b"k")
 
     assert errors.too_many_unanswered(1) == reply
 
@@ -101,15 +101,15 @@ def test_too_many_unanswered_commands_are_refused(machine):
         ((b"PERFORM", b"x", b"1", b"1", b"INCR", b"k"), errors.NOT_AN_INTEGER),
         ((b"PERFORM", b"1", b"x", b"1", b"INCR", b"k"), errors.NOT_AN_INTEGER),
         ((b"PERFORM", b"1", b"1", b"x", b"INCR", b"k"), errors.NOT_AN_INTEGER),
-        ((b"PERFORM", b"1", b"0", b"0", b"INCR", b"k"), errors.SESSION_NUMBERS),
-        ((b"PERFORM", b"1", b"1", b"2", b"INCR", b"k"), errors.SESSION_NUMBERS),
+        ((b"PERFORM", b"1", b"0", b"0", b"INCR", b"k"), errors.INVALID_SESSION_NUMBERS),
+        ((b"PERFORM", b"1", b"1", b"2", b"INCR", b"k"), errors.INVALID_SESSION_NUMBERS),
         ((b"PERFORM", b"9", b"1", b"1", b"INCR", b"k"), errors.no_session(9)),
         ((b"PERFORM", b"-1", b"1", b"1", b"INCR", b"k"), errors.no_session(-1)),
-        ((b"PERFORM", b"1", b"1", b"1", b"GET", b"k"), errors.not_for_sessions("get")),
-        ((b"PERFORM", b"1", b"1", b"1", b"PING"), errors.not_for_sessions("ping")),
+        ((b"PERFORM", b"1", b"1", b"1", b"GET", b"k"), errors.not_a_session_write("get")),
+        ((b"PERFORM", b"1", b"1", b"1", b"PING"), errors.not_a_session_write("ping")),
         (
             (b"PERFORM", b"1", b"1", b"1", b"SESSION", b"REGISTER"),
-            errors.not_for_sessions("session"),
+            errors.not_a_session_write("session"),
         ),
         ((b"PERFORM", b"1", b"1", b"1", b"nosuch"), errors.unknown_command((b"nosuch",))),
         ((b"PERFORM", b"1", b"1", b"1", b"INCR"), errors.wrong_arity("incr")),
@@ -124,7 +124,7 @@ def test_too_many_unanswered_commands_are_refused(machine):
 def test_what_makes_no_sense_is_told_and_changes_nothing(machine, arguments, error):
     before = machine.table.freeze()
 
-    assert error == machine.ask(*arguments)
+    assert error == machine.execute(*arguments)
 
     assert before == machine.table.freeze()
     assert machine.keyspace.get(b"k") is None
@@ -132,7 +132,7 @@ def test_what_makes_no_sense_is_told_and_changes_nothing(machine, arguments, err
 
 def at_level(level):
     machine = KeyValueMachine()
-    machine.apply(reach_level(level), 1)
+    machine.apply(level_command(level), 1)
     return machine
 
 
@@ -169,7 +169,7 @@ def test_a_session_returns_numbers_beyond_the_range_of_a_double(level):
 def test_a_snapshot_keeps_the_owners_however_it_is_cut(chunk_bytes):
     machine, restored = at_level(5), KeyValueMachine()
     machine.apply((b"SESSION", b"REGISTER"), 1)
-    machine.apply(reach_level(6), 1)
+    machine.apply(level_command(6), 1)
     for user in b"", b"bank" * 20:
         machine.apply((b"AS", user, b"SESSION", b"REGISTER"), 1)
 

@@ -5,13 +5,13 @@ import random
 import pytest
 from sortedcontainers import SortedList
 
-from leto.kv.storage.shared_order import SharedOrder
+from leto.kv.storage.shared_order import CowSortedList
 
 
 @pytest.mark.parametrize("load", [4, 8, 1000])
 def test_copies_change_apart_from_each_other(load):
     dice = random.Random(load)
-    order = SharedOrder()
+    order = CowSortedList()
     order._reset(load)  # so that few elements have many runs
     pairs = [(order, SortedList())]
     for _ in range(3_000):
@@ -59,7 +59,7 @@ def change(order, model, dice):
 @pytest.mark.parametrize("load", [4, 1000])
 def test_a_fork_changes_and_the_order_does_not(load):
     dice = random.Random(load)
-    order = SharedOrder()
+    order = CowSortedList()
     order._reset(load)
     model = SortedList()
     for _ in range(200):

@@ -7,9 +7,9 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import xadd, xdel, xrange, xtrim
-from leto.kv.types.streams.reading import with_last_ids
+from leto.kv.types.streams.reading import resolve_last_ids
 from leto.kv.types.streams.value import Stream
-from leto.log_words import COMMAND_LEVEL, LEVEL, internal
+from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
 
 MILLION = 1_000_000
 
@@ -28,7 +28,9 @@ def test_a_reader_that_waits_for_new_entries_gets_those_after_the_last_one_of_no
     keyspace = Keyspace()
     xadd(keyspace, (b"XADD", b"k", b"5-1", b"f", b"v"), 0)
 
-    written = with_last_ids(keyspace, (b"XREAD", b"STREAMS", b"k", b"new", b"k", b"$", b"$", b"3"))
+    written = resolve_last_ids(
+        keyspace, (b"XREAD", b"STREAMS", b"k", b"new", b"k", b"$", b"$", b"3")
+    )
 
     assert (b"XREAD", b"STREAMS", b"k", b"new", b"k", b"5-1", b"0-0", b"3") == written
 
@@ -76,7 +78,7 @@ def test_a_stream_of_a_million_entries_delays_nothing_for_50_ms():
 
 def machine_with(*lines, at=1):
     machine = KeyValueMachine()
-    machine.apply(internal(LEVEL, b"%d" % COMMAND_LEVEL), at)
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), at)
     for line in lines:
         machine.apply(tuple(line.split()), at)
     return machine

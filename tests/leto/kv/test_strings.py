@@ -1,7 +1,7 @@
 import pytest
 
 from leto.kv import errors
-from leto.kv.errors import reply_of
+from leto.kv.errors import call_or_error_reply
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types import strings
 from leto.resp import OK, ErrorReply
@@ -23,7 +23,7 @@ def keyspace():
 
 
 def set_(keyspace, *arguments):
-    return reply_of(strings.set_, keyspace, (b"SET", *arguments), NOW_MS)
+    return call_or_error_reply(strings.set_, keyspace, (b"SET", *arguments), NOW_MS)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_set_decides_when_the_key_expires(keyspace, options, due_ms):
     assert OK == set_(keyspace, b"soon", b"v", *options)
 
     assert b"v" == keyspace.get(b"soon")
-    assert due_ms == keyspace.due_ms(b"soon")
+    assert due_ms == keyspace.expires_at_ms(b"soon")
 
 
 def test_set_with_a_time_that_has_passed_deletes_the_key(keyspace):
@@ -139,22 +139,22 @@ def test_setnx_gives_a_value_to_a_key_that_has_none(keyspace):
 
     assert b"v" == keyspace.get(b"new")
     assert b"1" == keyspace.get(b"soon")
-    assert NOW_MS + 500 == keyspace.due_ms(b"soon")
+    assert NOW_MS + 500 == keyspace.expires_at_ms(b"soon")
 
 
 def test_setex_takes_seconds_and_psetex_milliseconds(keyspace):
     assert OK == strings.setex(keyspace, (b"SETEX", b"text", b"7", b"v"), NOW_MS)
     assert OK == strings.psetex(keyspace, (b"PSETEX", b"soon", b"7", b"w"), NOW_MS)
 
-    assert (b"v", NOW_MS + 7_000) == (keyspace.get(b"text"), keyspace.due_ms(b"text"))
-    assert (b"w", NOW_MS + 7) == (keyspace.get(b"soon"), keyspace.due_ms(b"soon"))
+    assert (b"v", NOW_MS + 7_000) == (keyspace.get(b"text"), keyspace.expires_at_ms(b"text"))
+    assert (b"w", NOW_MS + 7) == (keyspace.get(b"soon"), keyspace.expires_at_ms(b"soon"))
 
 
 def test_getset_returns_the_old_value_and_the_new_one_stays(keyspace):
     assert b"1" == strings.getset(keyspace, (b"GETSET", b"soon", b"2"), NOW_MS)
     assert strings.getset(keyspace, (b"GETSET", b"new", b"3"), NOW_MS) is None
 
-    assert (b"2", None) == (keyspace.get(b"soon"), keyspace.due_ms(b"soon"))
+    assert (b"2", None) == (keyspace.get(b"soon"), keyspace.expires_at_ms(b"soon"))
     assert b"3" == keyspace.get(b"new")
 
 
@@ -177,7 +177,7 @@ def test_getdel_returns_what_it_deletes(keyspace):
 def test_getex_returns_the_value_and_decides_when_it_expires(keyspace, options, due_ms):
     assert b"1" == strings.getex(keyspace, (b"GETEX", b"soon", *options), NOW_MS)
 
-    assert due_ms == keyspace.due_ms(b"soon")
+    assert due_ms == keyspace.expires_at_ms(b"soon")
 
 
 @pytest.mark.parametrize(
@@ -191,9 +191,9 @@ def test_getex_returns_the_value_and_decides_when_it_expires(keyspace, options, 
     ],
 )
 def test_getex_refuses_what_makes_no_sense(keyspace, key, options, reply):
-    assert reply == reply_of(strings.getex, keyspace, (b"GETEX", key, *options), NOW_MS)
+    assert reply == call_or_error_reply(strings.getex, keyspace, (b"GETEX", key, *options), NOW_MS)
 
-    assert NOW_MS + 500 == keyspace.due_ms(b"soon")
+    assert NOW_MS + 500 == keyspace.expires_at_ms(b"soon")
 
 
 @pytest.mark.parametrize(
@@ -210,7 +210,9 @@ def test_getex_refuses_what_makes_no_sense(keyspace, key, options, reply):
     ],
 )
 def test_getrange_returns_a_part(keyspace, start, end, part):
-    assert part == reply_of(strings.getrange, keyspace, (b"GETRANGE", b"text", start, end), NOW_MS)
+    assert part == call_or_error_reply(
+        strings.getrange, keyspace, (b"GETRANGE", b"text", start, end), NOW_MS
+    )
 
 
 def test_strlen_is_the_length_of_the_value(keyspace):
@@ -223,7 +225,7 @@ def test_append_lengthens_the_value_and_keeps_its_due_time(keyspace):
     assert 0 == strings.append(keyspace, (b"APPEND", b"none", b""), NOW_MS)
 
     assert b"123" == keyspace.get(b"soon")
-    assert NOW_MS + 500 == keyspace.due_ms(b"soon")
+    assert NOW_MS + 500 == keyspace.expires_at_ms(b"soon")
     assert b"" == keyspace.get(b"none")
 
 
@@ -249,15 +251,17 @@ def test_counters_count(keyspace):
 def test_counting_keeps_the_due_time(keyspace):
     assert 2 == strings.incr(keyspace, (b"INCR", b"soon"), NOW_MS)
 
-    assert NOW_MS + 500 == keyspace.due_ms(b"soon")
+    assert NOW_MS + 500 == keyspace.expires_at_ms(b"soon")
 
 
 def test_a_counter_is_an_integer(keyspace):
-    assert errors.NOT_AN_INTEGER == reply_of(strings.incr, keyspace, (b"INCR", b"text"), NOW_MS)
-    assert errors.NOT_AN_INTEGER == reply_of(
+    assert errors.NOT_AN_INTEGER == call_or_error_reply(
+        strings.incr, keyspace, (b"INCR", b"text"), NOW_MS
+    )
+    assert errors.NOT_AN_INTEGER == call_or_error_reply(
         strings.incrby, keyspace, (b"INCRBY", b"number", b"x"), NOW_MS
     )
-    assert errors.NOT_AN_INTEGER == reply_of(
+    assert errors.NOT_AN_INTEGER == call_or_error_reply(
         strings.decrby, keyspace, (b"DECRBY", b"number", b"x"), NOW_MS
     )
 
@@ -288,7 +292,7 @@ def test_mset_sets_all_and_the_last_of_a_key_wins(keyspace):
 
     assert OK == reply
     assert (b"3", b"2") == (keyspace.get(b"a"), keyspace.get(b"soon"))
-    assert keyspace.due_ms(b"soon") is None
+    assert keyspace.expires_at_ms(b"soon") is None
 
 
 def test_mset_refuses_a_key_without_a_value(keyspace):

@@ -3,7 +3,7 @@
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.kv.requests.transactions import token_of
+from leto.kv.requests.transactions import watch_token_of
 from leto.log_words import COMMAND_LEVEL
 
 
@@ -20,7 +20,7 @@ def do(machine, index, *commands):
     machine.begin_entry(index)
     for command in commands:
         machine.apply(tuple(command.encode().split()), 0)
-    return token_of(machine.keyspace(0), b"a")
+    return watch_token_of(machine.keyspace(0), b"a")
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_a_fork_tells_what_was_changed_there_from_what_the_last_entry_has_change
     fork = machine.fork()
     fork.apply((b"RPUSH", b"a", b"y"), 0)
 
-    assert before != token_of(fork.keyspace(0), b"a")
+    assert before != watch_token_of(fork.keyspace(0), b"a")
 
 
 def test_a_script_draws_on_a_fork_what_the_log_draws_again(machine):

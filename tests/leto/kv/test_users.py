@@ -1,6 +1,6 @@
 import pytest
 
-from leto.kv.users import level_of_rules, without_lacking
+from leto.kv.users import drop_unsupported_rules, level_of_rules
 
 
 @pytest.mark.parametrize(
@@ -21,5 +21,5 @@ def test_rules_wait_until_every_node_knows_their_commands(rules, level):
 def test_rules_about_what_no_node_can_run_are_left_out():
     rules = b"+get +debug -memory|doctor".split()
 
-    assert (b"+get",) == without_lacking(rules, 3)
-    assert (b"+get", b"-memory|doctor") == without_lacking(rules, 4)
+    assert (b"+get",) == drop_unsupported_rules(rules, 3)
+    assert (b"+get", b"-memory|doctor") == drop_unsupported_rules(rules, 4)

@@ -52,5 +52,5 @@ def test_what_a_truncation_leaves_still_says_that_it_was_admitted(make):
     truncate_log(state, 2)
 
     assert state.was_admitted
-    write = state.lane.issue(1, 0)
+    write = state.write_queue.issue(1, 0)
     assert (2, HardState(1, None, was_admitted=True)) == (write.truncate_from, write.hard_state)

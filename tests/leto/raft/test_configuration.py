@@ -97,7 +97,7 @@ def test_who_joined_knows_of_leases_once_it_is_told_that_it_did(make, number, si
 
     history = ConfigurationHistory([(0, founding), (4, grown)])
 
-    assert since == history.named_since(NodeId(number))
+    assert since == history.first_index_with_member(NodeId(number))
 
 
 def test_what_may_count_is_what_was_effective_at_an_index_and_all_since(make):
@@ -116,7 +116,9 @@ def test_what_a_forced_configuration_follows_need_not_be_committed(make):
 
     history.append(6, forced)
 
-    assert ((one,), (one, two), (one, two, forced)) == tuple(map(history.settled, (4, 5, 6)))
+    assert ((one,), (one, two), (one, two, forced)) == tuple(
+        map(history.known_committed, (4, 5, 6))
+    )
 
 
 def test_what_follows_a_forced_configuration_settles_all_before(make):
@@ -126,7 +128,7 @@ def test_what_follows_a_forced_configuration_settles_all_before(make):
 
     history.append(9, three)
 
-    assert (one, two, forced) == history.settled(0)
+    assert (one, two, forced) == history.known_committed(0)
 
 
 def test_what_stands_first_is_committed_whatever_follows(make):
@@ -134,7 +136,7 @@ def test_what_stands_first_is_committed_whatever_follows(make):
 
     history = ConfigurationHistory([(4, forced), (5, forced)])
 
-    assert (forced,) == history.settled(0)
+    assert (forced,) == history.known_committed(0)
 
 
 def test_who_was_removed_may_be_a_member_until_another_configuration_follows(make):

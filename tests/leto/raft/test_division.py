@@ -6,7 +6,7 @@ from leto.raft.actions import Refusal, Refused
 from leto.raft.configuration import ChangeRole, MemberRole
 from leto.raft.entries import Command
 from leto.raft.errors import EventOutOfOrder
-from leto.raft.events import Divided
+from leto.raft.events import SplitApplied
 from leto.raft.messages import ReadIndex, ReadIndexResponse
 from leto.raft.types import EntryId, NodeId
 from tests.support.hosts import append
@@ -29,7 +29,7 @@ def learner(make, configuration):
 
 
 def divided(index):
-    return Divided(index=index, cluster_id=NEW_CLUSTER, first_command=b"begin")
+    return SplitApplied(index=index, cluster_id=NEW_CLUSTER, first_command=b"begin")
 
 
 def test_one_write_cuts_the_log_begins_the_new_one_and_names_the_cluster(learner, make):
@@ -50,7 +50,7 @@ def test_one_write_cuts_the_log_begins_the_new_one_and_names_the_cluster(learner
 def test_a_read_that_the_old_leader_has_allowed_for_a_later_index_is_refused(learner):
     read = learner.read()
     (asked,) = learner.sent(ReadIndex)
-    learner.receive(1, ReadIndexResponse(term=2, read=asked.read, index=3))
+    learner.receive(1, ReadIndexResponse(term=2, read_id=asked.read_id, index=3))
 
     learner.handle(divided(2))
 
@@ -80,4 +80,4 @@ def test_a_dividing_member_gets_no_vote_and_no_snapshot_replaces_its_entry(make)
     ]
     requests.append(leader.request_snapshot())
 
-    assert [Refusal.DIVISION_PENDING] * 3 == [leader.answers[one].refusal for one in requests]
+    assert [Refusal.SPLIT_PENDING] * 3 == [leader.answers[one].refusal for one in requests]

@@ -5,9 +5,9 @@ import pytest
 
 from leto.raft.actions import RoleName
 from leto.raft.configuration import Configuration, MemberRole
-from leto.raft.election import _durable_last
+from leto.raft.election import _last_durable_entry
 from leto.raft.entries import SnapshotMark
-from leto.raft.events import ConfigurationForced, DiskRoomChanged, PeerGone, TimerFired
+from leto.raft.events import ConfigurationForced, DiskSpaceChanged, PeerGone, TimerFired
 from leto.raft.messages import (
     InstallSnapshot,
     PreVote,
@@ -48,7 +48,7 @@ def recoverer(host):
         host.tick()
     host.outbox.clear()
     survivors = (host.id, NodeId(2))
-    host.ask(lambda request_id: ConfigurationForced(request_id, survivors))
+    host.execute(lambda request_id: ConfigurationForced(request_id, survivors))
     host.written()
 
 
@@ -104,7 +104,7 @@ def test_a_node_whose_disk_hangs_does_not_campaign(make):
 def test_who_is_sent_for_room_follows_on_until_a_quorum_with_room_would_vote_for_it(make):
     host = make.host()
     host.receive(2, append(term=0))
-    host.receive(2, TimeoutNow(term=0, needs_room=True))
+    host.receive(2, TimeoutNow(term=0, needs_space=True))
     (request,) = host.take_sent(PreVote, to=3)
     host.receive(2, PreVoteResponse(term=0, round=request.round, vote_granted=False))
     assert host.plays(RoleName.FOLLOWER)
@@ -119,7 +119,7 @@ def test_who_is_sent_for_room_follows_on_until_a_quorum_with_room_would_vote_for
 def test_a_pre_vote_that_comes_after_the_leader_has_given_up_counts_for_nothing(make):
     host = make.host()
     host.receive(2, append(term=0))
-    host.receive(2, TimeoutNow(term=0, needs_room=True))
+    host.receive(2, TimeoutNow(term=0, needs_space=True))
     (request,) = host.take_sent(PreVote, to=3)
     host.receive(2, append(term=0))
     host.now += host.config.election_timeout_min_us
@@ -245,9 +245,9 @@ def test_a_pre_vote_does_not_advertise_a_snapshot_that_is_not_named_yet(
     mark = SnapshotMark(last_included=EntryId(1, 5), configuration=make.configuration(1, 2, 3))
     host.receive(2, InstallSnapshot(term=1, transfer=1, snapshot=mark, offset=0, data=b""))
 
-    assert BEFORE_LOG == _durable_last(host.node._state)
+    assert BEFORE_LOG == _last_durable_entry(host.node._state)
     host.written()
-    assert EntryId(1, 5) == _durable_last(host.node._state)
+    assert EntryId(1, 5) == _last_durable_entry(host.node._state)
 
 
 # --- why, for whoever listens --------------------------------------------------------
@@ -263,9 +263,9 @@ def test_why_a_pre_vote_is_refused_is_traced(make):
     host.receive(3, short)
     host.receive(2, attrs.evolve(append(term=2), lease_us=5_000_000))
     host.receive(3, short)
-    host.receive(3, attrs.evolve(short, needs_room=True))
-    host.handle(DiskRoomChanged(has_room=False))
-    host.receive(3, attrs.evolve(short, needs_room=True))
+    host.receive(3, attrs.evolve(short, needs_space=True))
+    host.handle(DiskSpaceChanged(has_room=False))
+    host.receive(3, attrs.evolve(short, needs_space=True))
 
     three = NodeId(3)
     assert [

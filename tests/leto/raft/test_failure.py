@@ -54,7 +54,7 @@ def test_a_failed_node_owes_no_answer(make):
         leader.read(),
         leader.request_snapshot(),
         leader.change(),
-        leader.ask(events.TransferRequested),
+        leader.execute(events.TransferRequested),
     ]
 
     leader.fail()

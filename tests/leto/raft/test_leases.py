@@ -26,7 +26,7 @@ def leased(make, lease_us=LEASE_US):
 
 
 def read(host):
-    return host.ask(lambda request_id: ReadRequested(request_id, ReadPolicy.LEASE))
+    return host.execute(lambda request_id: ReadRequested(request_id, ReadPolicy.LEASE))
 
 
 @pytest.fixture
@@ -181,7 +181,7 @@ def test_a_restart_keeps_the_longest_promise_that_the_log_knows(cluster):
 def test_a_transfer_that_was_given_up_may_still_end_the_lease(cluster):
     leader = cluster[1]
     cluster.cut_off = {2}
-    request = leader.ask(lambda request_id: TransferRequested(request_id, NodeId(2)))
+    request = leader.execute(lambda request_id: TransferRequested(request_id, NodeId(2)))
 
     while request not in leader.answers:
         cluster.beat(1)

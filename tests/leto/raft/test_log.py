@@ -97,7 +97,7 @@ def test_the_log_is_a_list_however_it_is_cut_and_extended(start, data):
 def test_a_log_holds_what_is_in_it_and_the_entry_before(start, bytes_max, wanted):
     before, model = start
 
-    holds = log_of(before, model, bytes_max=bytes_max).holds(wanted)
+    holds = log_of(before, model, bytes_max=bytes_max).contains(wanted)
 
     assert (wanted in [before, *(e.id for e in model)]) == holds
 
@@ -158,7 +158,7 @@ def test_trailing_entries_are_bounded_in_number_and_weight(
     start_id = log.trailing_start(end, entries_max=entries_max, bytes_max=bytes_max)
 
     assert end.index - len(kept) == start_id.index
-    assert log.holds(start_id)
+    assert log.contains(start_id)
 
 
 @given(before_and_entries(), st.integers(0, 500), st.data())
@@ -178,7 +178,7 @@ def test_released_entries_of_one_term_are_read_together_as_far_as_their_bytes_al
         n for n in range(1, len(wanted) + 1) if n == 1 or weight(wanted[:n]) <= bytes_max
     )
 
-    last = log.released_run(first, bytes_max=bytes_max)
+    last = log.released_batch_end(first, bytes_max=bytes_max)
 
     assert first + expected - 1 == last
 

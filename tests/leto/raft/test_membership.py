@@ -42,7 +42,7 @@ def cluster(make):
 def test_no_change_while_leadership_is_handed_over(cluster, make):
     leader = cluster[1]
     leader.propose(b"x")
-    leader.ask(lambda request_id: TransferRequested(request_id, NodeId(2)))
+    leader.execute(lambda request_id: TransferRequested(request_id, NodeId(2)))
 
     request = leader.change(AddMember(make.member(4)))
 
@@ -112,7 +112,7 @@ def test_nobody_is_promoted_while_a_joint_configuration_waits_to_be_left(cluster
     leader.change(
         RemoveMember(NodeId(3)), AddMember(make.member(4)), AddMember(make.member(5, JOINING))
     )
-    leader.ask(lambda request_id: TransferRequested(request_id, NodeId(2)))
+    leader.execute(lambda request_id: TransferRequested(request_id, NodeId(2)))
     leader.written()
     for sender in (3, 4, 5):
         leader.receive(sender, matched(2))
@@ -135,7 +135,7 @@ def until_given_up(leader, *followers):
 def test_a_joint_configuration_is_left_though_a_transfer_put_it_off(cluster, make):
     leader = cluster[1]
     request = leader.change(RemoveMember(NodeId(3)), AddMember(make.member(4)))
-    leader.ask(lambda request_id: TransferRequested(request_id, NodeId(2)))
+    leader.execute(lambda request_id: TransferRequested(request_id, NodeId(2)))
     leader.written()
     for sender in (3, 4):
         leader.receive(sender, matched(2))

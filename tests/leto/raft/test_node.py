@@ -130,7 +130,7 @@ def test_a_driver_that_forgets_to_report_applied_is_reminded():
 
 
 def test_a_node_that_has_ordered_nothing_is_answered_nothing(make):
-    node = Node(Config(), make.host().restored, random.Random(0))
+    node = Node(Config(), make.host().on_restored, random.Random(0))
 
     with pytest.raises(EventOutOfOrder, match="nothing has been ordered yet"):
         node.handle(events.Written(1), 5_000_000)
@@ -255,12 +255,12 @@ def test_whatever_peers_send_is_no_exception_and_no_step_back(make, steps, voter
     host = make.host(voters=voters, config=SMALL)
 
     for what, sender, message in steps:
-        term, commit_index, applied = host.term, host.status.commit_index, len(host.applied)
+        term, commit_index, applied = host.term, host.status.commit_index, len(host.on_applied)
         act(host, what, sender, message)
 
         assert term <= host.term
         assert commit_index <= host.status.commit_index
-        assert applied <= len(host.applied)
+        assert applied <= len(host.on_applied)
         assert host.status.last_applied <= host.status.commit_index
         assert host.status.durable_index <= host.status.last_log.index
         observed(host)
@@ -322,7 +322,7 @@ def test_why_a_leader_steps_down_is_traced(traced):
     traced.cut_off = set()
     traced.elect(2)
     assert SteppedDown(Reason.NEWER_TERM) not in leader.records
-    traced[2].receive(3, messages.ReadIndex(term=9, read=1))
+    traced[2].receive(3, messages.ReadIndex(term=9, read_id=1))
     assert SteppedDown(Reason.NEWER_TERM) in traced[2].records
 
 

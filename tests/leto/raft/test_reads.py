@@ -35,8 +35,8 @@ def test_reads_are_answered_as_far_as_the_state_machine_has_come(make):
 def test_a_former_leader_refuses_the_reads_that_it_cannot_confirm(cluster):
     leader = cluster[1]
     running, waiting = leader.read(), leader.read()
-    leader.receive(2, ReadIndex(term=1, read=7))
-    leader.receive(3, ReadIndex(term=1, read=8))
+    leader.receive(2, ReadIndex(term=1, read_id=7))
+    leader.receive(3, ReadIndex(term=1, read_id=8))
     leader.outbox.clear()
 
     leader.receive(2, matched(0, term=2))
@@ -44,8 +44,12 @@ def test_a_former_leader_refuses_the_reads_that_it_cannot_confirm(cluster):
     refused = Refused(Refusal.NOT_LEADER)
     assert {running: refused, waiting: refused} == leader.answers
     leader.written()
-    assert [ReadIndexResponse(term=2, read=7, index=None)] == leader.sent(ReadIndexResponse, to=2)
-    assert [ReadIndexResponse(term=2, read=8, index=None)] == leader.sent(ReadIndexResponse, to=3)
+    assert [ReadIndexResponse(term=2, read_id=7, index=None)] == leader.sent(
+        ReadIndexResponse, to=2
+    )
+    assert [ReadIndexResponse(term=2, read_id=8, index=None)] == leader.sent(
+        ReadIndexResponse, to=3
+    )
 
 
 def test_a_stream_of_reads_does_not_put_off_the_heartbeat_timer(cluster):
@@ -88,10 +92,10 @@ def test_an_answer_to_an_earlier_question_means_nothing(cluster):
     request = follower.read()
     (asked,) = follower.sent(ReadIndex)
 
-    follower.receive(1, ReadIndexResponse(term=1, read=asked.read - 1, index=0))
+    follower.receive(1, ReadIndexResponse(term=1, read_id=asked.read_id - 1, index=0))
     assert {} == follower.answers
-    follower.receive(1, ReadIndexResponse(term=1, read=asked.read, index=1))
-    follower.receive(1, ReadIndexResponse(term=1, read=asked.read, index=0))
+    follower.receive(1, ReadIndexResponse(term=1, read_id=asked.read_id, index=1))
+    follower.receive(1, ReadIndexResponse(term=1, read_id=asked.read_id, index=0))
 
     assert {request: Readable(1)} == follower.answers
 
@@ -119,7 +123,7 @@ def test_follower_that_never_hears_of_the_index_gives_the_read_up(cluster):
     request = follower.read()
     (question,) = follower.take_sent(ReadIndex)
     since = follower.now
-    follower.receive(1, ReadIndexResponse(term=1, read=question.read, index=99))
+    follower.receive(1, ReadIndexResponse(term=1, read_id=question.read_id, index=99))
 
     while request not in follower.answers:
         follower.tick()
@@ -134,7 +138,7 @@ def test_a_follower_that_lags_keeps_the_read_while_entries_arrive(cluster, make)
     follower = cluster[2]
     request = follower.read()
     (question,) = follower.take_sent(ReadIndex)
-    follower.receive(1, ReadIndexResponse(term=1, read=question.read, index=20))
+    follower.receive(1, ReadIndexResponse(term=1, read_id=question.read_id, index=20))
 
     for index in range(2, 21):
         message = append(make.entry(index, 1), prev=EntryId(1, index - 1), commit=index)
@@ -150,7 +154,7 @@ def test_a_new_leader_gives_up_in_time_the_read_that_it_asked_another_for(cluste
     request = host.read()
     (question,) = host.take_sent(ReadIndex)
     since = host.now
-    host.receive(1, ReadIndexResponse(term=1, read=question.read, index=99))
+    host.receive(1, ReadIndexResponse(term=1, read_id=question.read_id, index=99))
     host.receive(1, TimeoutNow(term=1), after=host.config.heartbeat_interval_us // 2)
     cluster.settle()
     assert host.role is RoleName.LEADER
@@ -170,7 +174,7 @@ def test_a_read_waits_as_long_as_it_takes_to_apply_what_is_committed(cluster):
     follower.receive(1, word)
     request = follower.read()
     (question,) = follower.take_sent(ReadIndex)
-    follower.receive(1, ReadIndexResponse(term=1, read=question.read, index=2))
+    follower.receive(1, ReadIndexResponse(term=1, read_id=question.read_id, index=2))
     for _ in range(50):
         follower.handle(TimerFired(), after=100_000)
         follower.receive(1, word)
@@ -191,7 +195,7 @@ def test_reads_that_wait_are_asked_when_the_earlier_ones_are_given_up(cluster):
         follower.receive(1, append())
 
     assert second not in follower.answers
-    assert 2 == len({question.read for question in follower.sent(ReadIndex)})
+    assert 2 == len({question.read_id for question in follower.sent(ReadIndex)})
 
 
 def test_follower_asks_the_new_leader_what_the_old_one_left_open(cluster):
@@ -203,7 +207,7 @@ def test_follower_asks_the_new_leader_what_the_old_one_left_open(cluster):
     follower.written()
 
     (question,) = follower.sent(ReadIndex, to=3)
-    follower.receive(3, ReadIndexResponse(term=2, read=question.read, index=1))
+    follower.receive(3, ReadIndexResponse(term=2, read_id=question.read_id, index=1))
     assert {asked: Readable(1), waiting: Readable(1)} == follower.answers
 
 
@@ -213,7 +217,7 @@ def test_a_refusal_from_a_newer_term_leaves_no_read_unanswered(cluster):
     asked, waiting = follower.read(), follower.read()
     (question,) = follower.sent(ReadIndex)
 
-    follower.receive(1, ReadIndexResponse(term=2, read=question.read, index=None))
+    follower.receive(1, ReadIndexResponse(term=2, read_id=question.read_id, index=None))
 
     assert {
         asked: Refused(Refusal.LEADER_NOT_READY),
@@ -222,9 +226,9 @@ def test_a_refusal_from_a_newer_term_leaves_no_read_unanswered(cluster):
 
 
 def test_a_node_that_does_not_lead_refuses_a_followers_question(cluster):
-    cluster[2].receive(3, ReadIndex(term=1, read=7))
+    cluster[2].receive(3, ReadIndex(term=1, read_id=7))
 
-    assert [ReadIndexResponse(term=1, read=7, index=None)] == cluster[2].sent(ReadIndexResponse)
+    assert [ReadIndexResponse(term=1, read_id=7, index=None)] == cluster[2].sent(ReadIndexResponse)
 
 
 def test_a_repeated_question_replaces_what_the_leader_has_waiting(cluster):
@@ -232,12 +236,12 @@ def test_a_repeated_question_replaces_what_the_leader_has_waiting(cluster):
     leader.read()
     (running,) = leader.take_sent(AppendEntries, to=2)
     for read in (7, 7, 8):
-        leader.receive(2, ReadIndex(term=1, read=read))
-    leader.receive(3, ReadIndex(term=1, read=9))
+        leader.receive(2, ReadIndex(term=1, read_id=read))
+    leader.receive(3, ReadIndex(term=1, read_id=9))
 
     leader.receive(2, matched(0, round_=running.round))
     (following,) = leader.sent(AppendEntries, to=2)
     leader.receive(2, matched(0, round_=following.round))
 
-    assert [8] == [answer.read for answer in leader.sent(ReadIndexResponse, to=2)]
-    assert [9] == [answer.read for answer in leader.sent(ReadIndexResponse, to=3)]
+    assert [8] == [answer.read_id for answer in leader.sent(ReadIndexResponse, to=2)]
+    assert [9] == [answer.read_id for answer in leader.sent(ReadIndexResponse, to=3)]

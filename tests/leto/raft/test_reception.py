@@ -36,7 +36,7 @@ from tests.support.hosts import append, matched
         (RequestVote(term=1, last=EntryId(9, 9)), RequestVoteResponse(term=3, vote_granted=False)),
         (RequestVoteResponse(term=1, vote_granted=True), None),
         (matched(9, round_=9), None),
-        (ReadIndex(term=1, read=7), None),
+        (ReadIndex(term=1, read_id=7), None),
         (TimeoutNow(term=1), None),
     ],
 )

@@ -12,7 +12,7 @@ from tests.support.hosts import Host, append
 
 
 def force(host, *survivors):
-    return host.ask(
+    return host.execute(
         lambda request_id: ConfigurationForced(request_id, tuple(map(NodeId, survivors)))
     )
 

@@ -6,9 +6,9 @@ from leto.raft.actions import RoleName
 from leto.raft.config import Config
 from leto.raft.configuration import AddMember
 from leto.raft.entries import ENTRY_OVERHEAD_BYTES, Entry, Noop
-from leto.raft.events import DiskRoomChanged, SnapshotRequested, TimerFired
+from leto.raft.events import DiskSpaceChanged, SnapshotRequested, TimerFired
 from leto.raft.messages import (
-    NO_ROOM,
+    NO_SPACE,
     AppendEntries,
     AppendEntriesResponse,
     Conflict,
@@ -168,7 +168,7 @@ def test_entries_that_are_no_log_are_ignored(make, case):
 def test_a_leader_that_leads_on_ends_the_search_for_another(make):
     follower = make.host(term=1)
     follower.receive(2, append())
-    follower.receive(2, TimeoutNow(term=1, needs_room=True))
+    follower.receive(2, TimeoutNow(term=1, needs_space=True))
     (asked,) = follower.take_sent(PreVote, to=3)
     follower.now += follower.config.election_timeout_min_us
 
@@ -189,11 +189,11 @@ def test_a_leaders_timer_that_fires_early_does_nothing(cluster):
 
 
 def fill_disk(host):
-    host.handle(DiskRoomChanged(has_room=False))
+    host.handle(DiskSpaceChanged(has_room=False))
 
 
 def no_room(match_index):
-    return AppendEntriesResponse(term=1, round=0, match_index=match_index, conflict=NO_ROOM)
+    return AppendEntriesResponse(term=1, round=0, match_index=match_index, conflict=NO_SPACE)
 
 
 def test_a_full_disk_still_takes_what_is_rafts_own(make):
@@ -244,7 +244,7 @@ def test_a_full_disk_gets_no_snapshot_until_it_has_room(make):
     leader.propose(b"x")
     leader.receive(3, matched(2))
     leader.work_all()
-    leader.ask(SnapshotRequested)
+    leader.execute(SnapshotRequested)
     leader.work_all()
     assert 3 == leader.status.first_index
     leader.tick()

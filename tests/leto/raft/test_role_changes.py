@@ -38,7 +38,7 @@ def test_only_a_voter_campaigns(state):
     ids=["it had none", "it had lost it before", "it has heard of one since"],
 )
 def test_who_was_put_off_has_been_without_a_leader_for_as_long(state, heard_at, since):
-    state.role = Follower(leader=None, deadline=5, heard_at=heard_at, put_off_since=3)
+    state.role = Follower(leader=None, deadline=5, leader_seen_at=heard_at, postponed_since=3)
     state.now = 5
 
     role = become_pre_candidate(state, 7)

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from leto.raft.entries import SnapshotMark, SnapshotPart
-from leto.raft.events import DiskRoomChanged
+from leto.raft.events import DiskSpaceChanged
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
 from leto.raft.snapshot_sending import HEARTBEATS_BEFORE_RESENDING
 from leto.raft.types import EntryId, NodeId
@@ -16,12 +16,12 @@ from tests.support.situations import KEEP_NOTHING, behind, chunk, until_transfer
 
 def test_a_full_disk_takes_no_chunk_until_there_is_room(make, mark):
     follower = make.host(term=1)
-    follower.handle(DiskRoomChanged(has_room=False))
+    follower.handle(DiskSpaceChanged(has_room=False))
 
     follower.receive(2, chunk(mark, 0, b"abc"))
     follower.work_all()
     assert [] == follower.sent(InstallSnapshotResponse)
-    follower.handle(DiskRoomChanged(has_room=True))
+    follower.handle(DiskSpaceChanged(has_room=True))
     follower.receive(2, chunk(mark, 0, b"abc"))
     follower.work_all()
 
@@ -115,7 +115,7 @@ def test_a_snapshot_from_a_term_to_come_is_ignored(make, mark):
     ],
 )
 def test_a_part_is_gone_on_with_if_it_may_be_of_the_snapshot_that_comes(make, part, next_offset):
-    restored = attrs.evolve(make.host(3).restored, part=part)
+    restored = attrs.evolve(make.host(3).on_restored, part=part)
     follower = Host(restored, KEEP_NOTHING)
     mark = SnapshotMark(
         last_included=EntryId(1, 3), configuration=make.configuration(1, 2, 3), size_bytes=9
@@ -133,7 +133,7 @@ def test_a_part_of_another_content_is_found_out_and_received_anew():
     leader, follower = until_transfer(cluster), cluster[3]
     part = SnapshotPart(last_included=EntryId(1, 3), size_bytes=4, checksum=zlib.crc32(b"WXYZ"))
     follower.disk.contents[EntryId(1, 3)] = b"WXYZ"
-    restarted = Host(attrs.evolve(follower.restored, part=part), KEEP_NOTHING, now=follower.now)
+    restarted = Host(attrs.evolve(follower.on_restored, part=part), KEEP_NOTHING, now=follower.now)
     restarted.disk.contents = follower.disk.contents
     cluster.hosts[NodeId(3)] = restarted
 

@@ -8,7 +8,7 @@ from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SnapshotChunkRead
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
 from leto.raft.progress import Mode
-from leto.raft.snapshot_sending import BYTES_A_HEARTBEAT, HEARTBEATS_BEFORE_RESENDING
+from leto.raft.snapshot_sending import BYTES_PER_HEARTBEAT, HEARTBEATS_BEFORE_RESENDING
 from leto.raft.types import EntryId, NodeId
 from tests.support.hosts import append
 from tests.support.situations import KEEP_NOTHING, behind, until_transfer
@@ -118,11 +118,11 @@ def leader_transfer(leader, number):
 
 
 def test_a_slow_link_has_time_for_a_large_chunk(make):
-    config = attrs.evolve(KEEP_NOTHING, snapshot_chunk_bytes=5 * BYTES_A_HEARTBEAT)
+    config = attrs.evolve(KEEP_NOTHING, snapshot_chunk_bytes=5 * BYTES_PER_HEARTBEAT)
     cluster = make.cluster(1, 2, 3, config=config)
     leader = cluster.elect(1)
     cluster.cut_off = {3}
-    leader.propose(bytes(5 * BYTES_A_HEARTBEAT))
+    leader.propose(bytes(5 * BYTES_PER_HEARTBEAT))
     cluster.settle()
     leader.request_snapshot()
     cluster.settle()

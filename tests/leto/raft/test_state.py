@@ -5,7 +5,7 @@ import pytest
 
 from leto.raft.configuration import Configuration
 from leto.raft.role_changes import become_follower
-from leto.raft.state import HURRIED_TIMEOUT_MAX_US, HURRIED_TIMEOUT_MIN_US
+from leto.raft.state import FAST_FAILOVER_TIMEOUT_MAX_US, FAST_FAILOVER_TIMEOUT_MIN_US
 from leto.raft.types import NodeId
 
 
@@ -39,21 +39,24 @@ def test_patience_is_longer_for_each_step_below_the_best_priority(make):
 
 
 def test_a_campaign_for_a_dead_leaders_place_is_repeated_soon(state):
-    state.hurried_until = 1_000_000
+    state.fast_failover_until = 1_000_000
 
     hurried = [state.campaign_timeout() for _ in range(100)]
 
-    assert all(HURRIED_TIMEOUT_MIN_US <= timeout < HURRIED_TIMEOUT_MAX_US for timeout in hurried)
+    assert all(
+        FAST_FAILOVER_TIMEOUT_MIN_US <= timeout < FAST_FAILOVER_TIMEOUT_MAX_US
+        for timeout in hurried
+    )
     assert len(set(hurried)) > 50
     state.now = 1_000_000
     assert state.campaign_timeout() >= state.config.election_timeout_min_us
 
 
 def test_whoever_follows_again_is_in_no_hurry(state):
-    state.hurried_until = 1_000_000
+    state.fast_failover_until = 1_000_000
     become_follower(state, 1, None)
-    still = state.hurried_until
+    still = state.fast_failover_until
 
     become_follower(state, 1, NodeId(2))
 
-    assert (1_000_000, 0) == (still, state.hurried_until)
+    assert (1_000_000, 0) == (still, state.fast_failover_until)

@@ -4,7 +4,7 @@ import pytest
 
 from leto.raft.config import Config
 from leto.raft.entries import ENTRY_OVERHEAD_BYTES
-from leto.raft.events import DiskRoomChanged, TransferRequested
+from leto.raft.events import DiskSpaceChanged, TransferRequested
 from leto.raft.types import EntryId, NodeId
 
 
@@ -57,14 +57,14 @@ def test_whose_removal_may_be_rolled_back_may_be_a_member(make):
 def test_a_leader_withdraws_by_itself_when_its_disk_stays_full(make):
     cluster = make.cluster()
     leader = cluster.elect(1)
-    leader.handle(DiskRoomChanged(has_room=False))
-    was_withdrawing = leader.status.is_withdrawing
+    leader.handle(DiskSpaceChanged(has_room=False))
+    was_withdrawing = leader.status.is_transferring_for_full_disk
 
     while leader.status.transfer_target is None:
         cluster.settle()
         leader.tick()
 
-    assert (False, True) == (was_withdrawing, leader.status.is_withdrawing)
+    assert (False, True) == (was_withdrawing, leader.status.is_transferring_for_full_disk)
 
 
 def test_a_leader_that_was_asked_to_hand_over_does_not_withdraw(make):
@@ -72,7 +72,7 @@ def test_a_leader_that_was_asked_to_hand_over_does_not_withdraw(make):
     leader = cluster.elect(1)
     cluster.cut_off = {2, 3}
 
-    leader.ask(lambda request_id: TransferRequested(request_id, NodeId(2)))
+    leader.execute(lambda request_id: TransferRequested(request_id, NodeId(2)))
 
     assert NodeId(2) == leader.status.transfer_target
-    assert not leader.status.is_withdrawing
+    assert not leader.status.is_transferring_for_full_disk

@@ -5,14 +5,14 @@ import pytest
 
 from leto.raft.actions import Refusal, Refused, RoleName
 from leto.raft.configuration import RemoveMember
-from leto.raft.events import DiskRoomChanged, TransferRequested
+from leto.raft.events import DiskSpaceChanged, TransferRequested
 from leto.raft.messages import PreVote, TimeoutNow
 from leto.raft.types import NodeId
 from tests.support.hosts import matched
 
 
 def transfer(host, to=None):
-    return host.ask(
+    return host.execute(
         lambda request_id: TransferRequested(request_id, None if to is None else NodeId(to))
     )
 
@@ -64,7 +64,7 @@ def test_a_learner_a_stranger_and_the_leader_itself_cannot_take_over(cluster, to
 
 
 def fill_disk(host, *, has_room=False):
-    host.handle(DiskRoomChanged(has_room))
+    host.handle(DiskSpaceChanged(has_room))
 
 
 def beat_on(cluster):
@@ -123,7 +123,7 @@ def test_a_leader_that_hears_too_few_with_room_asks_one_after_the_other(divided)
 
 
 def test_who_has_no_room_itself_asks_nobody(divided):
-    divided[4].receive(1, TimeoutNow(term=1, needs_room=True))
+    divided[4].receive(1, TimeoutNow(term=1, needs_space=True))
 
     assert [] == divided[4].sent(PreVote)
 
@@ -157,7 +157,7 @@ def test_only_the_leader_may_ask_and_only_a_voter(cluster, target, sender):
 
 def test_leadership_goes_to_no_node_that_has_much_to_apply(cluster):
     leader = cluster[1]
-    behind = attrs.evolve(matched(1, round_=1), lags=True)
+    behind = attrs.evolve(matched(1, round_=1), is_lagging=True)
     leader.receive(2, behind)
 
     asked = transfer(leader, to=2)

@@ -9,15 +9,15 @@ from leto.raft.entries import HardState
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.messages import ReadIndex
 from leto.raft.types import NodeId
-from leto.raft.write_lane import HELD_MAX, WriteLane
+from leto.raft.write_lane import DELAYED_MESSAGES_MAX, WriteQueue
 
 
 def message(number):
-    return Send(NodeId(2), ReadIndex(term=1, read=number))
+    return Send(NodeId(2), ReadIndex(term=1, read_id=number))
 
 
 def test_no_message_waits_for_what_stands_beside_term_and_vote():
-    lane = WriteLane(durable_index=0)
+    lane = WriteQueue(durable_index=0)
 
     lane.record_admission(HardState(1, None, was_admitted=True))
     write = lane.issue(last_index=0, now=0)
@@ -27,7 +27,7 @@ def test_no_message_waits_for_what_stands_beside_term_and_vote():
 
 @pytest.mark.parametrize("seq", [-1, 0, 1, 4])
 def test_what_is_not_outstanding_cannot_become_durable(seq):
-    lane = WriteLane(durable_index=0)
+    lane = WriteQueue(durable_index=0)
     for term in (1, 2, 3):
         lane.record_hard_state(HardState(term, None))
         lane.issue(last_index=0, now=0)
@@ -36,17 +36,17 @@ def test_what_is_not_outstanding_cannot_become_durable(seq):
     with pytest.raises(EventOutOfOrder, match=f"written {seq}, but 1 was the last and 3"):
         lane.complete(seq)
 
-    assert 1 == lane.written
+    assert 1 == lane.written_seq
 
 
 def test_a_held_message_leaves_with_its_write_in_the_order_of_holding():
-    lane = WriteLane(durable_index=0)
+    lane = WriteQueue(durable_index=0)
     for term in (1, 2, 3):
         lane.record_hard_state(HardState(term, None))
         lane.issue(last_index=0, now=0)
-    lane.hold(message(1), after=2)
-    lane.hold(message(2), after=1)
-    lane.hold(message(3), after=3)
+    lane.delay_message(message(1), after=2)
+    lane.delay_message(message(2), after=1)
+    lane.delay_message(message(3), after=3)
 
     assert [] == lane.complete(1)
     assert [message(1), message(2)] == lane.complete(2)
@@ -54,7 +54,7 @@ def test_a_held_message_leaves_with_its_write_in_the_order_of_holding():
 
 
 def test_the_oldest_write_tells_whether_the_disk_hangs():
-    lane = WriteLane(durable_index=0)
+    lane = WriteQueue(durable_index=0)
     seen = [lane.has_hung(1000, 50)]
 
     for term, now in ((1, 100), (2, 200)):
@@ -68,14 +68,14 @@ def test_the_oldest_write_tells_whether_the_disk_hangs():
 
 
 def test_what_is_held_is_bounded():
-    lane = WriteLane(durable_index=0)
+    lane = WriteQueue(durable_index=0)
     lane.record_hard_state(HardState(1, None))
     lane.issue(last_index=0, now=0)
 
-    for term in range(HELD_MAX + 1):
-        lane.hold(message(term), after=1)
+    for term in range(DELAYED_MESSAGES_MAX + 1):
+        lane.delay_message(message(term), after=1)
 
-    assert [message(term) for term in range(HELD_MAX)] == lane.complete(1)
+    assert [message(term) for term in range(DELAYED_MESSAGES_MAX)] == lane.complete(1)
 
 
 steps = st.lists(
@@ -91,7 +91,7 @@ steps = st.lists(
 @given(steps)
 def test_durable_is_what_a_disk_that_performs_the_writes_shares_with_the_log(steps):
     """The lane's arithmetic against lists: entries are told apart by the step that made them."""
-    lane = WriteLane(durable_index=0)
+    lane = WriteQueue(durable_index=0)
     log = []
     disk = []
     queue = []

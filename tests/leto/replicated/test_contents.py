@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from leto.replicated import Machine
-from leto.replicated.machine import common_of
+from leto.replicated.machine import context_of
 
 KEYS = st.sampled_from("abcd")
 NUMBERS = st.integers(0, 5)
@@ -64,8 +64,8 @@ def outcome(content, name, *arguments):
 def follow(field, plain, works, after):
     """Do the same to both; then take the last of it back."""
     bag = Bag()
-    changes = common_of(bag).changes
-    changes.keep()
+    changes = context_of(bag).undo_log
+    changes.commit()
     for batch in (works, after):
         before = list(getattr(bag, field)), plain.copy()
         changes.begin()
@@ -74,8 +74,8 @@ def follow(field, plain, works, after):
             assert expected == outcome(getattr(bag, field), name, *arguments)
             assert plain == getattr(bag, field)
         if batch is works:
-            changes.keep()
-    changes.take_back()
+            changes.commit()
+    changes.roll_back()
     assert before == (list(getattr(bag, field)), getattr(bag, field))
 
 

@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 import attrs
 import pytest
 
-from leto.replicated import Machine, NotPlain, PlainMachine, ReadOnly, UnknownCommand, command
+from leto.replicated import BytesAdapter, Machine, NotPlain, ReadOnly, UnknownCommand, command
 from leto.replicated.state import UnknownField
 
 T = TypeVar("T")
@@ -95,13 +95,13 @@ class Office(Machine):
 
 
 def call(plain, name, *arguments, **named):
-    body = plain.commands.call(name, arguments, named).body
-    return plain.commands.result(name, plain.apply(body))
+    body = plain.commands.build_call(name, arguments, named).body
+    return plain.commands.decode_result(name, plain.apply(body))
 
 
 @pytest.fixture
 def office():
-    plain = PlainMachine(Office())
+    plain = BytesAdapter(Office())
     call(plain, "add", 1, note="one")
     call(plain, "add", 2, note="\udc80 \n two")
     call(plain, "fill", [Seat(1), Seat(2)])
@@ -135,7 +135,7 @@ def test_a_command_that_raises_has_changed_nothing_and_tells_its_caller(office):
 
 
 def test_a_snapshot_makes_the_same_machine(office):
-    other = PlainMachine(Office())
+    other = BytesAdapter(Office())
     call(other, "add", 100)
 
     other.restore(office.snapshot())
@@ -184,14 +184,14 @@ def test_what_a_command_does_not_take_is_refused_where_it_is_called(
     office, arguments, named, message
 ):
     with pytest.raises(TypeError, match=message):
-        office.commands.call("add", arguments, named)
+        office.commands.build_call("add", arguments, named)
 
 
 def test_a_field_that_a_snapshot_lacks_begins_as_in_a_new_machine(office):
     class Office2(Office):
         limit: int = 10
 
-    new = PlainMachine(Office2())
+    new = BytesAdapter(Office2())
     new.restore(office.snapshot())
     assert (10, 10) == (new.machine.limit, new.machine.total)
 
@@ -207,13 +207,13 @@ def test_a_snapshot_with_more_than_the_program_knows_is_refused(office):
         def raise_limit(self) -> None:
             self.limit += 1
 
-    new = PlainMachine(Office2())
+    new = BytesAdapter(Office2())
     call(new, "raise_limit")
 
     with pytest.raises(UnknownField, match="Office has no field 'limit'"):
         office.restore(new.snapshot())
     with pytest.raises(UnknownCommand, match=r"'raise_limit'.*since="):
-        office.apply(new.commands.call("raise_limit", (), {}).body)
+        office.apply(new.commands.build_call("raise_limit", (), {}).body)
 
 
 def test_emptied_defaults_stay_empty():
@@ -224,7 +224,7 @@ def test_emptied_defaults_stay_empty():
         def clear(self) -> None:
             self.words.clear()
 
-    cleared, other = PlainMachine(Start()), PlainMachine(Start())
+    cleared, other = BytesAdapter(Start()), BytesAdapter(Start())
     call(cleared, "clear")
     other.restore(cleared.snapshot())
 
@@ -280,12 +280,12 @@ def test_an_init_of_ones_own_decides_what_it_begins_with():
 
 
 def test_a_generic_machine_stands_by_itself_too():
-    shelf = PlainMachine(Shelf[int]())
+    shelf = BytesAdapter(Shelf[int]())
 
     assert 1 == call(shelf, "put", "Emma", 5)
     with pytest.raises(NotPlain):
         call(shelf, "put", "Emma", "five")
-    anything = PlainMachine(Shelf())
+    anything = BytesAdapter(Shelf())
     assert 1 == call(anything, "put", "Emma", "five")
     with pytest.raises(NotPlain, match="annotate what the field holds"):
         call(anything, "put", "Emma", ["five"])
@@ -304,6 +304,6 @@ def test_types_that_only_the_type_checker_knows_are_named():
     unknown = type("Shop", (Machine,), {"sell": command(sell)})
 
     with pytest.raises(NotPlain, match=r"sell: the type Missing .*outside of `if TYPE_CHECKING:`"):
-        PlainMachine(unknown())
+        BytesAdapter(unknown())
     with pytest.raises(NotPlain, match="Wrong: the type Missing is not known"):
         machine_with("Missing")()

@@ -5,9 +5,9 @@ from typing import ClassVar
 
 import pytest
 
-from leto.replicated import Machine, PlainMachine, ReadOnly, command
+from leto.replicated import BytesAdapter, Machine, ReadOnly, command
 from leto.replicated.calls import CommandTable
-from leto.replicated.machine import common_of
+from leto.replicated.machine import context_of
 
 ORDERS = []
 SEEN = set()
@@ -123,35 +123,35 @@ def everything():
 def test_a_command_that_changes_what_is_no_field_fails_and_says_what_to_write(name, line):
     shop, before = Shop(), everything()
     commands = CommandTable(shop)
-    common_of(shop).changes.keep()
+    context_of(shop).undo_log.commit()
 
-    answer = commands.perform(commands.call(name, (), {}).body)
+    answer = commands.perform(commands.build_call(name, (), {}).body)
 
     with pytest.raises(ReadOnly) as refused:
-        commands.result(name, answer)
+        commands.decode_result(name, answer)
     assert f"Write `{line}" in str(refused.value)
     assert (0, before) == (shop.sold, everything())
 
 
 def test_it_stays_unchanged_if_the_command_raises(plain):
-    answer = plain.apply(plain.commands.call("and_raises", (), {}).body)
+    answer = plain.apply(plain.commands.build_call("and_raises", (), {}).body)
 
     with pytest.raises(PermissionError):
-        plain.commands.result("and_raises", answer)
+        plain.commands.decode_result("and_raises", answer)
     assert [] == Shop.orders
 
 
 def test_constants_can_be_read(plain):
-    answer = plain.apply(plain.commands.call("reads", (), {}).body)
+    answer = plain.apply(plain.commands.build_call("reads", (), {}).body)
 
-    assert 4 == plain.commands.result("reads", answer)
+    assert 4 == plain.commands.decode_result("reads", answer)
 
 
 def test_a_machine_that_is_tested_raises_at_once(plain):
     with pytest.raises(ReadOnly, match="orders"):
-        plain.apply(plain.commands.call("order", (), {}).body)
+        plain.apply(plain.commands.build_call("order", (), {}).body)
 
 
 @pytest.fixture
 def plain():
-    return PlainMachine(Shop())
+    return BytesAdapter(Shop())

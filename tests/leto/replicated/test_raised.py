@@ -10,9 +10,9 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.utils.functional import lazystr
 
-from leto.replicated.calls import answer_of
-from leto.replicated.converters import EARLIER, NEWEST
-from leto.replicated.raised import written
+from leto.replicated.calls import decode_response
+from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
+from leto.replicated.raised import encode_exception
 
 
 class OutOfStock(Exception):
@@ -112,7 +112,7 @@ FAILURES = [
 
 def arrived(error, level):
     try:
-        answer_of(written(error, level))
+        decode_response(encode_exception(error, level))
     except Exception as again:  # noqa: BLE001 - whatever it is
         return again
 
@@ -123,7 +123,7 @@ def test_an_exception_arrives_as_it_was_raised(fail):
         fail()
     error = raised.value
 
-    again = arrived(error, NEWEST)
+    again = arrived(error, CURRENT_LEVEL)
 
     assert type(error) is type(again)
     assert (str(error), error.args) == (str(again), again.args)
@@ -137,7 +137,7 @@ def test_what_cannot_be_replicated_is_named_by_a_note():
     error.connection = object()
     error.code = 5
 
-    again = arrived(error, NEWEST)
+    again = arrived(error, CURRENT_LEVEL)
 
     assert ("7 are too many", 5) == (str(again), again.code)
     assert ["its attribute 'connection' could not be replicated"] == again.__notes__
@@ -146,7 +146,7 @@ def test_what_cannot_be_replicated_is_named_by_a_note():
 def test_a_lazy_text_arrives_as_a_text():  # as Django's gettext_lazy makes them
     error = ValidationError(lazystr("%(what)s is bad"), params={"what": lazystr("tea")})
 
-    again = arrived(error, NEWEST)
+    again = arrived(error, CURRENT_LEVEL)
 
     assert ValidationError is type(again)
     assert ["tea is bad"] == again.messages
@@ -155,14 +155,14 @@ def test_a_lazy_text_arrives_as_a_text():  # as Django's gettext_lazy makes them
 def test_an_exception_keeps_its_class_if_its_text_needs_what_cannot_be_replicated():
     error = HTTPError(409, detail=range(3).__iter__())
 
-    again = arrived(error, NEWEST)
+    again = arrived(error, CURRENT_LEVEL)
 
     assert (HTTPError, 409) == (type(again), again.status_code)
     assert f"its text was: {error}" in again.__notes__
 
 
 def test_earlier_releases_can_read_it():
-    answer = written(UnicodeDecodeError("utf-8", b"\xff", 0, 1, "why"), EARLIER)
+    answer = encode_exception(UnicodeDecodeError("utf-8", b"\xff", 0, 1, "why"), LEGACY_LEVEL)
 
     assert {"raised", "module", "arguments", "text"} == json.loads(answer).keys()
 
@@ -176,11 +176,11 @@ def test_an_answer_of_an_earlier_release_has_its_class_and_text():
     }
 
     with pytest.raises(TooMany, match=r"^7 are too many$"):
-        answer_of(json.dumps(answer).encode())
+        decode_response(json.dumps(answer).encode())
 
 
 def test_an_unknown_class_is_told_as_text():
     answer = {"raised": "Gone", "module": "nowhere", "arguments": [1], "text": "why"}
 
     with pytest.raises(RuntimeError, match="Gone: why"):
-        answer_of(json.dumps(answer).encode())
+        decode_response(json.dumps(answer).encode())

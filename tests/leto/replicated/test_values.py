@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.replicated import Machine, NotPlain, PlainMachine, command
+from leto.replicated import BytesAdapter, Machine, NotPlain, command
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.values import codec_of
 
@@ -173,13 +173,13 @@ def test_a_value_goes_through_a_log_and_a_snapshot_unchanged(pair):
     put.__annotations__ = {"one": kind, "return": kind}
     fields = {"kept": tuple[kind, ...], "by_name": dict[str, kind]}
     keeper = type("Keeper", (Machine,), {"__annotations__": fields, "put": command(put)})
-    machine, other = PlainMachine(keeper()), PlainMachine(keeper())
+    machine, other = BytesAdapter(keeper()), BytesAdapter(keeper())
 
-    answer = machine.apply(machine.commands.call("put", (value,), {}).body)
+    answer = machine.apply(machine.commands.build_call("put", (value,), {}).body)
     other.restore(machine.snapshot())
 
     held = other.machine
-    for one in (machine.commands.result("put", answer), held.kept[0], held.by_name["a"]):
+    for one in (machine.commands.decode_result("put", answer), held.kept[0], held.by_name["a"]):
         assert shown(value) == shown(one)
         assert type(value) is type(one)
 

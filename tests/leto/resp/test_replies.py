@@ -15,7 +15,7 @@ from leto.resp.replies import (
     Verbatim,
     encode_in_steps,
     encode_reply,
-    is_long,
+    is_large_reply,
 )
 
 
@@ -83,6 +83,6 @@ LONG = b"l" * 2_000_000
 def test_a_long_reply_is_written_in_pieces_that_are_short_or_a_string_of_its_own(reply, protocol):
     pieces = list(encode_in_steps(reply, protocol))
 
-    assert is_long(reply)
+    assert is_large_reply(reply)
     assert encode_reply(reply, protocol) == b"".join(pieces)
     assert all(len(piece) <= 1_100_000 for piece in pieces if piece is not LONG)

@@ -17,7 +17,7 @@ from leto.resp.replies import (
     Verbatim,
     encode_reply,
 )
-from leto.resp.reply_cutter import ReplyCutter, read_reply
+from leto.resp.reply_cutter import ReplySplitter, decode_reply
 from leto.resp.reply_parser import ReplyLimits, ReplyParser
 
 SMALL = ReplyLimits(
@@ -88,14 +88,14 @@ def test_what_was_encoded_in_resp3_is_read_however_it_is_cut(replies, cuts, limi
 @given(st.lists(RESP3_REPLIES), CUTS)
 def test_replies_that_are_passed_on_are_cut_where_they_end(replies, cuts):
     encoded = [encode_reply(reply, RESP3) for reply in replies]
-    cutter, taken = ReplyCutter(), []
+    cutter, taken = ReplySplitter(), []
 
     for piece in pieces_of(b"".join(encoded), cuts):
         cutter.feed(piece)
         taken += cutter.take()
 
     assert (encoded, None) == (taken, cutter.error)
-    assert replies == list(map(read_reply, taken))
+    assert replies == list(map(decode_reply, taken))
 
 
 FRAGMENTS = st.sampled_from(
@@ -107,7 +107,7 @@ FRAGMENTS = st.sampled_from(
 
 @given(st.lists(st.one_of(FRAGMENTS, st.binary(max_size=4))))
 def test_no_bytes_raise(pieces):
-    parser, cutter = ReplyParser(SMALL), ReplyCutter()
+    parser, cutter = ReplyParser(SMALL), ReplySplitter()
 
     for piece in pieces:
         parser.feed(piece)
@@ -157,7 +157,7 @@ def test_a_violation_is_named_after_the_replies_before_it(data, error):
     "data", [b"PONG\r\n", b"\r\n", b"$x\r\n", b"*1.5\r\n", b"+" + b"x" * 2**17]
 )
 def test_what_is_no_reply_ends_those_that_are_passed_on(data):
-    cutter = ReplyCutter()
+    cutter = ReplySplitter()
     cutter.feed(b":1\r\n" + data)
 
     assert [b":1\r\n"] == cutter.take()
@@ -191,4 +191,4 @@ def test_buffered_bytes_count_what_no_reply_has_carried_away():
 
 
 def test_a_double_may_be_no_number():
-    assert math.isnan(read_reply(encode_reply(Double(math.nan), 3)).number)
+    assert math.isnan(decode_reply(encode_reply(Double(math.nan), 3)).number)

@@ -246,7 +246,7 @@ def test_limits_below_what_the_window_takes_are_refused(limit):
 @pytest.mark.parametrize("cuts", [[], [9]])
 def test_a_stranger_is_refused_however_the_request_is_cut(way, cuts):
     parser = RequestParser()
-    parser.is_of_stranger = True
+    parser.is_unauthenticated = True
 
     read = read_in(way, parser, cut(encode_request([b"AUTH", *[b"x"] * 10]), cuts), 1)
 

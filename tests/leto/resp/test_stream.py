@@ -1,19 +1,19 @@
 import pytest
 
-from leto.resp import ReplyCutter, RequestParser, encode_requests
+from leto.resp import ReplySplitter, RequestParser, encode_requests
 from leto.resp.stream import StreamParser
 
 
-class Pieces(StreamParser):
+class ChunkedReply(StreamParser):
     """Takes as many bytes as it is told."""
 
     def take(self, count):
-        return self._take_bytes(count) if self._join_fed() else None
+        return self._read_bytes(count) if self._join_fed_chunks() else None
 
 
 @pytest.mark.plain
 def test_pieces_are_not_joined_before_the_counted_bytes_are_there():
-    parser = Pieces(10)
+    parser = ChunkedReply(10)
     parser.feed(b"1")
     assert parser.take(1000) is None
 
@@ -43,7 +43,7 @@ def test_replies_with_long_strings_are_cut_out_as_they_came():
     replies = [b"$1500000\r\n" + b"x" * 1_500_000 + b"\r\n", b"+OK\r\n"]
     data = b"".join(replies)
 
-    cutter, taken = ReplyCutter(), []
+    cutter, taken = ReplySplitter(), []
     for at in range(0, len(data), 300_000):
         cutter.feed(data[at : at + 300_000])
         taken += cutter.take()

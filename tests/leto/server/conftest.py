@@ -28,7 +28,7 @@ from leto.server.world import (
     DiskJobDone,
     DiskJobFailed,
     FileFound,
-    Log,
+    LogLine,
     PauseReading,
     Port,
     ResumeReading,
@@ -98,7 +98,7 @@ class Client:
         """The replies that have come since the last time."""
         return list(self.parser.take(1 << 20))
 
-    def ask(self, command, within_ms=5_000):
+    def execute(self, command, within_ms=5_000):
         """Send one command and wait for its reply."""
         self.send(command)
         for _ in range(within_ms):
@@ -109,7 +109,7 @@ class Client:
             self.world.run(1)
         raise AssertionError(f"no reply to {command!r}")
 
-    def hang_up(self):
+    def disconnect(self):
         assert self.end.other is not None
         self.end.other.close("the client hung up")
         self.world.settle()
@@ -167,7 +167,7 @@ class Machine:
 
     @property
     def consensus(self):
-        consensus = self.node.status.consensus
+        consensus = self.node.status.cluster_view
         assert consensus is not None, f"{self.name} is booting"
         return consensus
 
@@ -189,7 +189,7 @@ class Machine:
     @property
     def door(self):
         """What serves clients."""
-        return self.node._door
+        return self.node._frontend
 
     @property
     def role(self):
@@ -221,7 +221,7 @@ class Machine:
         self.world.settle()
 
     def is_loading_snapshot(self):
-        consensus = self.node.status.consensus
+        consensus = self.node.status.cluster_view
         return consensus is not None and consensus.storage.is_restoring
 
     def kill(self):
@@ -313,7 +313,7 @@ class Machine:
                     self.tell(ConnectionClosed(connection, "closed by us"))
             case Dial():
                 self._dial(order)
-            case Log():
+            case LogLine():
                 self.logs.append(order)
             case Stop():
                 self.stop = order

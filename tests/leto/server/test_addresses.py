@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto.server.addresses import Address, complete_address, parse_address
+from leto.server.addresses import Address, parse_address, parse_partial_address
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_what_is_no_address_is_none(text):
 
 @pytest.mark.parametrize("host", ["", "*", "0.0.0.0", "::"])
 def test_a_host_that_means_every_interface_names_none(host):
-    assert not Address(host, 1).names_a_host
+    assert not Address(host, 1).has_specific_host
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.3.2.1", "::1"])
@@ -69,4 +69,4 @@ def test_loopback_is_this_machine(host):
     ],
 )
 def test_what_a_person_leaves_out_is_completed(text, whole):
-    assert whole == str(complete_address(text, 15379))
+    assert whole == str(parse_partial_address(text, 15379))

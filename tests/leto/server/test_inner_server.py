@@ -5,14 +5,14 @@ from leto.raft.entries import Entry
 from leto.resp import OK
 from leto.server import Limits
 from leto.server.log import errors
-from leto.server.world import DiskRoomMeasured
+from leto.server.world import DiskSpaceMeasured
 
 
 def test_every_applied_entry_is_shown_to_the_observer_once_and_in_order(world):
     machines = world.cluster()
     client = world.client(machines[0])
     for n in range(5):
-        assert OK == client.ask(f"SET a {n}")
+        assert OK == client.execute(f"SET a {n}")
     world.run(200)
 
     for machine in machines:
@@ -36,7 +36,7 @@ def test_a_leader_with_a_full_disk_logs_its_successor(world):
     machines = world.cluster()
     first = machines[0]
 
-    first.tell(DiskRoomMeasured(0))
+    first.tell(DiskSpaceMeasured(0))
     world.run_until(lambda: first.role is not RoleName.LEADER)
 
     (said,) = first.messages("handing over: the disk stays full")
@@ -47,7 +47,7 @@ def test_a_transfer_that_was_asked_for_is_not_blamed_on_the_disk(world):
     machines = world.cluster()
     first = machines[0]
 
-    assert OK == world.client(first).ask("RAFT TRANSFER")
+    assert OK == world.client(first).execute("RAFT TRANSFER")
 
     assert [] == first.messages("handing over: the disk stays full")
 
@@ -71,7 +71,7 @@ def test_recovery_is_loud(world):
 def test_a_recovery_that_is_refused_is_told_of(world):
     machines = world.cluster()
 
-    world.client(machines[2]).ask("RAFT RECOVER LOST id1 id2")
+    world.client(machines[2]).execute("RAFT RECOVER LOST id1 id2")
 
     (told,) = machines[2].messages("RECOVERY: refused")
     assert "a quorum seems to be alive" == told["reason"]
@@ -80,7 +80,7 @@ def test_a_recovery_that_is_refused_is_told_of(world):
 def test_while_the_disk_hangs_nothing_piles_up(world):
     machine = world.founded(limits=Limits(batch_commands_max=1))
     client = world.client(machine)
-    client.ask("GET a")  # with which the log reaches its level
+    client.execute("GET a")  # with which the log reaches its level
     machine.holds_disk = True
     for _ in range(2):
         client.send("INCR a")
@@ -93,4 +93,4 @@ def test_while_the_disk_hangs_nothing_piles_up(world):
     assert machine.raft.role is RoleName.LEADER
     assert last_index == machine.raft.last_log.index
     machine.release_disk()
-    assert [1, 2, 3, errors.TOO_MUCH] == client.received()
+    assert [1, 2, 3, errors.TOO_MUCH_UNCOMMITTED] == client.received()

@@ -14,7 +14,7 @@ def push(count):
 def machine(world):
     """A node whose list `a` has one element, and whose next batch has to wait for the disk."""
     machine = world.founded()
-    assert 1 == world.client(machine).ask("RPUSH a x")
+    assert 1 == world.client(machine).execute("RPUSH a x")
     machine.holds_disk = True
     for _ in range(machine.settings.limits.writes_in_flight_max):
         world.client(machine).send("SET other 1")
@@ -33,9 +33,9 @@ def test_a_read_does_not_see_a_later_write_when_the_batch_is_rebuilt(world, mach
     client, batches = world.client(machine), machine.log.batches
     read, other = (b"LLEN", b"a"), (b"SET", b"b", b"1")
     client.end.other.receive(encode_requests([other, read, other, read, write]))
-    world.step_until(lambda: batches.waiting.commands)
+    world.step_until(lambda: batches.open_batch.command_count)
 
-    batches.users_changed()  # a new leader or a timeout has the same effect
+    batches.on_users_changed()  # a new leader or a timeout has the same effect
     world.settle()
     machine.release_disk()
     world.run(100)
@@ -47,7 +47,7 @@ def test_a_read_does_not_see_a_later_write_when_the_batch_is_rebuilt(world, mach
 def test_writes_that_are_long_only_with_their_database_number_keep_their_order(world, next_write):
     client = world.client(world.founded())
     first_count = ELEMENTS_AT_ONCE - 2
-    assert OK == client.ask("SELECT 1")
+    assert OK == client.execute("SELECT 1")
 
     client.send_raw(encode_requests([push(first_count), next_write, (b"LLEN", b"a")]))
     world.run(100)

@@ -10,7 +10,7 @@ from leto.server.world import (
     ClockTicked,
     DiskJob,
     DiskJobDone,
-    DiskRoomMeasured,
+    DiskSpaceMeasured,
     Port,
 )
 
@@ -66,25 +66,25 @@ def test_a_follower_says_where_the_leader_is(world):
     machines = world.cluster()
     follower = world.client(machines[1])
 
-    assert ErrorReply("not leader 127.0.0.1:1379") == follower.ask("SET a b")
-    assert ErrorReply("not leader 127.0.0.1:1379") == follower.ask("JOIN 127.0.0.1:1 x")
-    assert ErrorReply("not leader 127.0.0.1:1379") == follower.ask("LEAVE id3")
+    assert ErrorReply("not leader 127.0.0.1:1379") == follower.execute("SET a b")
+    assert ErrorReply("not leader 127.0.0.1:1379") == follower.execute("JOIN 127.0.0.1:1 x")
+    assert ErrorReply("not leader 127.0.0.1:1379") == follower.execute("LEAVE id3")
 
 
 def test_survivors_elect_another_leader_and_go_on(world):
     machines = world.cluster()
-    assert OK == world.client(machines[0]).ask("SET a b")
+    assert OK == world.client(machines[0]).execute("SET a b")
 
     machines[0].kill()
     leader = world.leader(machines[1:])
 
     client = world.client(leader)
-    assert b"b" == client.ask("GET a")
-    assert OK == client.ask("SET a c")
+    assert b"b" == client.execute("GET a")
+    assert OK == client.execute("SET a c")
     (other,) = [m for m in machines[1:] if m is not leader]
-    assert b"c" == world.client(other).ask("GET a")
+    assert b"c" == world.client(other).execute("GET a")
     port = leader.settings.listen_address.port
-    assert ErrorReply(f"not leader 127.0.0.1:{port}") == world.client(other).ask("SET a d")
+    assert ErrorReply(f"not leader 127.0.0.1:{port}") == world.client(other).execute("SET a d")
 
 
 def test_a_restarted_founder_that_leads_again_is_named_with_its_host(world):
@@ -100,7 +100,7 @@ def test_a_restarted_founder_that_leads_again_is_named_with_its_host(world):
     world.run(500)
     for machine in machines:
         if machine is not leader:
-            reply = world.client(machine).ask("SET a b")
+            reply = world.client(machine).execute("SET a b")
             assert ErrorReply(f"not leader 127.0.0.1:{port}") == reply
     assert "127.0.0.1:15379" == leader.members["id1"].address
 
@@ -112,9 +112,9 @@ def test_without_a_quorum_writes_are_refused_and_reads_time_out_in_four_seconds(
     world.run(2_000)
     client = world.client(machines[2])
 
-    assert ErrorReply("CLUSTERDOWN no leader is known, not applied") == client.ask("SET a b")
+    assert ErrorReply("CLUSTERDOWN no leader is known, not applied") == client.execute("SET a b")
     asked_at = world.now_us
-    reply = client.ask("GET a")
+    reply = client.execute("GET a")
     assert ErrorReply("CLUSTERDOWN no leader has confirmed the read in time") == reply
     assert world.now_us - asked_at <= 4_000_000 + 10_000
 
@@ -229,8 +229,8 @@ def test_peers_are_sent_away_while_the_directory_is_read(world):
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_key_with_a_time_to_live_is_gone_on_every_node_after_an_idle_second(world, *, restart):
     machines = world.cluster()
-    assert OK == world.client(machines[0]).ask("SET k v PX 100")
-    assert b"v" == world.client(machines[1]).ask("GET k")
+    assert OK == world.client(machines[0]).execute("SET k v PX 100")
+    assert b"v" == world.client(machines[1]).execute("GET k")
 
     if restart:
         for machine in machines:
@@ -241,8 +241,8 @@ def test_a_key_with_a_time_to_live_is_gone_on_every_node_after_an_idle_second(wo
     world.leader()
 
     clients = [world.client(machine) for machine in machines]
-    assert [None] * 3 == [client.ask("GET k") for client in clients]
-    assert [0] * 3 == [client.ask("DBSIZE") for client in clients]
+    assert [None] * 3 == [client.execute("GET k") for client in clients]
+    assert [0] * 3 == [client.execute("DBSIZE") for client in clients]
 
 
 def test_the_same_facts_give_the_same_orders(new_world):
@@ -270,20 +270,20 @@ def test_a_node_that_is_stopped_while_it_boots_stops(world):
 def test_a_full_disk_refuses_writes_until_there_is_room(world):
     machine = world.founded()
     client = world.client(machine)
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("SET a b")
 
-    machine.tell(DiskRoomMeasured(0))
+    machine.tell(DiskSpaceMeasured(0))
 
-    assert errors.DISK_FULL == client.ask("SET a c")
-    assert b"b" == client.ask("GET a")
+    assert errors.DISK_FULL == client.execute("SET a c")
+    assert b"b" == client.execute("GET a")
     assert b"aof_last_write_status:err" in info_of(client)
-    machine.tell(DiskRoomMeasured(1 << 40))
-    assert OK == client.ask("SET a d")
+    machine.tell(DiskSpaceMeasured(1 << 40))
+    assert OK == client.execute("SET a d")
     assert b"aof_last_write_status:ok\r\ndisk_free_bytes:1099511627776\r\n" in info_of(client)
 
 
 def info_of(client):
-    reply = client.ask("INFO persistence")
+    reply = client.execute("INFO persistence")
     assert isinstance(reply, bytes)
     return reply
 
@@ -292,57 +292,57 @@ def info_of(client):
 def test_full_disks_take_what_makes_room_down_to_a_last_reserve(world, full):
     machines = world.cluster()
     client = world.client(machines[0])
-    assert OK == client.ask("MSET a b c d")
+    assert OK == client.execute("MSET a b c d")
     reserve_bytes = machines[0].settings.limits.disk_reserve_bytes
 
     def leave(free_bytes):
         for number in full:
-            machines[number].tell(DiskRoomMeasured(free_bytes))
+            machines[number].tell(DiskSpaceMeasured(free_bytes))
         world.run(200)
 
     refusal = errors.DISK_FULL if 0 in full else errors.DISKS_FULL
     leave(reserve_bytes // 2)
 
-    assert refusal == client.ask("SET a e")
-    assert [1, 1, OK] == [client.ask(words) for words in ("DEL a", "EXPIRE c 100", "FLUSHALL")]
-    assert [0] * 3 == [world.client(machine).ask("DBSIZE") for machine in machines]
+    assert refusal == client.execute("SET a e")
+    assert [1, 1, OK] == [client.execute(words) for words in ("DEL a", "EXPIRE c 100", "FLUSHALL")]
+    assert [0] * 3 == [world.client(machine).execute("DBSIZE") for machine in machines]
     if 0 in full:
         leave(reserve_bytes // 5)
-        assert refusal == client.ask("DEL a")
+        assert refusal == client.execute("DEL a")
     leave(1 << 40)
-    assert OK == client.ask("SET a e")
+    assert OK == client.execute("SET a e")
 
 
 def test_a_node_that_boots_on_a_full_disk_refuses_writes(world):
     machine = world.founded()
     machine.kill()
     machine.start_with_held_disk()
-    machine.tell(DiskRoomMeasured(0))
+    machine.tell(DiskSpaceMeasured(0))
     world.settle()
 
     machine.release_disk()
 
     world.leader()
-    assert errors.DISK_FULL == world.client(machine).ask("SET a c")
+    assert errors.DISK_FULL == world.client(machine).execute("SET a c")
 
 
 def test_a_disk_must_have_room_for_another_snapshot(world):
     machine = world.founded()
     client = world.client(machine)
-    assert OK == client.ask("SET a " + 1_000_000 * "x")
-    assert OK == client.ask("SNAPSHOT")
+    assert OK == client.execute("SET a " + 1_000_000 * "x")
+    assert OK == client.execute("SNAPSHOT")
     reserve_bytes = machine.settings.limits.disk_reserve_bytes
 
-    machine.tell(DiskRoomMeasured(reserve_bytes + 1_000_000))
-    assert errors.DISK_FULL == client.ask("SET a c")
-    machine.tell(DiskRoomMeasured(2 * reserve_bytes + 1_000_000))
-    assert OK == client.ask("SET a c")
+    machine.tell(DiskSpaceMeasured(reserve_bytes + 1_000_000))
+    assert errors.DISK_FULL == client.execute("SET a c")
+    machine.tell(DiskSpaceMeasured(2 * reserve_bytes + 1_000_000))
+    assert OK == client.execute("SET a c")
 
 
 def test_a_leader_that_is_stopped_is_relieved_first(world):
     machines = world.cluster()
     client = world.client(machines[0])
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("SET a b")
     stopped_at = world.now_us
 
     machines[0].ask_to_stop()
@@ -351,7 +351,7 @@ def test_a_leader_that_is_stopped_is_relieved_first(world):
     assert stopped_at == world.now_us  # no timeout had to pass
     leader = world.leader(machines[1:])
     assert stopped_at == world.now_us
-    assert b"b" == world.client(leader).ask("GET a")
+    assert b"b" == world.client(leader).execute("GET a")
 
 
 def test_a_leader_without_a_successor_stops_all_the_same(world):
@@ -383,7 +383,7 @@ def test_a_stopping_follower_names_the_leader(world):
     assert not machines[1].has_ended
     world.run(1_000)
     assert 0 == machines[1].exit_code
-    assert [errors.NO_READ, ErrorReply("not leader 127.0.0.1:1379")] == client.received()
+    assert [errors.READ_TIMED_OUT, ErrorReply("not leader 127.0.0.1:1379")] == client.received()
 
 
 class Loud(KeyValueMachine):
@@ -402,7 +402,7 @@ def test_a_machine_of_ones_own_is_replicated(world):
     world.leader()
     client = world.client(machine)
 
-    assert OK == client.ask("SET a quiet")
+    assert OK == client.execute("SET a quiet")
 
-    assert b"QUIET" == client.ask("GET a")
+    assert b"QUIET" == client.execute("GET a")
     assert machine.content is machine.node.status.machine

@@ -7,7 +7,7 @@ from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Entry, HardState, Noop, SnapshotMark
 from leto.raft.types import EntryId, NodeId
-from leto.wal.chain import Chain, Objection, Segment
+from leto.wal.chain import Damage, Segment, SegmentChain
 from leto.wal.frames import SegmentReader, encode_frame, segment_name
 from leto.wal.records import NOWHERE, ClusterJoined, Owner, Position, SegmentHead
 from leto.wire.values import ClusterId
@@ -30,13 +30,13 @@ def read(chain, segment, *records, first=1, tail=b""):
     ]
     for frame in reader.feed(b"".join(data) + tail):
         if isinstance(frame.record, SegmentHead):
-            found = chain.enter(segment, frame.record, frame.sequence, FOUND)
+            found = chain.enter_segment(segment, frame.record, frame.sequence, FOUND)
         else:
             found = chain.replay(Position(segment, frame.offset), frame.record)
         if found is not None:
             return found
     reader.finish()
-    chain.close(reader)
+    chain.close_segment(reader)
     return None
 
 
@@ -48,7 +48,7 @@ def torn_after(segment, sequence, mark):
 
 
 def chain_of_one(*, tail=b""):
-    chain = Chain()
+    chain = SegmentChain()
     vote, append = Write(seq=1, hard_state=HardState(1)), Write(seq=2, entries=(entry(1),))
     assert read(chain, 1, HEAD, vote, append, tail=tail) is None
     return chain
@@ -58,22 +58,22 @@ def test_segment_goes_on_where_the_one_before_ended():
     chain = chain_of_one()
     head = attrs.evolve(NEXT, previous=chain.end, incarnation=2)
 
-    objection = read(chain, 2, head, ClusterJoined(ClusterId(5)), first=4)
+    rejection = read(chain, 2, head, ClusterJoined(ClusterId(5)), first=4)
 
-    assert objection is None
+    assert rejection is None
     assert [Segment(1, 1), Segment(2)] == chain.segments
     assert chain.head == attrs.evolve(head, cluster_id=ClusterId(5))
-    assert chain.final_objection() is None
+    assert chain.check_complete() is None
 
 
 def test_torn_tail_that_a_later_segment_has_dropped_does_not_count():
     chain = chain_of_one(tail=torn_after(1, 4, Position(1, 9999)))
     head = attrs.evolve(NEXT, previous=chain.end)
 
-    objection = read(chain, 2, head, first=4)
+    rejection = read(chain, 2, head, first=4)
 
-    assert objection is None
-    assert chain.final_objection() is None
+    assert rejection is None
+    assert chain.check_complete() is None
 
 
 def test_segment_without_a_head_between_two_that_continue_does_not_count():
@@ -81,9 +81,9 @@ def test_segment_without_a_head_between_two_that_continue_does_not_count():
     head = attrs.evolve(NEXT, previous=chain.end)
 
     read(chain, 2, tail=b"torn")
-    objection = read(chain, 3, head, first=4)
+    rejection = read(chain, 3, head, first=4)
 
-    assert objection is None
+    assert rejection is None
     assert [1, 3] == [segment.number for segment in chain.segments]
 
 
@@ -94,40 +94,40 @@ def test_segment_whose_predecessor_was_deleted_begins_the_log_anew():
     )
     head = attrs.evolve(HEAD, previous=Position(7, 10), last_index=6, snapshot=mark)
 
-    objection = read(chain, 8, head, Write(seq=1, entries=(entry(7),)), first=50)
+    rejection = read(chain, 8, head, Write(seq=1, entries=(entry(7),)), first=50)
 
-    assert objection is None
+    assert rejection is None
     assert [Segment(8, 7)] == chain.segments
     assert chain.last_sequence == 51
-    assert chain.final_objection() is None
+    assert chain.check_complete() is None
 
 
 def test_log_that_began_anew_too_late_lacks_entries():
-    chain = Chain()
+    chain = SegmentChain()
     head = attrs.evolve(HEAD, previous=Position(7, 10), last_index=6)
     read(chain, 8, head, first=50)
 
-    objection = chain.final_objection()
+    rejection = chain.check_complete()
 
-    assert objection == Objection(Position(8, 0), "the entries from 1 to 6 are missing")
+    assert rejection == Damage(Position(8, 0), "the entries from 1 to 6 are missing")
 
 
 def test_bad_frame_that_a_later_segment_has_counted_is_corruption():
     chain = chain_of_one(tail=b"rotten")
     head = attrs.evolve(NEXT, previous=Position(1, chain.end.offset + 6))
 
-    objection = read(chain, 2, head, first=5)
+    rejection = read(chain, 2, head, first=5)
 
-    assert objection == Objection(chain.end, "the file ends inside a frame")
+    assert rejection == Damage(chain.end, "the file ends inside a frame")
 
 
 def test_segment_shorter_than_a_later_one_says_is_corruption():
     chain = chain_of_one()
     head = attrs.evolve(NEXT, previous=Position(1, chain.end.offset + 6))
 
-    objection = read(chain, 2, head, first=5)
+    rejection = read(chain, 2, head, first=5)
 
-    assert objection == Objection(chain.end, "the segment ends too early")
+    assert rejection == Damage(chain.end, "the segment ends too early")
 
 
 @pytest.mark.parametrize(
@@ -144,18 +144,18 @@ def test_head_that_tells_another_story_is_corruption(head, first):
     if head.previous == NOWHERE:
         head = attrs.evolve(head, previous=chain.end)
 
-    objection = read(chain, 2, head, first=first)
+    rejection = read(chain, 2, head, first=first)
 
-    assert objection == Objection(Position(2, 0), "its head contradicts the segment before it")
+    assert rejection == Damage(Position(2, 0), "its head contradicts the segment before it")
 
 
 def test_segment_that_continues_an_empty_one_is_corruption():
     chain = chain_of_one()
 
-    objection = read(chain, 3, attrs.evolve(HEAD, previous=Position(2, 100)), first=9)
+    rejection = read(chain, 3, attrs.evolve(HEAD, previous=Position(2, 100)), first=9)
 
     reason = f"it cannot be read, but {segment_name(3)} continues it"
-    assert objection == Objection(Position(2, 0), reason)
+    assert rejection == Damage(Position(2, 0), reason)
 
 
 def test_bad_frame_without_a_witness_is_a_torn_tail():
@@ -164,8 +164,8 @@ def test_bad_frame_without_a_witness_is_a_torn_tail():
 
     chain = chain_of_one(tail=torn_after(1, 4, end))
 
-    assert chain.final_objection() is None
-    assert chain.damage == Objection(end, "the checksum of a frame does not match")
+    assert chain.check_complete() is None
+    assert chain.damage == Damage(end, "the checksum of a frame does not match")
 
 
 def test_bad_frame_that_a_later_mark_calls_synced_is_corruption():
@@ -174,4 +174,4 @@ def test_bad_frame_that_a_later_mark_calls_synced_is_corruption():
 
     chain = chain_of_one(tail=torn_after(1, 4, end) + torn_after(1, 5, beyond))
 
-    assert chain.final_objection() == Objection(end, "the checksum of a frame does not match")
+    assert chain.check_complete() == Damage(end, "the checksum of a frame does not match")

@@ -11,11 +11,11 @@ from leto.raft.actions import Write
 from leto.raft.entries import Command, Entry, HardState
 from leto.raft.types import EntryId, NodeId
 from leto.wal.frames import (
-    _COVERED,
+    _CHECKSUMMED_HEADER,
     _MAGIC,
     HEADER_BYTES,
     SegmentReader,
-    _checksum_of,
+    _checksum_seed,
     encode_frame,
     segment_number,
 )
@@ -70,7 +70,7 @@ def test_frames_come_out_however_the_bytes_are_cut(cuts):
     ]
     assert [1, 2, 3, 4] == [frame.sequence for frame in found]
     assert [0, *(sum(map(len, frames[:i])) for i in (1, 2, 3))] == [f.offset for f in found]
-    assert (reader.end, MARK) == (Position(7, sum(map(len, frames))), reader.furthest)
+    assert (reader.end, MARK) == (Position(7, sum(map(len, frames))), reader.furthest_synced)
     assert reader.error is None
 
 
@@ -91,15 +91,15 @@ def test_whole_frame_that_this_version_cannot_read_is_foreign():
     found = reader.feed(with_kind(unknown, 9))
 
     assert [] == found
-    assert reader.is_foreign
+    assert reader.is_unknown_format
     assert reader.error == "a frame cannot be read: records of kind 9 are unknown here"
 
 
 def with_kind(frame, kind):
     """The same frame with another kind of record, and checksums that are right."""
     body = bytes([kind]) + frame[HEADER_BYTES + 1 :]
-    covered = _COVERED.pack(_MAGIC, len(body), 1, 0, 0, crc32(body))
-    return covered + U32.pack(crc32(covered, _checksum_of(7))) + body
+    covered = _CHECKSUMMED_HEADER.pack(_MAGIC, len(body), 1, 0, 0, crc32(body))
+    return covered + U32.pack(crc32(covered, _checksum_seed(7))) + body
 
 
 @pytest.mark.parametrize("offset", [0, HEADER_BYTES - 1, HEADER_BYTES])
@@ -114,7 +114,7 @@ def test_marks_behind_a_bad_frame_are_seen(offset, cuts):
 
     assert [1] == [frame.sequence for frame in found]
     assert Position(7, len(frames[0])) == reader.end
-    assert MARK == reader.furthest
+    assert MARK == reader.furthest_synced
 
 
 @given(st.lists(st.integers(0, 400), max_size=10).map(sorted))
@@ -127,7 +127,7 @@ def test_record_that_looks_like_a_header_is_not_believed(cuts):
 
     read_in_pieces(reader, bytes(frame), cuts)
 
-    assert NOWHERE == reader.furthest
+    assert NOWHERE == reader.furthest_synced
 
 
 @given(st.lists(st.integers(0, 400), max_size=10).map(sorted))
@@ -141,7 +141,7 @@ def test_forged_header_inside_a_damaged_record_is_not_looked_at(cuts):
     read_in_pieces(reader, bytes(frame), cuts)
 
     assert reader.error == "the checksum of a frame does not match"
-    assert NOWHERE == reader.furthest
+    assert NOWHERE == reader.furthest_synced
 
 
 def test_a_copy_of_an_earlier_frame_hides_no_mark():
@@ -157,7 +157,7 @@ def test_a_copy_of_an_earlier_frame_hides_no_mark():
     reader.finish()
 
     assert len(head + long) == reader.end.offset
-    assert MARK == reader.furthest
+    assert MARK == reader.furthest_synced
 
 
 def test_segment_that_ends_inside_a_frame_says_so():
@@ -169,7 +169,7 @@ def test_segment_that_ends_inside_a_frame_says_so():
 
     assert [1] == [frame.sequence for frame in found]
     assert reader.error == "the file ends inside a frame"
-    assert MARK == reader.furthest
+    assert MARK == reader.furthest_synced
 
 
 @given(st.binary(max_size=300))

@@ -28,7 +28,7 @@ def mark(last, before, term=1):
 
 
 def replayed(*writes, beginning=None):
-    image = LogImage.beginning_with(beginning or head())
+    image = LogImage.from_head(beginning or head())
     for write in writes:
         assert image.replay(write) is None
     return image
@@ -42,7 +42,7 @@ def test_entries_of_deleted_segments_may_be_absent_once_a_snapshot_covers_them()
     )
 
     assert list(entries(7, 8)) == image.entries
-    assert image.lacking() is None
+    assert image.check_missing_entries() is None
 
 
 def test_absent_entries_that_the_log_should_hold_are_lacking():
@@ -54,7 +54,7 @@ def test_absent_entries_that_the_log_should_hold_are_lacking():
     )
 
     assert list(entries(5, 5, term=2)) == image.entries
-    assert image.lacking() == "the entries from 3 to 4 are missing"
+    assert image.check_missing_entries() == "the entries from 3 to 4 are missing"
 
 
 @pytest.mark.parametrize(

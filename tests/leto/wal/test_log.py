@@ -9,7 +9,7 @@ from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, HardState, SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.types import EntryId, NodeId
 from leto.wal.chain import Segment
-from leto.wal.frames import NO_FRAME, SPARE_NAME, SegmentReader, segment_name, segment_number
+from leto.wal.frames import END_MARKER, SPARE_NAME, SegmentReader, segment_name, segment_number
 from leto.wal.log import create_log, open_log
 from leto.wal.records import Owner, Position, SegmentHead
 from leto.wal.recovery import Recovered
@@ -189,7 +189,7 @@ def test_snapshot_is_finished_before_its_frame_is_written():
 def test_compaction_deletes_segments_whose_entries_are_needed_no_more():
     log = full_segments()
 
-    steps = log.steps_for_compaction(Compact(EntryId(1, 2), EntryId(1, 2)), has_room=False)
+    steps = log.steps_for_compaction(Compact(EntryId(1, 2), EntryId(1, 2)), has_space=False)
 
     assert steps == (Delete(ONE), Delete(TWO), SyncDirectory())
 
@@ -197,7 +197,7 @@ def test_compaction_deletes_segments_whose_entries_are_needed_no_more():
 def test_compaction_spares_segments_that_hold_later_entries():
     log = full_segments()
 
-    steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)), has_room=False)
+    steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)), has_space=False)
 
     assert steps == (Delete(ONE), SyncDirectory())
 
@@ -208,23 +208,25 @@ def test_a_full_segment_becomes_the_next_one_when_its_old_name_is_gone_for_good(
     steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)))
 
     # Between any two of these steps the power may fail, and no old frame may stand in the next segment.
-    blank = WriteAt(SPARE_NAME, 0, NO_FRAME), SyncFile(SPARE_NAME)
+    blank = WriteAt(SPARE_NAME, 0, END_MARKER), SyncFile(SPARE_NAME)
     renamed = Rename(SPARE_NAME, FIVE), SyncDirectory()
     assert steps == (Rename(ONE, SPARE_NAME), SyncDirectory(), *blank, *renamed)
 
 
 def test_the_file_is_filled_with_zeros_before_the_log_comes_there():
     log = log_of()
-    file_bytes = log.end.offset + len(NO_FRAME)
+    file_bytes = log.end.offset + len(END_MARKER)
 
-    steps = log.steps_ahead(1000, is_idle=False)
+    steps = log.steps_to_preallocate(1000, is_idle=False)
 
     assert steps == (WriteAt(ONE, file_bytes, bytes(1000)), SyncFile(ONE))
-    assert () == log.steps_ahead(1000, is_idle=True)
+    assert () == log.steps_to_preallocate(1000, is_idle=True)
     while log.end.offset < file_bytes + 500:
         perform(log, Write(seq=1, hard_state=HardState(1)))
-    assert () == log.steps_ahead(1000, is_idle=False)
-    assert WriteAt(ONE, file_bytes + 1000, bytes(1000)) in log.steps_ahead(1000, is_idle=True)
+    assert () == log.steps_to_preallocate(1000, is_idle=False)
+    assert WriteAt(ONE, file_bytes + 1000, bytes(1000)) in log.steps_to_preallocate(
+        1000, is_idle=True
+    )
 
 
 def test_compaction_spares_whatever_no_durable_segment_follows():
@@ -241,8 +243,8 @@ def test_on_a_full_disk_a_snapshot_gives_the_room_of_the_whole_log_back():
     perform(log, Write(seq=1, entries=(Entry(EntryId(1, 1), Command(bytes(1 << 20))),)))
 
     assert () == log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 1)))
-    assert () == log.steps_for_compaction(Compact(EntryId(1, 0), EntryId(1, 1)), has_room=False)
-    steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 1)), has_room=False)
+    assert () == log.steps_for_compaction(Compact(EntryId(1, 0), EntryId(1, 1)), has_space=False)
+    steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 1)), has_space=False)
 
     # The old segment goes when the new one's head is durable.
     assert steps.index(SyncFile(TWO)) < steps.index(Delete(ONE))

@@ -4,7 +4,7 @@ from zlib import crc32
 
 from leto.raft.entries import SnapshotPart
 from leto.raft.types import EntryId
-from leto.wal.parts import PartReader
+from leto.wal.parts import PartialSnapshotReader
 from leto.wal.steps import ReadAt
 
 FILE = "snapshot-9-2.received.partial"
@@ -12,7 +12,7 @@ LAST = EntryId(2, 9)
 
 
 def reader():
-    return PartReader(LAST, 9, chunk_bytes=4, piece_bytes=3)
+    return PartialSnapshotReader(LAST, 9, chunk_bytes=4, read_bytes=3)
 
 
 def test_all_but_the_last_chunk_is_read_in_bounded_pieces():

@@ -9,7 +9,7 @@ from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import SnapshotMark
 from leto.raft.types import EntryId
 from leto.wal.corruption import Corrupt
-from leto.wal.read_back import TRANSFERS_MAX, ReadBack
+from leto.wal.read_back import TRANSFERS_MAX, SnapshotVerifier
 
 LAST = EntryId(2, 5)
 FILE = "snapshot-5-2.snapshot"
@@ -22,21 +22,21 @@ WRONG = Corrupt(FILE, 6, "the snapshot is damaged: its checksum does not match")
 
 
 def test_damage_is_noticed_at_the_end():
-    back = ReadBack()
+    back = SnapshotVerifier()
 
-    objections = [back.check(FIRST, MARK, b"abc"), back.check(SECOND, MARK, b"deg")]
+    admission = [back.check(FIRST, MARK, b"abc"), back.check(SECOND, MARK, b"deg")]
 
-    assert [None, WRONG] == objections
+    assert [None, WRONG] == admission
 
 
 def test_a_file_that_is_too_short_is_noticed_at_once():
-    objection = ReadBack().check(SECOND, MARK, b"d")
+    rejection = SnapshotVerifier().check(SECOND, MARK, b"d")
 
-    assert Corrupt(FILE, 4, "the snapshot is damaged: it ends too early") == objection
+    assert Corrupt(FILE, 4, "the snapshot is damaged: it ends too early") == rejection
 
 
 def test_a_chunk_that_is_sent_twice_counts_once():
-    back = ReadBack()
+    back = SnapshotVerifier()
     back.check(FIRST, MARK, b"abc")
 
     again = back.check(FIRST, MARK, b"abc")
@@ -46,7 +46,7 @@ def test_a_chunk_that_is_sent_twice_counts_once():
 
 
 def test_a_part_says_nothing_until_everything_is_asked_for():
-    back = ReadBack()
+    back = SnapshotVerifier()
 
     only_the_rest = back.check(SECOND, MARK, b"deg")
     everything = [back.check(FIRST, MARK, b"abc"), back.check(SECOND, MARK, b"deg")]
@@ -56,21 +56,21 @@ def test_a_part_says_nothing_until_everything_is_asked_for():
 
 
 def test_transfers_are_told_apart():
-    back = ReadBack()
+    back = SnapshotVerifier()
     other = attrs.evolve(FIRST, transfer=2)
     back.check(FIRST, MARK, b"abc")
     back.check(other, MARK, b"abc")
 
-    objections = [
+    admission = [
         back.check(attrs.evolve(SECOND, transfer=2), MARK, b"deg"),
         back.check(SECOND, MARK, b"def"),
     ]
 
-    assert [WRONG, None] == objections
+    assert [WRONG, None] == admission
 
 
 def test_transfers_that_were_given_up_are_forgotten():
-    back = ReadBack()
+    back = SnapshotVerifier()
     for transfer in range(1, TRANSFERS_MAX + 2):
         back.check(attrs.evolve(FIRST, transfer=transfer), MARK, b"abc")
 

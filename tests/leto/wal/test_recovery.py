@@ -21,10 +21,10 @@ from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import Command, Entry, HardState, SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 from leto.wal.chain import Segment
-from leto.wal.corruption import UPGRADE, Corrupt
+from leto.wal.corruption import UPGRADE_REMEDY, Corrupt
 from leto.wal.frames import SPARE_NAME, SegmentReader, encode_frame, segment_name, segment_number
 from leto.wal.log import create_log, open_log
-from leto.wal.old_entries import entries_in
+from leto.wal.old_entries import extract_entries
 from leto.wal.records import NOWHERE, ClusterJoined, Owner, Position, SegmentHead
 from leto.wal.recovery import Recovered, Recovery
 from leto.wal.snapshots import SnapshotReader, has_file
@@ -293,7 +293,7 @@ class Life:
             self.jobs.append((steps, self.log.end, None))
 
     def prepare(self):
-        steps = self.log.steps_ahead(self.dice.choice((200, 2000)), is_idle=True)
+        steps = self.log.steps_to_preallocate(self.dice.choice((200, 2000)), is_idle=True)
         if steps:
             self.jobs.append((steps, self.log.end, None))
 
@@ -398,7 +398,7 @@ def read_back(disk, log, first, last_index):
             read=1, first=EntryId(first.term, first.index + len(entries)), last_index=last_index
         )
         step = log.step_for_entries(order)
-        found = entries_in(disk.perform([step])[0], step, order)
+        found = extract_entries(disk.perform([step])[0], step, order)
         assert not isinstance(found, Corrupt), str(found)
         entries += found
     return entries
@@ -421,7 +421,7 @@ def test_every_entry_is_read_back_from_where_it_was_written(lives, seed):
     disk = Disk()
     memories = [Memory()]
 
-    with mock.patch("leto.wal.old_entries.MARKED_EVERY_BYTES", dice.choice((1, 500, 5_000))):
+    with mock.patch("leto.wal.old_entries.INDEX_INTERVAL_BYTES", dice.choice((1, 500, 5_000))):
         for life_acts in lives:
             start, memory = boot(disk, dice, memories)
             life = LifeInCluster(disk, start, memory, dice)
@@ -444,7 +444,7 @@ def test_damage_is_found_when_an_entry_is_read_back():
     step = log.step_for_entries(order)
     (data,) = disk.perform([step])
 
-    damaged = entries_in(data.replace(b"two", b"owt"), step, order)
+    damaged = extract_entries(data.replace(b"two", b"owt"), step, order)
 
     assert isinstance(damaged, Corrupt)
     assert "the log is damaged: the checksum of a frame does not match" in str(damaged)
@@ -472,7 +472,7 @@ def test_bit_that_rots_is_corruption_below_a_sync_mark_or_after_a_stop(
     disk = Disk()
     synced_log(disk, Random(seed), [*without_compaction(life_acts), 0, 0], stops=stops)
     segments = segments_of(disk)
-    witness = Position(99, 0) if stops else max(one.furthest for one in segments.values())
+    witness = Position(99, 0) if stops else max(one.furthest_synced for one in segments.values())
     vouched_for = {
         name: min(one.end, witness).offset
         for name, one in segments.items()
@@ -550,7 +550,7 @@ def test_log_that_was_torn_at_its_very_beginning_holds_no_node():
     disk = disk_with({segment_name(1): content})
 
     assert disk.recover() == Recovered(
-        next_bytes=len(content),
+        next_segment_bytes=len(content),
         dropped_tail=f"{segment_name(1)} at offset 0: the file ends inside a frame",
     )
 
@@ -738,7 +738,7 @@ def test_log_of_a_newer_leto_is_refused_with_another_remedy():
     disk = disk_with({segment_name(1): segment(attrs.evolve(HEAD, format=4))})
 
     reason = "a frame cannot be read: this is a log of format 4, this Leto reads 3"
-    assert Corrupt(segment_name(1), 0, reason, UPGRADE) == disk.recover()
+    assert Corrupt(segment_name(1), 0, reason, UPGRADE_REMEDY) == disk.recover()
 
 
 def test_a_segment_on_its_way_to_become_the_next_one_is_no_log():

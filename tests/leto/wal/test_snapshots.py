@@ -8,7 +8,7 @@ from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.types import EntryId
 from leto.wal.corruption import Corrupt
-from leto.wal.snapshots import SnapshotFiles, SnapshotReader, is_snapshot_file, received_entry
+from leto.wal.snapshots import SnapshotFiles, SnapshotReader, is_snapshot_file, parse_received_name
 from leto.wal.steps import Delete, Rename, SyncDirectory, SyncFile, WriteAt
 
 LAST = EntryId(2, 5)
@@ -34,7 +34,7 @@ def chunk(data, offset=0, last_included=LAST):
     "name", [TAKEN, FINISHED, "snapshot-0-1.received.partial", "snapshot-x-1.received.partial"]
 )
 def test_other_files_are_not_being_received(name):
-    assert received_entry(name) is None
+    assert parse_received_name(name) is None
 
 
 @pytest.mark.parametrize("name", ["LOCK", "snapshot-of-my-cat.jpg", "my.snapshot"])
@@ -46,7 +46,7 @@ def test_received_snapshot_is_kept_apart_from_one_that_is_being_taken():
     files = SnapshotFiles()
     files.take(LAST).append(b"ours")
 
-    kept = (*files.keep(chunk(b"the")), *files.keep(chunk(b"irs", offset=3)))
+    kept = (*files.steps_for_chunk(chunk(b"the")), *files.steps_for_chunk(chunk(b"irs", offset=3)))
     steps = files.finish(mark(b"theirs"))
 
     assert kept == (
@@ -62,18 +62,18 @@ def test_received_snapshot_is_kept_apart_from_one_that_is_being_taken():
 
 def test_transfer_that_begins_again_clears_its_file():
     files = SnapshotFiles()
-    files.keep(chunk(b"rotten"))
+    files.steps_for_chunk(chunk(b"rotten"))
 
-    steps = files.keep(chunk(b"good"))
+    steps = files.steps_for_chunk(chunk(b"good"))
 
     assert Delete(RECEIVED) == steps[0]
 
 
 def test_transfer_of_another_snapshot_clears_the_one_that_was_given_up():
     files = SnapshotFiles()
-    files.keep(chunk(b"old"))
+    files.steps_for_chunk(chunk(b"old"))
 
-    steps = files.keep(chunk(b"new", last_included=EntryId(2, 9)))
+    steps = files.steps_for_chunk(chunk(b"new", last_included=EntryId(2, 9)))
 
     newer = "snapshot-9-2.received.partial"
     assert (Delete(RECEIVED), Delete(newer)) == steps[:2]
@@ -81,9 +81,9 @@ def test_transfer_of_another_snapshot_clears_the_one_that_was_given_up():
 
 def test_transfer_goes_on_behind_a_part_that_was_found():
     part = SnapshotPart(last_included=LAST, size_bytes=3, checksum=crc32(b"the"))
-    files = SnapshotFiles.found(None, part)
+    files = SnapshotFiles.after_recovery(None, part)
 
-    kept = files.keep(chunk(b"irs", offset=3))
+    kept = files.steps_for_chunk(chunk(b"irs", offset=3))
     steps = files.finish(mark(b"theirs"))
 
     assert kept == (WriteAt(RECEIVED, 3, b"irs"), SyncFile(RECEIVED))
@@ -91,45 +91,45 @@ def test_transfer_goes_on_behind_a_part_that_was_found():
 
 
 def test_part_that_a_finished_snapshot_replaces_is_deleted_with_what_it_replaces():
-    files = SnapshotFiles.found(
+    files = SnapshotFiles.after_recovery(
         None, SnapshotPart(last_included=LAST, size_bytes=3, checksum=crc32(b"the"))
     )
 
-    assert files.let_go_before(EntryId(2, 4)) == ()
-    assert files.let_go_before(LAST) == (Delete(RECEIVED),)
-    assert files.let_go_before(LAST) == ()
+    assert files.delete_older_than(EntryId(2, 4)) == ()
+    assert files.delete_older_than(LAST) == (Delete(RECEIVED),)
+    assert files.delete_older_than(LAST) == ()
 
 
 def test_compaction_deletes_those_that_a_later_one_replaces():
     newer = EntryId(2, 9)
-    files = SnapshotFiles.found(mark(b"abc"))
+    files = SnapshotFiles.after_recovery(mark(b"abc"))
     files.take(newer).append(b"x")
     files.finish(mark(b"x", newer))
 
-    steps = files.let_go_before(newer)
+    steps = files.delete_older_than(newer)
 
     assert steps == (Delete(FINISHED),)
-    assert files.let_go_before(newer) == ()
+    assert files.delete_older_than(newer) == ()
 
 
 def test_compaction_spares_a_later_one_whose_frame_is_on_its_way():
-    files = SnapshotFiles.found(mark(b"abc"))
+    files = SnapshotFiles.after_recovery(mark(b"abc"))
     files.take(EntryId(2, 9)).append(b"x")
     files.finish(mark(b"x", EntryId(2, 9)))
 
-    assert files.let_go_before(LAST) == ()
+    assert files.delete_older_than(LAST) == ()
 
 
 def test_compaction_deletes_one_of_our_own_that_a_leaders_has_overtaken():
     newer = EntryId(2, 9)
     files = SnapshotFiles()
     files.take(LAST).append(b"ours")
-    files.keep(chunk(b"theirs", last_included=newer))
+    files.steps_for_chunk(chunk(b"theirs", last_included=newer))
     files.finish(mark(b"theirs", newer))
 
-    assert () == files.let_go_before(EntryId(2, 4))
-    assert (Delete(TAKEN),) == files.let_go_before(newer)
-    assert () == files.let_go_before(newer)
+    assert () == files.delete_older_than(EntryId(2, 4))
+    assert (Delete(TAKEN),) == files.delete_older_than(newer)
+    assert () == files.delete_older_than(newer)
 
 
 def test_reader_reads_all_in_bounded_pieces():

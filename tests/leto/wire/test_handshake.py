@@ -8,13 +8,19 @@ import pytest
 from leto.raft.types import NodeId
 from leto.wire.forwarding import ForwardedBatch
 from leto.wire.frames import Frame, FrameReader
-from leto.wire.handshake import Goodbye, GoodbyeCode, Hello, Ping, judge_hello
+from leto.wire.handshake import Goodbye, GoodbyeCode, Hello, Ping, check_hello
 from leto.wire.messages import decode, encode
 from leto.wire.values import NO_CLUSTER, ClusterId
 
 CLUSTER = ClusterId(0xC1)
 BATCH = ForwardedBatch(
-    term=1, life=2, number=3, users=4, may_grow=True, has_scripts=True, data=b"x" * 9
+    term=1,
+    incarnation=2,
+    batch_id=3,
+    acl_fingerprint=4,
+    may_grow=True,
+    has_scripts=True,
+    data=b"x" * 9,
 )
 OURS = Hello(
     cluster_id=CLUSTER,
@@ -109,7 +115,7 @@ def test_long_goodbye_is_cut():
     ],
 )
 def test_who_does_not_belong_here_is_refused_with_the_reason(ours, theirs, situation, refusal):
-    judged = judge_hello(ours, theirs, **{"expected_cluster": CLUSTER, **situation})
+    judged = check_hello(ours, theirs, **{"expected_cluster": CLUSTER, **situation})
 
     assert refusal == (judged and judged.partition("): ")[2])
 
@@ -117,7 +123,7 @@ def test_who_does_not_belong_here_is_refused_with_the_reason(ours, theirs, situa
 def test_other_major_version_is_refused_and_both_sides_are_named():
     alien = attrs.evolve(THEIRS, major=2, minor=7)
 
-    refusal = judge_hello(OURS, alien, expected_cluster=CLUSTER)
+    refusal = check_hello(OURS, alien, expected_cluster=CLUSTER)
 
     assert refusal == (
         "'id1' (node 0000000000000001 at 10.0.0.1:15379) refuses "

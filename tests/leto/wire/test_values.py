@@ -14,14 +14,14 @@ from leto.wire.values import (
     U64,
     MalformedError,
     Reader,
-    bounded,
     put_configuration,
     put_entries,
     read_blob,
     read_configuration,
     read_entries,
     read_hard_state,
-    read_mark,
+    read_snapshot_mark,
+    validate_counter,
 )
 from tests.support.values import logs
 
@@ -43,7 +43,7 @@ def test_entries_survive_a_round_trip(several):
 def test_counters_leave_room_for_one_more():
     largest = COUNTER_LIMIT - 1
 
-    assert largest == bounded(largest) == Reader(U64.pack(largest)).counter()
+    assert largest == validate_counter(largest) == Reader(U64.pack(largest)).counter()
 
 
 NOOP = written(put_entries, (Entry(EntryId(1, 1), Noop()),))
@@ -71,7 +71,7 @@ def test_what_cannot_have_been_written_is_malformed(read, data, complaint):
 
 @given(st.binary(max_size=200))
 def test_hostile_bytes_are_malformed_or_a_value(data):
-    for read in (read_entries, read_mark, read_configuration, read_hard_state, read_blob):
+    for read in (read_entries, read_snapshot_mark, read_configuration, read_hard_state, read_blob):
         try:
             read(Reader(data))
         except MalformedError:

@@ -1,7 +1,7 @@
 import pytest
 
-from leto_adapters.importing.link import _AfterBytes, _AtMark
-from leto_adapters.importing.spool import BegunAnew, Spool
+from leto_adapters.importing.link import _LengthDelimiter, _MarkerDelimiter
+from leto_adapters.importing.spool import FullResyncNeeded, Spool
 from leto_adapters.importing.writes import WriteStream
 
 MARK = b"0123456789" * 4
@@ -11,8 +11,8 @@ MARK = b"0123456789" * 4
 def test_a_dump_ends_at_its_mark_or_length_however_it_is_cut(size):
     dump, stream = b"012345" * 30, b"*1\r\n$4\r\nPING\r\n"
     for end, sent in (
-        (_AtMark(MARK), dump + MARK + stream),
-        (_AfterBytes(len(dump)), dump + stream),
+        (_MarkerDelimiter(MARK), dump + MARK + stream),
+        (_LengthDelimiter(len(dump)), dump + stream),
     ):
         taken = rest = b""
         for at in range(0, len(sent), size):
@@ -20,7 +20,7 @@ def test_a_dump_ends_at_its_mark_or_length_however_it_is_cut(size):
             if end.is_reached:
                 rest += piece
             else:
-                before, rest = end.cut(piece)
+                before, rest = end.split(piece)
                 taken += before
 
         assert (dump, stream) == (taken, rest)
@@ -31,14 +31,14 @@ def test_what_is_spooled_comes_out_in_order_and_leaves_nothing():
     for _ in range(3):
         spool.write(b"one")
         spool.write(b"two")
-        assert 6 == spool.waiting_bytes
+        assert 6 == spool.unread_bytes
         assert b"onetwo" == spool.read(0)
         assert b"" == spool.read(0)
     spool.write(b"old")
-    spool.begin_anew()
+    spool.reset()
     spool.write(b"new")
 
-    with pytest.raises(BegunAnew):
+    with pytest.raises(FullResyncNeeded):
         spool.read(0)
     assert b"new" == spool.read(0)
     spool.close()
@@ -65,8 +65,8 @@ def test_what_is_spooled_comes_out_in_order_and_leaves_nothing():
 def test_time_that_a_key_has_left_counts_from_when_it_was_said(sent, done):
     writes = WriteStream()
 
-    assert writes.as_done(tuple(sent.encode().split()), 5_000) == (
+    assert writes.translate(tuple(sent.encode().split()), 5_000) == (
         None if done is None else tuple(done.encode().split())
     )
-    assert writes.as_done((b"SELECT", b"9"), 5_000) is None
+    assert writes.translate((b"SELECT", b"9"), 5_000) is None
     assert 9 == writes.database

@@ -65,28 +65,28 @@ class Cluster:
         started(self.checkers, *self.nodes)
         self.now = 0
         for node in self.nodes:
-            self.checkers.shows_clock(node, Clock(0), lambda: self.now)
+            self.checkers.attach_clock(node, Clock(0), lambda: self.now)
 
     def orders(self, node, **write):
         write = Write(seq=1, **write)
-        self.checkers.write_issued(node, write)
-        node.memory.perform(write)
+        self.checkers.on_write_issued(node, write)
+        node.memory_log.apply_write(write)
         return write
 
     def writes(self, node, **write):
         write = self.orders(node, **write)
-        self.checkers.write_durable(node, write)
-        node.platter.perform(write)
+        self.checkers.on_write_durable(node, write)
+        node.durable_state.apply_write(write)
 
     def votes(self, node, term, candidate):
         node.status.current_term, node.status.voted_for = term, candidate.node_id
         self.writes(node, hard_state=HardState(term, candidate.node_id))
 
     def says(self, node, to, message):
-        self.checkers.sent(node, Send(to.node_id, message))
+        self.checkers.on_send(node, Send(to.node_id, message))
 
     def sounds_out(self, node, *grants):
-        last = node.platter.last
+        last = node.durable_state.last
         self.says(node, node, PreVote(term=node.status.current_term, round=1, last=last))
         for other in grants:
             answer = PreVoteResponse(term=other.status.current_term, round=1, vote_granted=True)
@@ -94,7 +94,7 @@ class Cluster:
 
     def plays(self, node, role):
         node.status.role = role
-        self.checkers.handled(node)
+        self.checkers.check_state_change(node)
 
     def elects(self, node, *others, term):
         self.sounds_out(node, *others)
@@ -106,12 +106,12 @@ class Cluster:
 
     def commits(self, node, index):
         node.status.commit_index = index
-        self.checkers.handled(node)
+        self.checkers.check_state_change(node)
 
     def hears(self, node, sender, message):
         event = MessageReceived(sender.node_id, message)
-        self.checkers.hears(node, event)
-        self.checkers.considered(node, event, self.now)
+        self.checkers.before_event(node, event)
+        self.checkers.after_event(node, event, self.now)
 
 
 @pytest.fixture
@@ -129,7 +129,7 @@ def test_a_term_has_one_leader(cluster):
     two.status.role = LEADER
 
     with violates(election.ONE_LEADER):
-        cluster.checkers.handled(two)
+        cluster.checkers.check_state_change(two)
     assert 1 == cluster.checkers.elections
 
 
@@ -141,7 +141,7 @@ def test_a_candidate_has_pre_votes_or_is_sent(cluster):
     cluster.plays(two, CANDIDATE)
     cluster.votes(three, 3, three)
 
-    with violates(election.PRE_VOTES):
+    with violates(election.PRE_VOTE_QUORUM):
         cluster.plays(three, CANDIDATE)
 
 
@@ -149,30 +149,30 @@ def test_a_later_term_is_entered_but_for_candidates(cluster):
     one, two, _ = cluster.nodes
     cluster.hears(one, two, RequestVote(term=9, last=BEFORE_LOG))
 
-    with violates(election.LATEST_TERM):
+    with violates(election.ADOPTS_LATEST_TERM):
         cluster.hears(one, two, answer_of(term=9))
 
 
 def test_an_earlier_term_counts_for_nothing(cluster):
     one, two, _ = cluster.nodes
     late = MessageReceived(two.node_id, answer_of(term=0))
-    cluster.checkers.hears(one, late)
-    cluster.checkers.considered(one, late, 0)
-    cluster.checkers.hears(one, late)
+    cluster.checkers.before_event(one, late)
+    cluster.checkers.after_event(one, late, 0)
+    cluster.checkers.before_event(one, late)
     one.status.commit_index = 1
 
-    with violates(election.EARLIER_TERM):
-        cluster.checkers.considered(one, late, 0)
+    with violates(election.STALE_TERM_IGNORED):
+        cluster.checkers.after_event(one, late, 0)
 
 
 def test_a_leader_steps_down_if_no_quorum_answers(cluster):
     one, two, _ = cluster.nodes
     cluster.elects(one, two, term=2)
-    cluster.checkers.considered(one, TimerFired(), 0)
-    cluster.checkers.considered(one, TimerFired(), SECOND // 4)
+    cluster.checkers.after_event(one, TimerFired(), 0)
+    cluster.checkers.after_event(one, TimerFired(), SECOND // 4)
 
-    with violates(election.ANSWERED):
-        cluster.checkers.considered(one, TimerFired(), 9 * SECOND)
+    with violates(election.CHECK_QUORUM):
+        cluster.checkers.after_event(one, TimerFired(), 9 * SECOND)
 
 
 def answer_of(*, term, match_index=0):
@@ -213,7 +213,7 @@ def test_an_entry_is_committed_once_it_cannot_be_lost(logs, property_name):
 
 
 def test_a_lost_disk_counts_for_what_it_acknowledged(cluster):
-    cluster.checkers.disk_lost(cluster.nodes[1].node_id)
+    cluster.checkers.on_disk_lost(cluster.nodes[1].node_id)
 
     cluster.commits(cluster.nodes[0], 1)
 
@@ -227,11 +227,11 @@ def test_what_was_acknowledged_is_not_forgotten(cluster):
     one, two, _ = cluster.nodes
     cluster.says(two, one, answer_of(term=1, match_index=1))
 
-    with violates(log.NEVER_FORGETS):
+    with violates(log.ACKNOWLEDGED_ENTRIES_KEPT):
         cluster.writes(two, truncate_from=1)
-    two.platter.log.entries.clear()
-    with violates(log.NEVER_FORGETS):
-        cluster.checkers.node_started(two)
+    two.durable_state.log.entries.clear()
+    with violates(log.ACKNOWLEDGED_ENTRIES_KEPT):
+        cluster.checkers.on_node_started(two)
 
 
 def test_a_leader_counts_what_a_disk_holds(cluster):
@@ -251,7 +251,7 @@ def test_a_leader_counts_what_a_disk_holds(cluster):
     cluster.hears(one, two, answer_of(term=1))
     one.status.followers_by_id = {three.node_id: view}
 
-    with violates(log.COUNTS_TRULY):
+    with violates(log.MATCH_INDEX_IS_DURABLE):
         cluster.hears(one, three, answer_of(term=1))
 
 
@@ -261,14 +261,14 @@ def test_a_leader_counts_what_a_disk_holds(cluster):
 def test_only_committed_entries_are_applied_in_order(cluster):
     one, two, _ = cluster.nodes
     with violates(state_machine.STATE_MACHINE_SAFETY):
-        cluster.checkers.safety.applied(one, (entry(1, 1),))
+        cluster.checkers.safety.on_applied(one, (entry(1, 1),))
     cluster.commits(one, 1)
-    cluster.checkers.safety.applied(one, (entry(1, 1),))
+    cluster.checkers.safety.on_applied(one, (entry(1, 1),))
 
     with violates(state_machine.STATE_MACHINE_SAFETY):
-        cluster.checkers.safety.applied(one, (entry(1, 1),))
+        cluster.checkers.safety.on_applied(one, (entry(1, 1),))
     with violates(state_machine.STATE_MACHINE_SAFETY):
-        cluster.checkers.safety.applied(two, (entry(1, 1, b"other"),))
+        cluster.checkers.safety.on_applied(two, (entry(1, 1, b"other"),))
 
 
 # --- configurations ------------------------------------------------------------------------------
@@ -283,7 +283,7 @@ def change(index, *node_ids, term=2):
     [
         ((1, 2, 3, 4), None),
         ((1, 4, 5), configuration.QUORUMS_INTERSECT),
-        ((1, 2, 2), configuration.MEMBERS_DIFFER),
+        ((1, 2, 2), configuration.MEMBERS_ARE_DISTINCT),
     ],
 )
 def test_configurations_fit_together(cluster, members, property_name):
@@ -314,11 +314,11 @@ def test_a_change_waits_for_an_entry_of_its_term_and_for_the_one_before(cluster)
 
 
 def asks(cluster, node, number, data=b"x"):
-    cluster.checkers.requested(node, CommandsProposed((Proposal(number, data),)))
+    cluster.checkers.on_request(node, CommandsProposed((Proposal(number, data),)))
 
 
 def answers(cluster, node, number, outcome):
-    cluster.checkers.answered(node, Answer(number, outcome))
+    cluster.checkers.on_answer(node, Answer(number, outcome))
 
 
 def test_each_request_gets_one_answer_that_is_true(cluster):
@@ -327,7 +327,7 @@ def test_each_request_gets_one_answer_that_is_true(cluster):
     asks(cluster, one, 2, b"y")
     cluster.commits(one, 1)
     one.status.last_applied = 1
-    cluster.checkers.applied(one, (entry(1, 1),))
+    cluster.checkers.on_applied(one, (entry(1, 1),))
 
     with violates(requests.ACKNOWLEDGED_SURVIVES):
         answers(cluster, one, 2, Committed(EntryId(1, 1)))
@@ -343,11 +343,11 @@ def test_a_read_is_fresh_and_confirmed(cluster):
     one.status.last_applied = 1
     cluster.says(two, one, answer_of(term=2))
     for number in (1, 2, 3):
-        cluster.checkers.requested(one, ReadRequested(number))
+        cluster.checkers.on_request(one, ReadRequested(number))
 
     with violates(requests.FRESH_READS):
         answers(cluster, one, 1, Readable(0))
-    with violates(requests.CONFIRMED):
+    with violates(requests.READ_CONFIRMED_BY_QUORUM):
         answers(cluster, one, 2, Readable(1))
     cluster.says(two, one, answer_of(term=2))
     answers(cluster, one, 3, Readable(1))
@@ -370,7 +370,7 @@ def test_a_promise_is_kept(cluster):
     cluster.elects(one, two, term=2)
     promise(cluster, two, one)
     cluster.votes(three, 3, three)
-    two.memory.entries.clear()
+    two.memory_log.entries.clear()
 
     with violates(leases.PROMISES_KEPT):
         cluster.votes(two, 3, three)
@@ -386,12 +386,12 @@ def test_a_lease_rests_on_promises(cluster):
     cluster.commits(one, 2)
     one.status.last_applied = 2
     for node in (one, two):  # a restart is to know of it
-        node.platter.snapshot = SnapshotMark(
+        node.durable_state.snapshot = SnapshotMark(
             configuration=attrs.evolve(voters(1, 2, 3), lease_us=SECOND)
         )
     promise(cluster, two, one)
     for number in (1, 2):
-        cluster.checkers.requested(one, ReadRequested(number, ReadPolicy.LEASE))
+        cluster.checkers.on_request(one, ReadRequested(number, ReadPolicy.LEASE))
     answers(cluster, one, 1, Readable(2, ReadPolicy.LEASE, SECOND))
 
     with violates(leases.LEASES_PROMISED):
@@ -414,12 +414,14 @@ def test_an_operator_forces_what_was_ordered_and_loses_what_only_others_held():
     one.status.role = CANDIDATE
     with violates(recovery.FORCED_AS_ORDERED):
         cluster.orders(one, **forced(1))
-    cluster.checkers.requested(one, ConfigurationForced(1, (one.node_id,)))
+    cluster.checkers.on_request(one, ConfigurationForced(1, (one.node_id,)))
 
     cluster.orders(one, **forced(1))
 
     assert 1 == cluster.checkers.commits
-    assert [1] == [forcing.agreed for forcing in cluster.checkers.forcings.all]
+    assert [1] == [
+        forcing.last_kept_index for forcing in cluster.checkers.forced_recoveries.recoveries
+    ]
 
 
 @pytest.mark.parametrize(
@@ -431,7 +433,7 @@ def test_survivors_are_no_quorum_and_have_voted(cluster, survivors, property_nam
     cluster.votes(one, 2, one)
     one.status.role = CANDIDATE
     order = ConfigurationForced(1, tuple(map(NodeId, survivors)))
-    cluster.checkers.requested(one, order)
+    cluster.checkers.on_request(one, order)
 
     with violates(property_name):
         cluster.orders(one, **forced(*survivors))
@@ -441,11 +443,11 @@ def test_nothing_is_forced_by_a_node_that_has_a_leader(cluster):
     one, two, _ = cluster.nodes
     one.status.leader = two.node_id
     order = ConfigurationForced(1, (one.node_id,))
-    cluster.checkers.hears(one, order)
+    cluster.checkers.before_event(one, order)
     one.status.role = CANDIDATE
 
     with violates(recovery.ONLY_WITHOUT_QUORUM):
-        cluster.checkers.considered(one, order, 0)
+        cluster.checkers.after_event(one, order, 0)
 
 
 def test_has_quorum_counts_both_parts_of_a_joint_configuration():

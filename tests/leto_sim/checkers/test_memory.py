@@ -5,7 +5,7 @@ from collections import deque
 import attrs
 import pytest
 
-from leto_sim.checkers.memory import Walk, check_at_work, rest_of
+from leto_sim.checkers.memory import ObjectWalker, check_busy_memory, make_idle_check
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.result import PropertyViolated
@@ -43,9 +43,9 @@ class Whole:
 
 
 def test_every_container_is_found_by_the_way_that_leads_to_it():
-    walk = Walk(__name__.partition(".")[0], frozenset({"Whole.secret"}))
+    walk = ObjectWalker(__name__.partition(".")[0], frozenset({"Whole.secret"}))
 
-    found = {one.path: one.size for one in walk.holdings(Whole(), "whole")}
+    found = {one.path: one.size for one in walk.container_sizes(Whole(), "whole")}
 
     assert {
         "whole.parts": 2,
@@ -59,7 +59,7 @@ def test_every_container_is_found_by_the_way_that_leads_to_it():
 
 @pytest.fixture
 def process():
-    return Cluster(Scenario(seed=1, nodes=3)).alive[0]
+    return Cluster(Scenario(seed=1, nodes=3)).live_processes[0]
 
 
 def leak(process, count):
@@ -67,18 +67,18 @@ def leak(process, count):
 
 
 def test_a_node_at_work_holds_less_than_clients_could_ask_for(process):
-    check_at_work(process)
+    check_busy_memory(process)
     leak(process, 10_001)
 
     with pytest.raises(PropertyViolated, match=r"id1 holds 10001 in node\._state\.proposals"):
-        check_at_work(process)
+        check_busy_memory(process)
 
 
 def test_a_node_at_rest_holds_no_request(process):
-    rest = rest_of(lambda: [process])
-    assert not rest.is_reached
+    rest = make_idle_check(lambda: [process])
+    assert not rest.has_passed
     leak(process, 1)
-    rest.look()
+    rest.poll()
 
     with pytest.raises(PropertyViolated, match=r"holds 1 in node\._state\.proposals while"):
-        rest.complain()
+        rest.raise_violation()

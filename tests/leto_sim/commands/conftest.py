@@ -11,4 +11,4 @@ def gloomy(monkeypatch):
     def complain(run):
         raise PropertyViolated("the sun shines", "it does not")
 
-    monkeypatch.setattr(NodeLevelRun, "_judge", complain)
+    monkeypatch.setattr(NodeLevelRun, "_run_final_checks", complain)

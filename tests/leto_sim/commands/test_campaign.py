@@ -22,7 +22,7 @@ SMALL = ("campaign", "--seeds", "1..4", "--events", "200", "--nodes", "2", "--jo
 
 
 class Threads(ThreadPoolExecutor):
-    """As `Workers`, but for what they are."""
+    """As `WorkerPool`, but for what they are."""
 
     def end(self):
         self.shutdown(cancel_futures=True)
@@ -31,7 +31,7 @@ class Threads(ThreadPoolExecutor):
 @pytest.fixture(autouse=True)
 def in_threads(monkeypatch):
     """Without processes: they take a second to begin."""
-    monkeypatch.setattr(campaign, "Workers", Threads)
+    monkeypatch.setattr(campaign, "WorkerPool", Threads)
 
 
 def test_a_report_for_people_ends_with_what_never_occurred(capsys, tmp_path):
@@ -61,7 +61,7 @@ def test_an_interrupted_campaign_is_taken_up_again(monkeypatch, capsys, tmp_path
     monkeypatch.setattr(campaign, "run_campaign", run_campaign)
     second = main([*SMALL, "--state", str(state)])
 
-    assert (campaign.INTERRUPTED, 0) == (first, second)
+    assert (campaign.EXIT_INTERRUPTED, 0) == (first, second)
     assert output.startswith("2 seeds")
     assert capsys.readouterr().out.startswith("4 seeds")
 
@@ -136,8 +136,10 @@ def test_wrong_flags_are_explained(flag, value, complaint, capsys):
 
 
 def test_one_seed_is_a_range_and_times_are_in_seconds():
-    assert [(7, 7), (7, 9)] == [campaign.seed_range(text) for text in ("7", "7..9")]
-    assert [90.0, 600.0, 3600.0] == [arguments.duration(text) for text in ("90s", "10m", "1h")]
+    assert [(7, 7), (7, 9)] == [campaign.parse_seed_range(text) for text in ("7", "7..9")]
+    assert [90.0, 600.0, 3600.0] == [
+        arguments.parse_duration(text) for text in ("90s", "10m", "1h")
+    ]
 
 
 class Dying(Threads):
@@ -148,7 +150,7 @@ class Dying(Threads):
 
 
 def test_processes_that_die_are_told_of_and_the_state_is_kept(monkeypatch, capsys, tmp_path):
-    monkeypatch.setattr(campaign, "Workers", Dying)
+    monkeypatch.setattr(campaign, "WorkerPool", Dying)
     state = tmp_path / "state.json"
 
     assert 2 == main([*SMALL, "--state", str(state)])
@@ -175,7 +177,7 @@ def test_ctrl_c_keeps_what_is_done_and_shows_no_traceback(tmp_path):
     output, errors = process.communicate(timeout=60)
 
     done = sum(last - first + 1 for first, last in json.loads(state.read_text())["done"])
-    assert (campaign.INTERRUPTED, "") == (process.returncode, errors)
+    assert (campaign.EXIT_INTERRUPTED, "") == (process.returncode, errors)
     assert output.startswith(f"{done} seeds at node level, 0 violations\n")
 
 
@@ -183,7 +185,7 @@ def test_seeds_run_in_an_executor_that_the_user_makes(tmp_path, monkeypatch, cap
     program = "from concurrent.futures import ThreadPoolExecutor\n\ndef farm():\n    return ThreadPoolExecutor(1)\n"
     (tmp_path / "machines.py").write_text(program)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(campaign, "Workers", int)  # no process is started
+    monkeypatch.setattr(campaign, "WorkerPool", int)  # no process is started
 
     assert 0 == main([*SMALL, "--executor", "machines:farm"])
     assert capsys.readouterr().out.startswith("4 seeds")

@@ -8,11 +8,11 @@ import attrs
 import pytest
 
 from leto_sim import command_line
-from leto_sim.commands.mutants import BEGIN, END
+from leto_sim.commands.mutants import MATRIX_BEGIN, MATRIX_END
 from leto_sim.mutants import hunting
-from leto_sim.mutants.hunting import OWN_INVARIANTS, hunt_bug
-from leto_sim.mutants.planted import Level, PlantingError, read_collection
-from leto_sim.node_level.process import HEALTHY_CORE
+from leto_sim.mutants.hunting import CORE_ASSERTION_PROPERTY, run_mutant
+from leto_sim.mutants.planted import LevelSettings, MutantError, read_catalog
+from leto_sim.node_level.process import CORE_ASSERTIONS_HOLD
 from leto_sim.result import RunResult, Violation
 from tests.support.counting import write_bug, write_bugs, write_source
 
@@ -30,7 +30,7 @@ def mutants(*arguments):
 
 def test_bugs_that_are_killed_as_expected_end_well(folder, tmp_path, capsys):
     report, page = tmp_path / "report.json", tmp_path / "page.md"
-    page.write_text(f"Before.\n{BEGIN}\nold\n{END}\nAfter.\n")
+    page.write_text(f"Before.\n{MATRIX_BEGIN}\nold\n{MATRIX_END}\nAfter.\n")
 
     exit_code = mutants(
         *("--directory", str(folder), "--only", "LOST", "asserted", "--jobs", "2"),
@@ -45,11 +45,13 @@ def test_bugs_that_are_killed_as_expected_end_well(folder, tmp_path, capsys):
         bugs["lost"]["finding"]["seed"],
         bugs["lost"]["without_asserts"],
     )
-    assert HEALTHY_CORE == OWN_INVARIANTS == bugs["asserted"]["finding"]["killed_by"]
+    assert (
+        CORE_ASSERTIONS_HOLD == CORE_ASSERTION_PROPERTY == bugs["asserted"]["finding"]["killed_by"]
+    )
     assert "nothing is lost" == bugs["asserted"]["without_asserts"]["killed_by"]
-    assert page.read_text().startswith(f"Before.\n{BEGIN}\n| Id | Planted bug |")
+    assert page.read_text().startswith(f"Before.\n{MATRIX_BEGIN}\n| Id | Planted bug |")
     assert "| LOST | `lost` | counter | `counting/counter.py` | nothing is l" in page.read_text()
-    assert page.read_text().endswith(f"{END}\nAfter.\n")
+    assert page.read_text().endswith(f"{MATRIX_END}\nAfter.\n")
 
 
 def test_a_bug_that_survives_does_not(folder, capsys):
@@ -63,28 +65,32 @@ def test_a_bug_that_survives_does_not(folder, capsys):
 def test_what_was_compiled_beside_the_source_does_not_hide_the_bug(folder):
     name = f"counter{EXTENSION_SUFFIXES[0]}"
     (folder.parent / "counting" / name).write_bytes(b"Python would import this, and fail.")
-    collection = read_collection(folder)
+    collection = read_catalog(folder)
 
-    outcome = hunt_bug(collection, collection.bugs[2], seeds=2)
+    outcome = run_mutant(collection, collection.mutants[2], seeds=2)
 
     assert 2 == outcome.finding.seeds
 
 
 def test_a_seed_that_is_red_without_the_bug_proves_nothing(folder):
-    collection = read_collection(folder)
+    collection = read_catalog(folder)
 
-    outcome = hunt_bug(collection, collection.bugs[2], seeds=10)
+    outcome = run_mutant(collection, collection.mutants[2], seeds=10)
 
-    assert (9, True, False) == (outcome.finding.seed, outcome.is_red_without_bug, outcome.is_killed)
+    assert (9, True, False) == (
+        outcome.finding.seed,
+        outcome.fails_without_mutant,
+        outcome.is_killed,
+    )
 
 
 def test_an_interrupted_hunt_shows_what_it_has(folder, monkeypatch, capsys):
     def hunt_lost(collection, bug, **limits):
         if bug.name == "survivor":
             raise KeyboardInterrupt
-        return hunt_bug(collection, bug, **limits)
+        return run_mutant(collection, bug, **limits)
 
-    monkeypatch.setattr("leto_sim.commands.mutants.hunt_bug", hunt_lost)
+    monkeypatch.setattr("leto_sim.commands.mutants.run_mutant", hunt_lost)
 
     exit_code = mutants("--directory", str(folder), "--only", "lost", "survivor")
 
@@ -97,9 +103,9 @@ def test_an_interrupted_hunt_shows_what_it_has(folder, monkeypatch, capsys):
 @pytest.mark.parametrize("flag", ["--time", "--time-each"])
 def test_the_time_of_a_hunt_may_be_bounded(folder, monkeypatch, capsys, flag):
     def hunt_late(*bug, seconds, until, **limits):
-        return hunt_bug(*bug, seconds=seconds - 60, until=until - 60, **limits)
+        return run_mutant(*bug, seconds=seconds - 60, until=until - 60, **limits)
 
-    monkeypatch.setattr("leto_sim.commands.mutants.hunt_bug", hunt_late)
+    monkeypatch.setattr("leto_sim.commands.mutants.run_mutant", hunt_late)
 
     assert 1 == mutants("--directory", str(folder), flag, "1m")
     assert "3 planted, only 0 hunted, 0 killed" in capsys.readouterr().out
@@ -141,10 +147,10 @@ def test_what_is_impossible_is_one_line(folder, tmp_path, monkeypatch, capsys, f
 def test_a_bug_is_planted_in_a_copy(folder, tmp_path):
     lost = folder / "lost.toml"
     lost.write_text("nodes = [5]\nevents = 20\n" + lost.read_text())
-    collection = read_collection(folder)
-    asserted, own_size, _ = collection.bugs
+    collection = read_catalog(folder)
+    asserted, own_size, _ = collection.mutants
 
-    collection.plant(asserted, tmp_path / "copy")
+    collection.copy_with_mutant(asserted, tmp_path / "copy")
 
     assert "count += 2" in (tmp_path / "copy" / "counting" / "counter.py").read_text()
     assert "count += 1" in (tmp_path / "counting" / "counter.py").read_text()
@@ -162,29 +168,29 @@ def test_a_bug_is_planted_in_a_copy(folder, tmp_path):
     ],
 )
 def test_code_that_has_moved_is_noticed(folder, tmp_path, old, file, reason):
-    assert [] == read_collection(folder).misfits()
+    assert [] == read_catalog(folder).find_mismatches()
     write_bug(folder, "moved", old, "")
     moved = folder / "moved.toml"
     moved.write_text(moved.read_text().replace("counter.py", file))
-    collection = read_collection(folder)
+    collection = read_catalog(folder)
 
-    (misfit,) = collection.misfits()
+    (misfit,) = collection.find_mismatches()
     assert misfit.startswith(reason)
-    with pytest.raises(PlantingError, match=reason):
-        collection.plant(collection.bugs[2], tmp_path / "copy")
+    with pytest.raises(MutantError, match=reason):
+        collection.copy_with_mutant(collection.mutants[2], tmp_path / "copy")
 
 
 def test_a_wrong_file_is_named(folder):
     (folder / "lost.toml").write_text("x")
 
-    with pytest.raises(PlantingError, match=r"lost\.toml: "):
-        read_collection(folder)
+    with pytest.raises(MutantError, match=r"lost\.toml: "):
+        read_catalog(folder)
 
 
 # --- the process that runs seeds ------------------------------------------------------------
 
 HERE = "tests.leto_sim.commands.test_mutants"
-LEVEL = Level(run=f"{HERE}:dawdle", nodes=(3, 5), events=100, seeds=10)
+LEVEL = LevelSettings(run=f"{HERE}:dawdle", nodes=(3, 5), events=100, seeds=10)
 
 
 def dawdle(seed, nodes, events):
@@ -208,7 +214,7 @@ def dawdle(seed, nodes, events):
 @pytest.mark.parametrize(
     "first_seed,seconds,seeds,violated",
     [
-        (0, 60.0, 3, hunting.RUN_GOES_ON),  # a run that stumbles is red
+        (0, 60.0, 3, hunting.RUN_COMPLETES),  # a run that stumbles is red
         (7, 60.0, 2, "small"),
         (4, 0.05, 1, None),  # a seed that takes too long is broken off
         (5, 1e-6, 0, None),
@@ -216,7 +222,9 @@ def dawdle(seed, nodes, events):
 )
 def test_a_hunt_ends_with_the_first_red_seed_or_in_time(first_seed, seconds, seeds, violated):
     finding = hunting.run_seeds(
-        hunting.Orders(level=LEVEL, packages=(), within="/", first_seed=first_seed, seconds=seconds)
+        hunting.SearchJob(
+            level=LEVEL, packages=(), within="/", first_seed=first_seed, seconds=seconds
+        )
     )
 
     assert (seeds, violated) == (finding.seeds, finding.violated)
@@ -224,7 +232,7 @@ def test_a_hunt_ends_with_the_first_red_seed_or_in_time(first_seed, seconds, see
 
 @pytest.mark.parametrize("package", ["leto", "no_such_package"])
 def test_a_package_from_elsewhere_is_an_error(package, tmp_path):
-    orders = hunting.Orders(level=LEVEL, packages=(package,), within=str(tmp_path), seconds=60.0)
+    orders = hunting.SearchJob(level=LEVEL, packages=(package,), within=str(tmp_path), seconds=60.0)
 
     with pytest.raises(SystemExit, match=f"{package} would be imported from"):
         hunting.main(json.dumps(attrs.asdict(orders)))

@@ -7,7 +7,7 @@ import pytest
 
 from leto_sim.command_line import main
 from leto_sim.commands import arguments, drift
-from leto_sim.commands.drift import Measured
+from leto_sim.commands.drift import DriftResult
 from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.scenario_files import SavedScenario, write_scenario
@@ -49,9 +49,9 @@ def test_a_violation_is_shown_with_the_commands_that_look_at_it(capsys):
 
 
 def test_a_long_run_says_how_far_it_has_come(monkeypatch, capsys):
-    monkeypatch.setattr(arguments, "_LINE_EVERY_SECONDS", 0.0)
-    monkeypatch.setattr(arguments, "_QUIET_SECONDS", 0.0)
-    monkeypatch.setattr(NodeLevelRun, "_judge", lambda _: time.sleep(1.5))
+    monkeypatch.setattr(arguments, "_LOG_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr(arguments, "_PROGRESS_DELAY_SECONDS", 0.0)
+    monkeypatch.setattr(NodeLevelRun, "_run_final_checks", lambda _: time.sleep(1.5))
 
     main(["run", "--seed", "5", *SHORT])
 
@@ -137,7 +137,8 @@ def test_a_lease_that_breaks_within_its_tolerance_is_wrong(
 ):
     def measure(drifts, seeds):
         return [
-            Measured(drift=each, runs=len(seeds), broken=int(each >= breaks_at)) for each in drifts
+            DriftResult(drift=each, runs=len(seeds), broken=int(each >= breaks_at))
+            for each in drifts
         ]
 
     monkeypatch.setattr(drift, "measure", measure)

@@ -33,14 +33,14 @@ def test_a_failure_becomes_a_few_lines_and_a_test_that_fails_while_the_bug_is_th
 @pytest.mark.usefixtures("gloomy")
 def test_an_interrupt_ends_the_search_with_what_it_has_found(monkeypatch, capsys):
     runs = iter(range(1, 100))
-    begin = NodeLevelRun._storm
+    begin = NodeLevelRun._run_fault_phase
 
     def interrupted(run):
         if next(runs) == 5:
             raise KeyboardInterrupt
         begin(run)
 
-    monkeypatch.setattr(NodeLevelRun, "_storm", interrupted)
+    monkeypatch.setattr(NodeLevelRun, "_run_fault_phase", interrupted)
 
     assert 1 == main(SMALL)
     output = capsys.readouterr().out

@@ -50,7 +50,7 @@ def test_a_strictly_serializable_history_has_an_order(history):
 def test_an_anomaly_is_found_and_shown(history, why):
     anomaly = find_anomaly(history)
 
-    assert why in anomaly.what
+    assert why in anomaly.description
     assert set(anomaly.transactions) <= set(history)
 
 

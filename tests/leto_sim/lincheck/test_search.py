@@ -15,7 +15,7 @@ from leto_sim.lincheck.register import (
     RegisterOperation,
     WriteValue,
 )
-from leto_sim.lincheck.search import successors
+from leto_sim.lincheck.search import find_required_successors
 from leto_sim.lincheck.strings import (
     ErrorReply,
     KeyCommand,
@@ -122,10 +122,10 @@ def test_a_key_does_what_redis_does(before, verb, argument, reply, after):
 
 
 def test_an_unfinished_operation_matters_only_if_its_effect_was_seen():
-    seen, unseen, read_ = write(5, 0, None), write(6, 0, None), read(5, 0, 1)
+    seen, untrack_gc, read_ = write(5, 0, None), write(6, 0, None), read(5, 0, 1)
     get, incr = operation(GET, at=(0, None)), operation(INCR, at=(0, None))
 
-    assert [seen, read_] == Register().relevant([seen, unseen, read(None, 0, None), read_])
+    assert [seen, read_] == Register().relevant([seen, untrack_gc, read(None, 0, None), read_])
     assert [incr] == StringKey().relevant([get, incr])
 
 
@@ -145,7 +145,7 @@ ALTERNATELY = [read(1, 1, 2), read(2, 3, 4), read(1, 5, 6), read(2, 7, 8)]
     ],
 )
 def test_who_must_find_what_an_operation_left(expected, history):
-    assert expected == successors(Register(), history)
+    assert expected == find_required_successors(Register(), history)
 
 
 @given(st.one_of(key_histories(), register_histories()))
@@ -217,4 +217,4 @@ def test_nanoseconds_since_1970_are_told_apart():
             RegisterOperation(key=0, command=read, invoked=at + 2, returned=at + 3, result=value)
         )
 
-    assert successors(Register(), history) is not None
+    assert find_required_successors(Register(), history) is not None

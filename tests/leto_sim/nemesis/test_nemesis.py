@@ -42,7 +42,7 @@ def test_a_fault_unseats_a_leader_and_ends_after_its_time(level, fault):
     cluster, leader = led(level)
     term = leader.current_term
 
-    cluster.strike(fault)
+    cluster.inject(fault)
     if leader.is_running:
         cluster.submit(b"1", to=leader.name)
     cluster.run_for(3 * SECOND)
@@ -58,7 +58,7 @@ def test_a_crash_may_wait_for_a_message():
     follower = next(node for node in cluster.nodes if node.name != leader.name)
     number = [node.name for node in cluster.nodes].index(follower.name)
 
-    cluster.strike(f.CrashWhenSending(number, "RequestVote", 500 * MS))
+    cluster.inject(f.CrashWhenSending(number, "RequestVote", 500 * MS))
     cluster.run_for(SECOND)
     assert 1 == follower.lives
     cluster.transfer_leadership(follower.name)
@@ -70,7 +70,7 @@ def test_a_crash_may_wait_for_a_message():
 def test_leaders_are_ambushed():
     cluster, leader = led("node")
 
-    cluster.strike(f.Ambush(leaders=2, delay_us=MS, down_us=SECOND))
+    cluster.inject(f.Ambush(leaders=2, delay_us=MS, down_us=SECOND))
     cluster.crash(leader.name)
 
     cluster.run_until(lambda: 0 == len([n for n in cluster.running if n.role is RoleName.LEADER]))
@@ -81,11 +81,11 @@ def test_leaders_are_ambushed():
 def test_where_leases_hold_one_clock_errs_at_a_time():
     scenario = attrs.evolve(QUIET, lease_us=100 * MS)
     cluster = SimulatedCluster(Adder, scenario=scenario)
-    clocks = [host.alive.clock for host in cluster._run.cluster.hosts]
+    clocks = [host.live_process.clock for host in cluster._run.cluster.hosts]
     before = [clock.offset_us for clock in clocks]
 
-    cluster.strike(f.AdvanceClock(0, 10 * MS))
-    cluster.strike(f.AdvanceClock(1, 10 * MS))
+    cluster.inject(f.AdvanceClock(0, 10 * MS))
+    cluster.inject(f.AdvanceClock(1, 10 * MS))
 
     assert [10 * MS, 0, 0] == [
         clock.offset_us - was for clock, was in zip(clocks, before, strict=True)
@@ -97,10 +97,10 @@ def test_where_leases_hold_one_clock_errs_at_a_time():
 def test_a_core_goes_on_while_the_others_stay_broken(level, seed):
     cluster, _ = led(level, nodes=5)
     nemesis = cluster._run.nemesis
-    cluster.strike(f.CutLinks(0b11111, 0b11111, one_way=True, for_us=60 * SECOND))
+    cluster.inject(f.CutLinks(0b11111, 0b11111, one_way=True, for_us=60 * SECOND))
     cluster.run_for(SECOND)
 
-    nemesis.heal_core(["id3", "id4", "id5"], Random(seed))
+    nemesis.heal_quorum(["id3", "id4", "id5"], Random(seed))
 
     cluster.run_for(20 * SECOND)
     cluster.propose(b"1", within_us=60 * SECOND)
@@ -111,7 +111,7 @@ def test_what_a_configuration_must_never_come_to_is_refused():
     cluster.wait_for_leader()
 
     for impossible in f.Impossible:
-        cluster.strike(f.Blunder(impossible))
+        cluster.inject(f.Blunder(impossible))
         cluster.run_for(300_000)
 
     assert ["id1", "id2", "id3"] == sorted(cluster.wait_for_leader().members)

@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.raft.types import EntryId, NodeId
 from leto_sim import SimulatedCluster
-from leto_sim.checkers.situations import Situation
+from leto_sim.checkers.situations import CoveragePoint
 from leto_sim.faults import ForceInVain, LoseDisk, LoseQuorum
 from leto_sim.levels import LEVELS
-from leto_sim.nemesis.operator import Survivor, can_lead, lost_for
+from leto_sim.nemesis.operator import Survivor, can_lead, lost_members
 from leto_sim.world.time import MS
 from tests.support.machines import Adder
 
@@ -47,8 +47,8 @@ def test_a_survivor_goes_on_without_nodes_that_are_gone_or_know_more():
         for name, last, commit_index in (("a", 5, 4), ("b", 7, 6), ("c", 3, 3))
     )
 
-    assert ["b", "d"] == lost_for(one, [one, other, late])
-    assert ["d"] == lost_for(other, [one, other, late])
+    assert ["b", "d"] == lost_members(one, [one, other, late])
+    assert ["d"] == lost_members(other, [one, other, late])
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -57,7 +57,7 @@ def test_a_lost_disk_is_replaced_by_a_node_of_the_same_name(level):
     cluster.propose(b"1")
     lives = cluster.node("id2").lives
 
-    cluster.strike(LoseDisk(1, at_once=False))
+    cluster.inject(LoseDisk(1, at_once=False))
     cluster.run_until(lambda: cluster.is_changing)
     cluster.run_until(lambda: not cluster.is_changing, within_us=60_000 * MS)
 
@@ -72,14 +72,14 @@ def test_survivors_of_a_lost_quorum_go_on(level, seed):
     cluster = SimulatedCluster(None, level=level, seed=seed)
     before = cluster.wait_for_leader().name
 
-    cluster.strike(LoseQuorum((0, 1, 2), best_first=False))
+    cluster.inject(LoseQuorum((0, 1, 2), best_first=False))
     cluster.run_until(lambda: cluster.is_changing)
     cluster.run_until(lambda: not cluster.is_changing, within_us=200_000 * MS)
 
     assert before
     cluster.settle()
     assert 3 == len(cluster.wait_for_leader().members)
-    assert 1 == cluster.result.sometimes[Situation.QUORUM_GIVEN_UP.title]
+    assert 1 == cluster.result.sometimes[CoveragePoint.QUORUM_GIVEN_UP.title]
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -88,8 +88,8 @@ def test_a_node_with_a_leader_does_not_go_on_without_the_others(level):
     cluster.wait_for_leader()
     cluster.run_for(1_000 * MS)
 
-    cluster.strike(ForceInVain(1))
+    cluster.inject(ForceInVain(1))
     cluster.run_for(1_000 * MS)
 
-    assert 1 == cluster.result.sometimes[Situation.FORCING_REFUSED.title]
+    assert 1 == cluster.result.sometimes[CoveragePoint.FORCING_REFUSED.title]
     assert 3 == len(cluster.running)

@@ -5,11 +5,11 @@ from typing import get_args
 import pytest
 
 from leto_sim import faults as f
-from leto_sim.nemesis.plan import Stage, draw_interruptions, draw_plan, draw_server_plan
+from leto_sim.nemesis.plan import PlanBounds, draw_interruptions, draw_plan, draw_server_plan
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
 
-STAGE = Stage(nodes=5, patience_us=SECOND // 5, duration_us=20 * SECOND, clients=2)
+STAGE = PlanBounds(nodes=5, election_timeout_us=SECOND // 5, duration_us=20 * SECOND, clients=2)
 
 
 def drawn(draw, seeds=40, stage=STAGE):

@@ -54,7 +54,7 @@ def test_a_stopped_client_finishes_what_it_began_and_looks_at_every_key_at_last(
     wait(shop.cluster, lambda: shop.client.is_idle)
     before = len(shop.work())
 
-    shop.client.take_last_look()
+    shop.client.submit_final_reads()
     wait(shop.cluster, lambda: shop.client.is_idle)
 
     assert [*range(7)] == sorted(seen.request.key for seen in shop.history[before:])

@@ -18,14 +18,14 @@ def test_founders_have_the_roles_and_priorities_of_the_scenario():
 def test_lanes_show_how_every_node_stands():
     cluster = cluster_of(3)
     leader = elect(cluster)
-    paused, down = (process for process in cluster.alive if process is not leader)
+    paused, down = (process for process in cluster.live_processes if process is not leader)
     paused.pause()
     cluster.crash(cluster.host_of(down.node_id))
 
     term = leader.status.current_term
 
     lanes = {leader.name: f"L{term}", paused.name: f"zf{term}", down.name: "x"}
-    assert lanes == dict(cluster.lanes())
+    assert lanes == dict(cluster.state_labels())
 
 
 def test_a_death_that_is_told_makes_for_a_quick_election():

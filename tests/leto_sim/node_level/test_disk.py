@@ -4,7 +4,7 @@ import pytest
 
 from leto.raft.actions import Write
 from leto_sim.node_level.disk import Disk, DiskSpeed
-from leto_sim.world.log_on_disk import Platter
+from leto_sim.world.log_on_disk import DurableState
 from leto_sim.world.randomness import Draws
 from leto_sim.world.time import Scheduler
 from tests.support.observed import entry
@@ -17,11 +17,11 @@ class Bench:
 
     def __init__(self, seed=1, *, tail_us=0, separately=False):
         self.scheduler = Scheduler()
-        self.platter = Platter()
+        self.durable_state = DurableState()
         self.durable = []
         self.said = []
         self.disk = Disk(
-            self.platter,
+            self.durable_state,
             self.scheduler,
             Draws(seed, "disk"),
             DiskSpeed(sync_least_us=SYNC_US, sync_tail_us=tail_us, completes_separately=separately),
@@ -47,7 +47,7 @@ def test_a_sync_covers_what_was_ordered_before_it_began():
     bench.submit(2, 3)
 
     assert [(SYNC_US, 1), (2 * SYNC_US, 3)] == bench.run()
-    assert [entry(1, 1), entry(1, 2), entry(1, 3)] == bench.platter.log.entries
+    assert [entry(1, 1), entry(1, 2), entry(1, 3)] == bench.durable_state.log.entries
 
 
 @pytest.mark.parametrize("separately", [False, True])
@@ -82,7 +82,7 @@ def test_a_disk_stalls_and_fails_unless_it_is_mended(separately):
     failing.disk.fail()
     mended.disk.stall_until(5_000)
     mended.disk.fail()
-    mended.disk.mend()
+    mended.disk.heal()
 
     for bench in (stalled, failing, mended):
         bench.submit(1)

@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from leto_sim.commands import drift
-from leto_sim.commands.drift import Measured, drift_scenario, measure
+from leto_sim.commands.drift import DriftResult, drift_scenario, measure
 
 
 @pytest.mark.thorough
@@ -18,6 +18,6 @@ def test_runs_in_which_a_lease_breaks_are_counted(monkeypatch):
     measured = measure((0.0, 0.3), [1])
 
     assert [
-        Measured(drift=0.0, runs=1, broken=0),
-        Measured(drift=0.3, runs=1, broken=1),
+        DriftResult(drift=0.0, runs=1, broken=0),
+        DriftResult(drift=0.3, runs=1, broken=1),
     ] == measured

@@ -10,7 +10,7 @@ from leto_sim.levels import level_named, run_scenario
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.faults import PlannedFault
 from leto_sim.node_level.process import ONE_AT_A_TIME
-from leto_sim.parts import Parts
+from leto_sim.parts import SystemUnderTest
 from leto_sim.result import PropertyViolated
 from leto_sim.workloads import CommandWorkload, encode_write
 from leto_sim.world.time import MS
@@ -57,8 +57,8 @@ class RaisesInRestore(Adder):
 
 
 def violation_of(machine):
-    parts = Parts(machine=machine, workload=ADD, compares_every_content=True)
-    return run_scenario(level_named("node").with_parts(parts), BUSY).violation
+    parts = SystemUnderTest(machine=machine, workload=ADD, compares_every_content=True)
+    return run_scenario(level_named("node").with_system(parts), BUSY).violation
 
 
 def test_an_honest_machine_survives():
@@ -86,26 +86,26 @@ def test_a_machine_that_breaks_its_contract_is_a_violation(machine, property_nam
 
 def test_what_is_ordered_of_a_busy_machine_is_a_violation():
     cluster = Cluster(QUIET)
-    work = elect(cluster).machine_work
+    work = elect(cluster).machine_runner
     pass_time(cluster, 100 * MS)
 
-    work.begin("entries to be applied")
+    work._begin_job("entries to be applied")
 
     with pytest.raises(PropertyViolated, match=ONE_AT_A_TIME):
-        work.begin("a snapshot to be restored")
+        work._begin_job("a snapshot to be restored")
 
 
 def test_a_stalled_machine_does_later_what_it_was_told():
     cluster = Cluster(QUIET)
     leader = elect(cluster)
     pass_time(cluster, 100 * MS)
-    applied, work = leader.status.last_applied, leader.machine_work
+    applied, work = leader.status.last_applied, leader.machine_runner
 
     work.stall_until(cluster.scheduler.now + 10_000 * MS)
     leader.request(*write(cluster))
     pass_time(cluster, 200 * MS)
     assert applied == leader.status.last_applied
-    work.mend()
+    work.heal()
     pass_time(cluster, 200 * MS)
 
     assert applied < leader.status.last_applied

@@ -6,13 +6,13 @@ import pytest
 from leto.raft.messages import ReadIndex
 from leto.raft.types import NodeId
 from leto_sim.node_level.cluster import Cluster
-from leto_sim.node_level.network import Datagrams, Weather
+from leto_sim.node_level.network import DatagramNetwork, NetworkConditions
 from leto_sim.view.recording import Recording
 from leto_sim.world.time import MS, Scheduler
 from tests.support.sims import QUIET, pass_time
 
 A, B = NodeId(1), NodeId(2)
-STEADY = Weather(delay_least_us=100, delay_tail_us=0)
+STEADY = NetworkConditions(delay_least_us=100, delay_tail_us=0)
 
 
 class Line:
@@ -21,14 +21,14 @@ class Line:
     def __init__(self, weather=STEADY, seed=1):
         self.scheduler = Scheduler()
         self.arrived = []
-        self.network = Datagrams(self.scheduler, seed, weather, self._deliver)
+        self.network = DatagramNetwork(self.scheduler, seed, weather, self._deliver)
 
     def _deliver(self, _source, _target, message):
-        self.arrived.append((self.scheduler.now, message.read))
+        self.arrived.append((self.scheduler.now, message.read_id))
 
     def send(self, *reads):
         for read in reads:
-            self.network.send(A, B, ReadIndex(term=1, read=read))
+            self.network.send(A, B, ReadIndex(term=1, read_id=read))
 
     def run(self):
         while self.scheduler.step():
@@ -42,27 +42,27 @@ class Line:
 
 
 def test_messages_are_lost_and_doubled_that_often():
-    reads = Line(Weather(loss=0.3, duplication=0.2)).reads(*range(1_000))
+    reads = Line(NetworkConditions(loss=0.3, duplication=0.2)).reads(*range(1_000))
 
     assert 820 < len(reads) < 980
     assert 700 < len(set(reads)) < 850
 
 
 def test_a_fate_depends_on_the_seed_and_the_link_alone():
-    calm, busy, other = (Line(Weather(loss=0.5), seed) for seed in (1, 1, 2))
+    calm, busy, other = (Line(NetworkConditions(loss=0.5), seed) for seed in (1, 1, 2))
     busy.network.cut([(B, A)])
-    busy.network.send(B, A, ReadIndex(term=1, read=99))
+    busy.network.send(B, A, ReadIndex(term=1, read_id=99))
 
     assert calm.reads(*range(20)) == busy.reads(*range(20)) != other.reads(*range(20))
 
 
 def test_nothing_arrives_on_a_cut_link_until_every_cut_is_mended():
     line = Line()
-    for change in (line.network.cut, line.network.cut, line.network.mend):
+    for change in (line.network.cut, line.network.cut, line.network.restore):
         change([(A, B)])
         assert [] == line.reads(1)
 
-    line.network.mend([(A, B)])
+    line.network.restore([(A, B)])
 
     assert [2] == line.reads(2)
 
@@ -81,7 +81,7 @@ def test_a_clogged_link_is_late_and_a_slow_one_takes_longer():
 
 
 def test_a_full_link_drops_any_message():
-    reads = Line(Weather(capacity=3)).reads(*range(10))
+    reads = Line(NetworkConditions(capacity=3)).reads(*range(10))
 
     assert 3 == len(reads)
     assert {7, 8, 9} != set(reads)
@@ -101,21 +101,21 @@ def test_a_recording_shows_departures_and_arrivals(copies):
 
     pass_time(cluster, 300 * MS)
 
-    passage = recording.passages[0]
+    passage = recording.flights[0]
     assert passage.text.startswith("PreVote")
     assert copies == len(passage.arrivals)
-    assert all(passage.sent_event < arrival.taken_event for arrival in passage.arrivals)
+    assert all(passage.sent_event < arrival.handled_event for arrival in passage.arrivals)
 
 
 def test_a_recording_shows_when_a_paused_node_takes_a_message_in():
     cluster, recording = recorded()
-    held = cluster.hosts[1].alive
+    held = cluster.hosts[1].live_process
     held.pause()
     pass_time(cluster, 300 * MS)
-    arrivals = [arrival for passage in recording.passages for arrival in passage.arrivals]
-    taken_in_before = [arrival.taken_event for arrival in arrivals]
+    arrivals = [arrival for passage in recording.flights for arrival in passage.arrivals]
+    taken_in_before = [arrival.handled_event for arrival in arrivals]
 
     held.resume()
 
     assert {None} == {*taken_in_before}
-    assert all(arrival.reached_event < arrival.taken_event for arrival in arrivals)
+    assert all(arrival.arrived_event < arrival.handled_event for arrival in arrivals)

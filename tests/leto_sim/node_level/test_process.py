@@ -4,14 +4,14 @@ import pytest
 
 from leto.raft.messages import ReadIndex
 from leto_sim.node_level.cluster import Cluster
-from leto_sim.node_level.process import BACKLOG_MAX, HEALTHY_CORE
+from leto_sim.node_level.process import BACKLOG_MAX, CORE_ASSERTIONS_HOLD
 from leto_sim.result import PropertyViolated
 from tests.support.sims import QUIET, cluster_of, elect, pass_time
 
 
 def test_a_core_that_breaks_is_a_violation(monkeypatch):
     cluster = cluster_of(1)
-    (process,) = cluster.alive
+    (process,) = cluster.live_processes
 
     def handle(*_):
         raise AssertionError("what must hold")
@@ -19,9 +19,9 @@ def test_a_core_that_breaks_is_a_violation(monkeypatch):
     monkeypatch.setattr(process.node, "handle", handle)
 
     with pytest.raises(PropertyViolated, match="AssertionError: what must hold") as violated:
-        process.receive(process.node_id, ReadIndex(term=1, read=1))
+        process.receive(process.node_id, ReadIndex(term=1, read_id=1))
 
-    assert (HEALTHY_CORE, "id1") == (violated.value.property_name, violated.value.node)
+    assert (CORE_ASSERTIONS_HOLD, "id1") == (violated.value.property_name, violated.value.node)
 
 
 def test_a_violation_is_traced_even_where_its_user_wants_to_halt(monkeypatch):
@@ -31,7 +31,7 @@ def test_a_violation_is_traced_even_where_its_user_wants_to_halt(monkeypatch):
     def complain(node):
         raise PropertyViolated("the sun shines", "it does not")
 
-    monkeypatch.setattr(cluster.panel, "handled", complain)
+    monkeypatch.setattr(cluster.checker_set, "check_state_change", complain)
 
     with pytest.raises(PropertyViolated, match="the sun shines"):
         pass_time(cluster, 1_000_000)
@@ -46,7 +46,7 @@ def test_what_does_not_fit_into_the_backlog_is_lost():
     events = cluster.journal.events
 
     for read in range(BACKLOG_MAX + 100):
-        process.receive(process.node_id, ReadIndex(term=1, read=read))
+        process.receive(process.node_id, ReadIndex(term=1, read_id=read))
     process.resume()
 
     assert BACKLOG_MAX == cluster.journal.events - events

@@ -110,7 +110,7 @@ def test_a_test_whose_programs_ask_for_nothing_does_not_pass(run):
     """)
 
     result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["*NothingAsked: no program has asked a server for anything*"])
+    result.stdout.fnmatch_lines(["*NoRequestsMade: no program has asked a server for anything*"])
 
 
 def test_the_fixture_runs_a_test_once_for_each_seed(run):

@@ -110,7 +110,7 @@ def test_a_killed_program_remembers_nothing(greets):
 
 
 def test_lazy_objects_are_not_loaded():
-    memory.remember_imported()  # raises, if it asks for a class
+    memory.record_original_variables()  # raises, if it asks for a class
 
 
 def test_a_variable_around_the_program_is_forgotten_too():
@@ -186,7 +186,7 @@ def test_what_the_test_has_replaced_is_replaced_in_programs(monkeypatch):
         await world.quiet()
         return started.result
 
-    memory.remember_imported()
+    memory.record_original_variables()
     monkeypatch.setattr(sys.modules[__name__], "in_a_set", lambda: "replaced")
 
     assert ("replaced", [True]) == World(nodes=1).run(test)

@@ -9,7 +9,7 @@ import time
 import pytest
 import redis
 
-from leto_sim.programs.calls import Moment, Strike
+from leto_sim.programs.calls import CallFault, CallPhase
 from leto_sim.programs.proxy import PROGRAM
 from leto_sim.programs.real_world import NotEmpty, RealWorld
 from leto_sim.programs.world import test as kills
@@ -58,10 +58,11 @@ def one_job(world):
 
 
 @pytest.mark.parametrize(
-    "moment, done", [(Moment.BEFORE, b"1"), (Moment.COMMITTED, None), (Moment.REPLIED, None)]
+    "moment, done",
+    [(CallPhase.BEFORE, b"1"), (CallPhase.COMMITTED, None), (CallPhase.REPLIED, None)],
 )
 def test_a_job_is_lost_with_the_reply_that_told_of_it(server, moment, done):
-    strike = Strike(PROGRAM, "RPOP jobs", 1, moment, "node")
+    strike = CallFault(PROGRAM, "RPOP jobs", 1, moment, "node")
 
     assert done == RealWorld(server, [strike]).run(one_job)
 

@@ -4,7 +4,7 @@ import asyncio
 
 import redis.asyncio
 
-from leto_sim.programs.report import table
+from leto_sim.programs.report import format_call_table
 from leto_sim.programs.simulated_world import World
 
 
@@ -20,7 +20,7 @@ def test_a_reply_is_shown_when_it_came():
 
     world = World(nodes=1)
     world.run(test)
-    asked, answered = [line for line in table(world.calls) if "BLPOP" in line]
+    asked, answered = [line for line in format_call_table(world.calls) if "BLPOP" in line]
 
     assert float(asked.split()[0]) < 1
     assert asked.endswith("…")

@@ -15,7 +15,7 @@ from redis.exceptions import ConnectionError as NotConnected
 
 from leto.server.world import ConnectionClosed, ConnectionDialled, ConnectionId
 from leto_sim.programs import simulated_world
-from leto_sim.programs.calls import Moment, Strike
+from leto_sim.programs.calls import CallFault, CallPhase
 from leto_sim.programs.simulated_world import TookTooLong, World
 from leto_sim.programs.stand_ins import OutsideTheWorld
 
@@ -43,15 +43,16 @@ def test_the_clients_of_a_test_have_options():
 
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(
-    "moment, count", [(Moment.BEFORE, None), (Moment.COMMITTED, b"1"), (Moment.REPLIED, b"1")]
+    "moment, count",
+    [(CallPhase.BEFORE, None), (CallPhase.COMMITTED, b"1"), (CallPhase.REPLIED, b"1")],
 )
 def test_a_job_is_lost_only_when_its_worker_dies_before_it_is_counted(nodes, moment, count):
-    strike = Strike("worker-1", "INCRBY done", 1, moment, "program")
+    strike = CallFault("worker-1", "INCRBY done", 1, moment, "program")
 
-    assert count == World(strikes=[strike], nodes=nodes).run(one_job)
+    assert count == World(faults=[strike], nodes=nodes).run(one_job)
 
 
-@pytest.mark.parametrize("moment, left", [(Moment.BEFORE, 1), (Moment.COMMITTED, 0)])
+@pytest.mark.parametrize("moment, left", [(CallPhase.BEFORE, 1), (CallPhase.COMMITTED, 0)])
 def test_a_reply_is_lost_with_the_leader_and_not_what_was_committed(moment, left):
     async def takes_once(url):
         client = redis.asyncio.Redis.from_url(url)
@@ -64,9 +65,9 @@ def test_a_reply_is_lost_with_the_leader_and_not_what_was_committed(moment, left
         await world.quiet()
         return await world.redis().llen("jobs")
 
-    strike = Strike("takes_once-1", "RPOP jobs", 1, moment, "leader")
+    strike = CallFault("takes_once-1", "RPOP jobs", 1, moment, "leader")
 
-    assert left == World(strikes=[strike]).run(test)
+    assert left == World(faults=[strike]).run(test)
 
 
 def test_one_seed_decides_clock_dice_and_order():
@@ -157,8 +158,8 @@ def test_a_pause_outlasts_a_lock():
         await world.start(writer, world.url, restarts=False)
         await world.quiet()
 
-    strike = Strike("writer-1", "SET text", 1, Moment.BEFORE, "pause")
-    World(nodes=1, strikes=[strike]).run(test)
+    strike = CallFault("writer-1", "SET text", 1, CallPhase.BEFORE, "pause")
+    World(nodes=1, faults=[strike]).run(test)
 
     assert ["enters", "enters", "leaves", "leaves"] == holders
 
@@ -253,8 +254,8 @@ def test_a_program_hears_that_a_connection_has_ended_before_it_was_used():
         connecting = asyncio.create_task(asyncio.open_connection("leto", 6379))
         await asyncio.sleep(0)  # it dials
         dial = min(process.loop.dials)
-        process.tell(ConnectionDialled(dial, ConnectionId(99), "10.0.3.1:1", "10.0.0.1:2"))
-        process.tell(ConnectionClosed(ConnectionId(99), "closed by the other side"))
+        process.deliver(ConnectionDialled(dial, ConnectionId(99), "10.0.3.1:1", "10.0.0.1:2"))
+        process.deliver(ConnectionClosed(ConnectionId(99), "closed by the other side"))
         reader, _ = await connecting
         return await reader.read()
 

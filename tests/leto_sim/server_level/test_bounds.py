@@ -7,49 +7,49 @@ from leto.raft import Config
 from leto.server import Limits
 from leto.wal import SyncFile, WriteAt, segment_name
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.bounds import check_at_work, rest_of, useless_files
+from leto_sim.server_level.bounds import check_busy_memory, make_idle_check, obsolete_files
 from leto_sim.world.time import SECOND
 from tests.support.sims import Servers, pass_time
 
 
 def leak(machine, count):
-    callers = machine.life.server._host.switchboard._callers
+    callers = machine.incarnation.server._host.connection_table._dial_callbacks
     callers.update((-number, number) for number in range(count))
 
 
 def test_a_server_at_work_holds_less_than_anybody_could_ask_for(alone):
-    check_at_work(alone.machine, Limits())
+    check_busy_memory(alone.machine, Limits())
     leak(alone.machine, 1_001)
 
     with pytest.raises(
         PropertyViolated, match=r"id1 holds 1001 in server\..*switchboard\._callers"
     ):
-        check_at_work(alone.machine, Limits())
+        check_busy_memory(alone.machine, Limits())
 
 
 def test_a_server_at_rest_holds_no_dial(alone):
-    rest = rest_of(alone.cluster)
+    rest = make_idle_check(alone.cluster)
     leak(alone.machine, 1)
-    rest.look()
+    rest.poll()
 
     with pytest.raises(PropertyViolated, match=r"_callers while nothing is to be done"):
-        rest.complain()
+        rest.raise_violation()
 
 
 def test_a_server_at_rest_has_forgotten_dumps_and_the_users_of_its_start(alone):
     cluster, machine, source = alone.cluster, alone.machine, KeyValueMachine()
     source.apply((b"SET", b"key", b"value"), 0)
-    alone.ask(b"ACL", b"SETUSER", b"ann", b"on")
+    alone.execute(b"ACL", b"SETUSER", b"ann", b"on")
     cluster.kill(machine)
     cluster.start(machine)
-    alone.run_until(lambda: cluster.is_whole)
-    alone.ask(b"RESTORE", b"key", b"0", source.read((b"DUMP", b"key"), 0))
+    alone.run_until(lambda: cluster.is_fully_formed)
+    alone.execute(b"RESTORE", b"key", b"0", source.read((b"DUMP", b"key"), 0))
 
-    rest = rest_of(cluster)
+    rest = make_idle_check(cluster)
     pass_time(cluster, 5 * SECOND)
-    rest.look()
+    rest.poll()
 
-    rest.complain()
+    rest.raise_violation()
 
 
 # --- files ---
@@ -59,8 +59,8 @@ def test_a_server_at_rest_has_forgotten_dumps_and_the_users_of_its_start(alone):
 def tidy():
     """One server that leads, begins a segment with every write, and has taken a snapshot."""
     servers = Servers(limits=Limits(segment_bytes=1), config=Config(trailing_entries=0))
-    servers.ask(b"SET", b"a", b"b")
-    servers.ask(b"SNAPSHOT")
+    servers.execute(b"SET", b"a", b"b")
+    servers.execute(b"SNAPSHOT")
     pass_time(servers.cluster, 6 * SECOND)  # until the deadlines of both replies have passed
     return servers.cluster
 
@@ -71,15 +71,15 @@ def keep(machine, name):
 
 
 def useless(cluster):
-    return list(useless_files(cluster.machines[0]))
+    return list(obsolete_files(cluster.machines[0]))
 
 
 def test_a_server_at_rest_needs_what_it_has(tidy):
-    tidiness = rest_of(tidy)
-    tidiness.look()
+    tidiness = make_idle_check(tidy)
+    tidiness.poll()
 
-    assert tidy.machines[0].disk.platter.snapshot is not None
-    assert tidiness.is_reached
+    assert tidy.machines[0].disk.durable_state.snapshot is not None
+    assert tidiness.has_passed
 
 
 @pytest.mark.parametrize(
@@ -87,11 +87,11 @@ def test_a_server_at_rest_needs_what_it_has(tidy):
 )
 def test_a_snapshot_without_a_name_in_the_log_is_noticed(tidy, name):
     keep(tidy.machines[0], name)
-    tidiness = rest_of(tidy)
-    tidiness.look()
+    tidiness = make_idle_check(tidy)
+    tidiness.poll()
 
     with pytest.raises(PropertyViolated, match=f"id1 holds 1 in {name}"):
-        tidiness.complain()
+        tidiness.raise_violation()
 
 
 def test_a_segment_before_those_that_the_log_needs_is_noticed(tidy):

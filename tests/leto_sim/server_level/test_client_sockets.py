@@ -14,7 +14,7 @@ from leto.server.world import (
 )
 from leto_sim.checkers import Checkers
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.client_sockets import ClientSockets
+from leto_sim.server_level.client_sockets import ClientConnectionChecker
 from leto_sim.world.time import SECOND
 from tests.support.observed import StandingNode
 
@@ -25,83 +25,83 @@ TOO_LATE_US = Limits().reply_within_us + 2 * SECOND
 @pytest.fixture
 def sockets():
     """Those of a server with one client."""
-    sockets = ClientSockets(StandingNode(), Limits(), Checkers())
-    sockets.told(ConnectionAccepted(ONE, Port.CLIENT, "here", "there"), 0)
+    sockets = ClientConnectionChecker(StandingNode(), Limits(), Checkers())
+    sockets.on_fact(ConnectionAccepted(ONE, Port.CLIENT, "here", "there"), 0)
     return sockets
 
 
 def test_a_client_is_answered_in_time(sockets):
-    sockets.told(BytesReceived(ONE, b"PING\r\nPING\r\n"), 0)
-    sockets.transmitted(Transmit(ONE, b"+PONG\r\n"), 2 * SECOND)
-    sockets.handled(Limits().reply_within_us + 2 * SECOND)
+    sockets.on_fact(BytesReceived(ONE, b"PING\r\nPING\r\n"), 0)
+    sockets.on_transmit(Transmit(ONE, b"+PONG\r\n"), 2 * SECOND)
+    sockets.after_turn(Limits().reply_within_us + 2 * SECOND)
 
     with pytest.raises(PropertyViolated, match="no answer is late"):
-        sockets.handled(TOO_LATE_US + 2 * SECOND)
+        sockets.after_turn(TOO_LATE_US + 2 * SECOND)
 
 
 def test_a_server_that_has_slept_may_answer_in_its_second_turn(sockets):
-    sockets.told(BytesReceived(ONE, b"PING\r\n"), 0)
+    sockets.on_fact(BytesReceived(ONE, b"PING\r\n"), 0)
 
-    sockets.handled(TOO_LATE_US)
+    sockets.after_turn(TOO_LATE_US)
 
     with pytest.raises(PropertyViolated, match="no answer is late"):
-        sockets.handled(TOO_LATE_US + SECOND)
+        sockets.after_turn(TOO_LATE_US + SECOND)
 
 
 def test_a_healthy_cluster_answers_commands_on_keys_promptly(sockets):
-    sockets.told(BytesReceived(ONE, b"SAVE\r\nGET k\r\n"), 0)
-    sockets.prompt_us = SECOND
-    sockets.handled(2 * SECOND)
-    sockets.transmitted(Transmit(ONE, b"+OK\r\n"), 2 * SECOND)
+    sockets.on_fact(BytesReceived(ONE, b"SAVE\r\nGET k\r\n"), 0)
+    sockets.key_command_timeout_us = SECOND
+    sockets.after_turn(2 * SECOND)
+    sockets.on_transmit(Transmit(ONE, b"+OK\r\n"), 2 * SECOND)
 
     with pytest.raises(PropertyViolated, match="the answer to b'GET k' for 2 s"):
-        sockets.handled(4 * SECOND)
+        sockets.after_turn(4 * SECOND)
 
 
 def test_a_transaction_does_not_leave_out_a_refused_command(sockets):
-    sockets.told(BytesReceived(ONE, b"MULTI\r\nINCR a\r\nINCR b\r\nEXEC\r\n"), 0)
+    sockets.on_fact(BytesReceived(ONE, b"MULTI\r\nINCR a\r\nINCR b\r\nEXEC\r\n"), 0)
 
     with pytest.raises(PropertyViolated, match="all of its commands, or none"):
-        sockets.transmitted(Transmit(ONE, b"+OK\r\n-BUSY no\r\n+QUEUED\r\n*1\r\n:1\r\n"), 0)
+        sockets.on_transmit(Transmit(ONE, b"+OK\r\n-BUSY no\r\n+QUEUED\r\n*1\r\n:1\r\n"), 0)
 
 
 def test_a_full_disk_refuses_writes_and_no_reads(sockets):
-    sockets.told(BytesReceived(ONE, b"INCR a\r\nGET a\r\n"), 0)
+    sockets.on_fact(BytesReceived(ONE, b"INCR a\r\nGET a\r\n"), 0)
     refusal = Transmit(ONE, b"-MISCONF the disk is full\r\n")
-    sockets.transmitted(refusal, 0)
+    sockets.on_transmit(refusal, 0)
 
     with pytest.raises(PropertyViolated, match="refuses no read"):
-        sockets.transmitted(refusal, 0)
+        sockets.on_transmit(refusal, 0)
 
 
 def test_a_client_that_does_not_read_is_owed_nothing(sockets):
-    sockets.told(BytesReceived(ONE, b"PING\r\n"), 0)
-    sockets.told(OutputBacklog(ONE, 5), 0)
-    sockets.handled(TOO_LATE_US)
+    sockets.on_fact(BytesReceived(ONE, b"PING\r\n"), 0)
+    sockets.on_fact(OutputBacklog(ONE, 5), 0)
+    sockets.after_turn(TOO_LATE_US)
 
-    sockets.told(OutputBacklog(ONE, 0), TOO_LATE_US)
-    sockets.handled(TOO_LATE_US + SECOND)
+    sockets.on_fact(OutputBacklog(ONE, 0), TOO_LATE_US)
+    sockets.after_turn(TOO_LATE_US + SECOND)
 
 
 @pytest.mark.parametrize("words", [b"", b"PING\r\n", b"QUIT\r\n"])
 def test_a_connection_is_not_closed_in_place_of_an_answer(sockets, words):
-    sockets.told(BytesReceived(ONE, words), 0)
+    sockets.on_fact(BytesReceived(ONE, words), 0)
 
     with pytest.raises(PropertyViolated, match="never closed in place of an answer"):
-        sockets.closed(ONE)
+        sockets.on_close(ONE)
 
 
 @pytest.mark.parametrize("words", [b"QUIT\r\nPING\r\n", b"*x\r\n"])
 def test_a_client_that_has_left_is_answered_and_then_closed(sockets, words):
-    sockets.told(BytesReceived(ONE, words), 0)
-    sockets.transmitted(Transmit(ONE, b"+OK\r\n"), 0)
+    sockets.on_fact(BytesReceived(ONE, words), 0)
+    sockets.on_transmit(Transmit(ONE, b"+OK\r\n"), 0)
 
-    sockets.closed(ONE)
+    sockets.on_close(ONE)
 
 
 def test_a_node_that_is_said_to_have_joined_is_a_member(sockets):
-    sockets.told(BytesReceived(ONE, encode_request((b"JOIN", b"there:1", b"id2"))), 0)
-    sockets.transmitted(Transmit(ONE, b"+OK\r\n"), 0)
+    sockets.on_fact(BytesReceived(ONE, encode_request((b"JOIN", b"there:1", b"id2"))), 0)
+    sockets.on_transmit(Transmit(ONE, b"+OK\r\n"), 0)
 
     with pytest.raises(PropertyViolated, match="id1 says that id2 has joined at there:1"):
-        sockets.handled(0)
+        sockets.after_turn(0)

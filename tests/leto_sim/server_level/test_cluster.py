@@ -3,7 +3,7 @@
 import pytest
 
 from leto.log_words import COMMAND_LEVEL
-from leto.server.world import Log, LogLevel
+from leto.server.world import LogLevel, LogLine
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.world.time import SECOND
@@ -13,8 +13,8 @@ TOO_OLD = (("reason", "its Leto is too old for this log; upgrade it"),)
 
 def formed(**scenario):
     cluster = ServerCluster(ServerScenario(seed=1, **scenario))
-    assert {"."} == {standing for _, standing in cluster.lanes()}  # they read their disks
-    while not cluster.is_whole:
+    assert {"."} == {standing for _, standing in cluster.state_labels()}  # they read their disks
+    while not cluster.is_fully_formed:
         assert cluster.scheduler.now < 30 * SECOND
         cluster.scheduler.step()
     return cluster
@@ -33,14 +33,14 @@ def test_the_first_server_founds_and_the_others_join(names_hosts):
 def test_a_node_that_is_refused_as_too_old_is_upgraded():
     cluster = formed()
     old, leader = cluster.machines[1], cluster.machine_of(cluster.leader)
-    old.level = 1
+    old.command_level = 1
 
-    leader.life.ordered(leader.process, Log(LogLevel.WARNING, "peer refused", TOO_OLD))
-    while old.lives == 1:
+    leader.incarnation.on_order(leader.process, LogLine(LogLevel.WARNING, "peer refused", TOO_OLD))
+    while old.incarnation_count == 1:
         assert cluster.scheduler.now < 30 * SECOND
         cluster.scheduler.step()
 
-    assert COMMAND_LEVEL == old.level
+    assert COMMAND_LEVEL == old.command_level
 
 
 def test_lanes_show_how_the_servers_stand():
@@ -50,4 +50,4 @@ def test_lanes_show_how_the_servers_stand():
 
     term = cluster.leader.status.current_term
 
-    assert {"id1": f"L{term}", "id2": "x", "id3": f"zf{term}"} == dict(cluster.lanes())
+    assert {"id1": f"L{term}", "id2": "x", "id3": f"zf{term}"} == dict(cluster.state_labels())

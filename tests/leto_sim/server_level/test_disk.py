@@ -7,19 +7,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskRoomMeasured
+from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, WriteAt
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.disk import (
     RETRY_US,
     SECTOR_BYTES,
     DiskDamage,
-    DiskLane,
+    DiskQueue,
     DiskTiming,
-    Room,
+    FreeSpace,
     SimulatedDirectory,
-    check_noticed,
-    inflict,
+    check_damage_detected,
+    inject_damage,
 )
 from leto_sim.world.time import Scheduler
 
@@ -53,7 +53,7 @@ def outcomes(directory, *names):
 def test_every_sector_after_a_power_cut_is_old_or_new(before, writes, seed):
     directory = directory_with(before, *(WriteAt(NAME, *write) for write in writes))
     after = directory.read(NAME)
-    assert before == directory.durable_files[NAME].synced()
+    assert before == directory.durable_files[NAME].synced_content()
 
     directory.cut_power(Random(seed))
 
@@ -85,7 +85,7 @@ class Bench:
         self.directory = SimulatedDirectory()
         self.facts = []
         timing = DiskTiming(step_us=10, sync_least_us=100, sync_tail_us=50)
-        self.lane = DiskLane(self.directory, self.scheduler, Random(seed), timing, self.tell)
+        self.lane = DiskQueue(self.directory, self.scheduler, Random(seed), timing, self.tell)
 
     def tell(self, fact):
         self.facts.append((self.scheduler.now, fact))
@@ -125,11 +125,11 @@ def test_a_crash_leaves_the_finished_steps_and_part_of_one():
 
 def test_a_full_disk_writes_when_it_has_room_and_keeps_the_order():
     bench = Bench()
-    bench.lane.room = Room.NONE
+    bench.lane.free_space = FreeSpace.NONE
     bench.submit([WriteAt("f", 0, b"a")], [ReadAt("f", 0, 9)])
 
-    assert {DiskRoomMeasured(0)} == {*bench.run(until=2 * RETRY_US)}
-    bench.lane.room = Room.RESERVE
+    assert {DiskSpaceMeasured(0)} == {*bench.run(until=2 * RETRY_US)}
+    bench.lane.free_space = FreeSpace.RESERVE
 
     assert [DiskJobDone(1), DiskJobDone(2, (b"a",))] == bench.run()[-2:]
 
@@ -151,29 +151,29 @@ def test_after_a_failed_job_no_later_one_is_performed(fault):
 @pytest.mark.parametrize("damage", list(DiskDamage))
 def test_damage_is_done_to_logs_and_snapshots_and_a_server_must_notice(damage, alone):
     machine = alone.machine
-    alone.ask(b"SET", b"k", b"v")
-    alone.ask(b"SNAPSHOT")
+    alone.execute(b"SET", b"k", b"v")
+    alone.execute(b"SNAPSHOT")
     wounded = {
         wound.name.partition("-")[0]
         for seed in range(20)
-        if (wound := inflict(damage, machine, Random(seed)))
+        if (wound := inject_damage(damage, machine, Random(seed)))
     }
 
-    check_noticed(machine, machine.life.status)  # it ran already
-    machine.lives += 1
+    check_damage_detected(machine, machine.incarnation.status)  # it ran already
+    machine.incarnation_count += 1
     with pytest.raises(PropertyViolated, match=r"id1 has restored \d+ bytes of"):
-        check_noticed(machine, machine.life.status)
+        check_damage_detected(machine, machine.incarnation.status)
 
     assert {"snapshot", "wal"} == wounded
 
 
 def test_power_can_fail_while_files_are_renamed():
     scheduler, struck = Scheduler(), []
-    lane = DiskLane(SimulatedDirectory(), scheduler, Random(1), DiskTiming(), lambda _: None)
-    lane.at_saving = lambda: struck.append(scheduler.now)
+    lane = DiskQueue(SimulatedDirectory(), scheduler, Random(1), DiskTiming(), lambda _: None)
+    lane.on_rename_or_delete = lambda: struck.append(scheduler.now)
     lane.submit(DiskJob(1, (WriteAt(NAME, 0, b"x"), SyncFile(NAME))))
     lane.submit(DiskJob(2, (SyncFile(NAME), Rename(NAME, "b"), SyncDirectory())))
-    first_ends, second_ends = lane._ends
+    first_ends, second_ends = lane._finish_times
     while scheduler.step():
         pass
 

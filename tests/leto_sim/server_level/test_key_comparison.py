@@ -4,18 +4,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from leto.kv import TRANSACTION, transaction
-from leto.log_words import internal
+from leto.kv import TRANSACTION, encode_transaction
+from leto.log_words import control_command
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import encode_requests
-from leto_sim.checkers.state_machine import Determinism
+from leto_sim.checkers.state_machine import DeterminismChecker
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.key_comparison import Answers
+from leto_sim.server_level.key_comparison import ReplyComparer
 from leto_sim.server_level.server_log import HEADER_BYTES
 
 PUBLISH = (b"PUBLISH", b"news", b"hello")
-TOGETHER = internal(TRANSACTION, *transaction({}, [(b"INCR", b"k"), PUBLISH]))
+TOGETHER = control_command(TRANSACTION, *encode_transaction({}, [(b"INCR", b"k"), PUBLISH]))
 
 
 def compare(request, *replies):
@@ -23,10 +23,10 @@ def compare(request, *replies):
     entry = Entry(
         EntryId(term=1, index=1), Command(bytes(HEADER_BYTES) + encode_requests([request]))
     )
-    determinism = Determinism()
+    determinism = DeterminismChecker()
     for number, reply in enumerate(replies, start=1):
-        answers = Answers()
-        answers.show(request, reply)
+        answers = ReplyComparer()
+        answers.record(request, reply)
         answers.compare(SimpleNamespace(name=f"id{number}"), [entry], determinism)
 
 

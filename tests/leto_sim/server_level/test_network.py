@@ -15,7 +15,7 @@ from leto.server.world import (
     OutputBacklog,
     Port,
 )
-from leto_sim.server_level.network import DIAL_TIMEOUT_US, Sockets, StreamNetwork, StreamWeather
+from leto_sim.server_level.network import DIAL_TIMEOUT_US, Sockets, StreamConditions, StreamNetwork
 from leto_sim.world.time import Scheduler
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"
@@ -48,7 +48,7 @@ class Wire:
 
     def __init__(self, seed=1, *, connected=True, **weather):
         self.scheduler = Scheduler()
-        self.network = StreamNetwork(self.scheduler, seed, StreamWeather(**weather))
+        self.network = StreamNetwork(self.scheduler, seed, StreamConditions(**weather))
         self.one, self.other = Side(HERE), Side(THERE)
         self.network.listen(self.other.sockets, Port.CLIENT, ADDRESS)
         if connected:
@@ -147,12 +147,12 @@ def test_a_cut_link_delivers_in_order_once_every_cut_is_mended(wire):
     wire.network.cut([FORTH, FORTH])
     wire.send(b"one ")
     wire.run()
-    wire.network.mend([FORTH])
+    wire.network.restore([FORTH])
     wire.send(b"two ")
     wire.run()
     received_while_cut = wire.other.received
 
-    wire.network.mend([FORTH])
+    wire.network.restore([FORTH])
     wire.send(b"three")
     wire.run()
 
@@ -186,7 +186,7 @@ def test_nothing_arrives_behind_what_was_lost(fate):
     else:
         wire.network.cut_power(wire.one.sockets, HERE)
         wire.network.restore_power(HERE)
-    wire.network.mend([FORTH])
+    wire.network.restore([FORTH])
     wire.run()
 
     assert b"" == wire.other.received

@@ -11,7 +11,7 @@ def test_calls_are_done_once_and_a_lost_one_is_noticed():
     scenario = ServerScenario(
         seed=1, nodes=3, events_max=500, replicates_registers=True, calls_object=True
     )
-    run = level_named("server").begin(scenario)
+    run = level_named("server").create_run(scenario)
     assert run.run().violation is None
 
     vars(run.cluster.leader.server.status.machine.machine)["tokens"] = []

@@ -15,18 +15,18 @@ from leto.wal.records import NOWHERE, Position
 from leto.wire import encode
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.disk import SimulatedDirectory
-from leto_sim.server_level.server_log import DurableLog, FoldedMachine
+from leto_sim.server_level.server_log import DurableLog, ReferenceKeyValueMachine
 from tests.support.sims import Servers
 
 LINK = ConnectionId(999)
 
 
 def test_what_a_server_writes_is_read_from_bytes_and_what_is_durable_from_its_disk(alone):
-    alone.ask(b"SET", b"k", b"v")
-    life = alone.machine.life
+    alone.execute(b"SET", b"k", b"v")
+    life = alone.machine.incarnation
 
-    assert life.status.last_log == life.memory.last == life.platter.last
-    assert alone.cluster.panel.commits == life.status.commit_index
+    assert life.status.last_log == life.memory_log.last == life.durable_state.last
+    assert alone.cluster.checker_set.commits == life.status.commit_index
     assert life.node_id == alone.machine.disk.node_id
 
 
@@ -36,28 +36,30 @@ def test_what_a_server_says_is_held_against_its_disk():
     follower = next(machine for machine in cluster.machines if machine is not leader)
     ends = follower.process.sockets.ends.values()
     link = next(end.connection for end in ends if end.peer.sockets.host == leader.host)
-    lie = AppendEntriesResponse(term=leader.life.status.current_term, round=1, match_index=10**6)
+    lie = AppendEntriesResponse(
+        term=leader.incarnation.status.current_term, round=1, match_index=10**6
+    )
 
     with pytest.raises(PropertyViolated, match="a node tells others only what is durable"):
-        follower.life.ordered(follower.process, Transmit(link, encode(lie)))
+        follower.incarnation.on_order(follower.process, Transmit(link, encode(lie)))
 
 
 def test_what_is_not_committed_must_not_be_applied(alone):
-    index = alone.machine.life.status.commit_index + 1
-    alone.machine.life.applies((Entry(EntryId(term=9, index=index), Command(b"")),))
+    index = alone.machine.incarnation.status.commit_index + 1
+    alone.machine.incarnation.on_apply((Entry(EntryId(term=9, index=index), Command(b"")),))
 
     with pytest.raises(PropertyViolated, match="all nodes apply the same committed entries"):
-        alone.machine.life.handled(alone.machine.process)
+        alone.machine.incarnation.after_turn(alone.machine.process)
 
 
 def test_a_snapshot_holds_what_was_committed(alone, monkeypatch):
-    alone.ask(b"SET", b"k", b"v")
-    monkeypatch.setattr(FoldedMachine, "snapshot", lambda _: b"something else")
+    alone.execute(b"SET", b"k", b"v")
+    monkeypatch.setattr(ReferenceKeyValueMachine, "snapshot", lambda _: b"something else")
 
     with pytest.raises(
         PropertyViolated, match="a snapshot holds what the committed commands lead to"
     ):
-        alone.ask(b"SNAPSHOT")
+        alone.execute(b"SNAPSHOT")
 
 
 OWNER = Identity(NodeId(7), "id1")

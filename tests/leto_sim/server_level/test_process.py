@@ -21,9 +21,9 @@ from leto.server.world import (
     Transmit,
 )
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.network import StreamNetwork, StreamWeather
+from leto_sim.server_level.network import StreamConditions, StreamNetwork
 from leto_sim.server_level.process import FIRST_UNIX_MS, HostClock, Process
-from leto_sim.server_level.trace import Diary
+from leto_sim.server_level.trace import EventRecorder
 from leto_sim.trace import Journal
 from leto_sim.world.time import Scheduler
 
@@ -51,9 +51,9 @@ class Scripted:
 class House:
     def __init__(self):
         self.scheduler = Scheduler()
-        self.network = StreamNetwork(self.scheduler, 1, StreamWeather(cut_chance=0.0))
+        self.network = StreamNetwork(self.scheduler, 1, StreamConditions(cut_chance=0.0))
         self.journal = Journal(self.scheduler, tuple, traced=True)
-        self.diary = Diary(self.journal)
+        self.diary = EventRecorder(self.journal)
 
     def process(self, orders=None, host="10.0.0.1", clock=None):
         program, clock = Scripted(orders or {}), clock or HostClock()
@@ -92,8 +92,8 @@ def test_the_clock_ticks_at_the_deadline_also_after_a_change_of_its_rate(house, 
     program.deadline = 1_050_000
     process.start()
 
-    process.clock.run_at(drift_ppm, 0)
-    process.clock_has_changed()
+    process.clock.set_drift(drift_ppm, 0)
+    process.on_clock_changed()
     house.run()
 
     assert [Started(()), ClockTicked()] == program.facts
@@ -108,10 +108,10 @@ def test_a_process_that_has_ended_hears_nothing(house, end):
     process.start()
 
     if end == "stop":
-        process.tell(StopRequested("now"))
+        process.deliver(StopRequested("now"))
     else:
         getattr(process, end)()
-    process.tell(StopRequested("late"))
+    process.deliver(StopRequested("late"))
     house.run()
 
     assert process.has_ended
@@ -132,9 +132,9 @@ def test_facts_of_one_round_reach_a_server_together(house):
     process.handle_all = lambda facts, now, _unix_ms: program.facts.append((now, facts)) or []
     early, soon, late = map(StopRequested, ("early", "soon", "late"))
 
-    house.scheduler.at(100, process.tell, early)
-    house.scheduler.at(1_099, process.tell, soon)
-    house.scheduler.at(1_200, process.tell, late)
+    house.scheduler.at(100, process.deliver, early)
+    house.scheduler.at(1_099, process.deliver, soon)
+    house.scheduler.at(1_200, process.deliver, late)
     house.run()
 
     assert [(1_100, [early, soon]), (2_200, [late])] == program.facts
@@ -146,9 +146,9 @@ def test_a_round_that_a_pause_interrupts_ends_after_it(house):
     process.handle_all = lambda facts, _now, _unix_ms: program.facts.append(facts) or []
     before, meanwhile = StopRequested("before"), StopRequested("meanwhile")
 
-    process.tell(before)
+    process.deliver(before)
     process.pause()
-    process.tell(meanwhile)
+    process.deliver(meanwhile)
     house.run()
     assert [] == program.facts
     process.resume()

@@ -6,18 +6,18 @@ from examples.tickets import COMMANDS, BetterOffice
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import encode_request
-from leto_sim import CommandWorkload, Habits, Propose, Query
-from leto_sim.checkers.state_machine import DETERMINISM, Determinism
-from leto_sim.parts import Parts
+from leto_sim import ClientProfile, CommandWorkload, Propose, Query
+from leto_sim.checkers.state_machine import DETERMINISM, DeterminismChecker
+from leto_sim.parts import SystemUnderTest
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.own_machine import OwnMachine
-from leto_sim.server_level.program_clients import Clientele, ProgramClient
+from leto_sim.server_level.own_machine import UserMachine
+from leto_sim.server_level.program_clients import ProgramClient, ProgramClientPool
 from leto_sim.trace import Journal
 from leto_sim.world.time import SECOND, Scheduler
 from tests.support.observed import StandingNode
 from tests.support.sims import Servers
 
-PARTS = Parts(
+PARTS = SystemUnderTest(
     machine=BetterOffice, workload=CommandWorkload(commands=COMMANDS), compares_every_content=True
 )
 BUY = Propose(b"buy")
@@ -34,9 +34,9 @@ def entry(index, *commands):
 
 
 def test_what_commands_come_to_is_compared_between_nodes():
-    determinism, command = Determinism(), numbered(1, b"buy")
+    determinism, command = DeterminismChecker(), numbered(1, b"buy")
     journal = Journal(Scheduler(), tuple)
-    one, other = (OwnMachine(name, PARTS, journal) for name in ("id1", "id2"))
+    one, other = (UserMachine(name, PARTS, journal) for name in ("id1", "id2"))
     other.restore(b"5")
     assert [b"seat 1", b"seat 5"] == [own.apply(command) for own in (one, other)]
     one.compare(StandingNode(), [entry(3, command)], determinism)
@@ -45,27 +45,27 @@ def test_what_commands_come_to_is_compared_between_nodes():
         other.compare(StandingNode(), [entry(3, command)], determinism)
 
 
-class Stage(Servers):
+class PlanBounds(Servers):
     """Three servers, and a client that asks when it is told to."""
 
     def __init__(self):
-        super().__init__(PARTS, nodes=3)
-        self.all = Clientele(self.cluster, PARTS, Habits(patience_us=6 * SECOND))
+        super().__init__(PARTS, accept_node=3)
+        self.all = ProgramClientPool(self.cluster, PARTS, ClientProfile(patience_us=6 * SECOND))
         self.client = ProgramClient("p1", self.all)
         self.client.is_stopped = True
 
     def call(self, *requests):
         before = len(self.all.history)
-        self.client.ask_for(requests)
+        self.client.submit(requests)
         self.run_until(lambda: self.client.is_idle)
         return self.all.history[before:]
 
 
 def test_programs_are_answered():
-    stage = Stage()
+    stage = PlanBounds()
 
     bought = [seen.result for seen in stage.call(BUY, BUY)]
 
     assert [b"seat 1", b"seat 2"] == bought
     assert [3] == [seen.result for seen in stage.call(NEXT)]
-    assert stage.all.is_answered
+    assert stage.all.is_idle

@@ -9,7 +9,7 @@ from leto.raft.types import EntryId
 from leto_sim.lincheck.strings import KeyCommand, Verb
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.history import History
-from leto_sim.server_level.promises import ClientOrder, Fate, Promises
+from leto_sim.server_level.promises import ClientOrderChecker, ReplyChecker, RequestOutcome
 
 WRITE, READ, STALE = "write", "read", "stale read"
 PLACES = {b"<a.1>": 0, b"<a.2>": 1}
@@ -23,24 +23,24 @@ def entry(index, data=b"", stamp_ms=0, term=1):
 @pytest.fixture
 def promises():
     """A client has asked for one write."""
-    promises = Promises()
-    promises.asked(b"<a.1>")
+    promises = ReplyChecker()
+    promises.on_request(b"<a.1>")
     return promises
 
 
 def test_acknowledged_write_that_is_in_no_log_is_lost(promises):
-    promises.told(b"<a.1>", Fate.ACKNOWLEDGED)
+    promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
 
     with pytest.raises(PropertyViolated, match="acknowledged writes survive"):
-        promises.settle()
+        promises.check_acknowledged_applied()
 
 
 def test_acknowledged_write_survives(promises):
-    promises.told(b"<a.1>", Fate.ACKNOWLEDGED)
-    promises.applied([entry(1, b"SET k <a.1>", stamp_ms=7)])
-    promises.applied([entry(1, b"SET k <a.1>")])  # by another node
+    promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
+    promises.on_applied([entry(1, b"SET k <a.1>", stamp_ms=7)])
+    promises.on_applied([entry(1, b"SET k <a.1>")])  # by another node
 
-    promises.settle()
+    promises.check_acknowledged_applied()
 
     assert 7 == promises.stamp_ms
 
@@ -48,8 +48,8 @@ def test_acknowledged_write_survives(promises):
 @pytest.mark.parametrize("is_told_first", [True, False])
 def test_refused_write_is_never_applied(promises, is_told_first):
     steps = [
-        lambda: promises.told(b"<a.1>", Fate.REFUSED),
-        lambda: promises.applied([entry(1, b"<a.1>")]),
+        lambda: promises.on_outcome(b"<a.1>", RequestOutcome.REJECTED),
+        lambda: promises.on_applied([entry(1, b"<a.1>")]),
     ]
     first, second = steps if is_told_first else reversed(steps)
     first()
@@ -60,40 +60,40 @@ def test_refused_write_is_never_applied(promises, is_told_first):
 
 @pytest.mark.parametrize("seconds,is_late", [([14, 90], False), ([16, 90], True)])
 def test_a_write_is_late_by_the_slowest_clock(seconds, is_late):
-    promises, clocks = Promises(), [0, 0]
+    promises, clocks = ReplyChecker(), [0, 0]
     promises.clocks = lambda: list(clocks)
-    promises.asked(b"<a.1>")
-    promises.told(b"<a.1>", Fate.UNKNOWN)
+    promises.on_request(b"<a.1>")
+    promises.on_outcome(b"<a.1>", RequestOutcome.UNKNOWN)
     clocks[:] = [second * 1_000_000 for second in seconds]
-    promises.written([entry(1, b"<a.1>")])
+    promises.on_written([entry(1, b"<a.1>")])
 
     with pytest.raises(PropertyViolated, match="16 s") if is_late else nullcontext():
-        promises.applied([entry(1, b"<a.1>")])
+        promises.on_applied([entry(1, b"<a.1>")])
 
 
 def test_nothing_comes_from_clients_that_have_been_silent():
-    promises = Promises()
-    promises.final_after = 1
-    promises.applied([entry(1, b"INCR k\r\n"), entry(2, b"SET progress x\r\n")])
+    promises = ReplyChecker()
+    promises.final_after_index = 1
+    promises.on_applied([entry(1, b"INCR k\r\n"), entry(2, b"SET progress x\r\n")])
 
     with pytest.raises(PropertyViolated, match="3@1, and all clients have been silent"):
-        promises.applied([entry(3, b"INCR k\r\n")])
+        promises.on_applied([entry(3, b"INCR k\r\n")])
 
 
 @pytest.mark.parametrize("data", [b"<b.1>", b"<a.1> <a.1>"])
 def test_only_what_was_asked_for_is_applied_and_once(promises, data):
     with pytest.raises(PropertyViolated, match="only what was asked for is applied, once"):
-        promises.applied([entry(1, data)])
+        promises.on_applied([entry(1, data)])
 
 
 def test_what_is_given_up_with_a_quorum_is_owed_to_no_client(promises):
-    promises.applied([entry(1, b"<a.1>")])
-    cut = promises.forced(agreed=0)
-    promises.told(b"<a.1>", Fate.ACKNOWLEDGED)
+    promises.on_applied([entry(1, b"<a.1>")])
+    cut = promises.on_forced_recovery(agreed=0)
+    promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
 
-    promises.settle()
+    promises.check_acknowledged_applied()
 
-    assert {b"<a.1>"} == cut.void == cut.applied
+    assert {b"<a.1>"} == cut.discarded == cut.applied
     assert not promises.may_be_applied(b"<a.1>---")
 
 
@@ -125,10 +125,10 @@ def test_a_client_may_see_what_is_new_and_stale_reads_what_is_old(acts):
 
 
 def order_of(acts):
-    order = ClientOrder("a")
+    order = ClientOrderChecker("a")
     for kind, connection, token in acts:
-        order.asked(b"o0", kind, connection, token if kind == WRITE else None).ended(
-            Fate.ACKNOWLEDGED, token
+        order.record_access(b"o0", kind, connection, token if kind == WRITE else None).on_outcome(
+            RequestOutcome.ACKNOWLEDGED, token
         )
     return order
 
@@ -136,18 +136,20 @@ def order_of(acts):
 def test_a_forced_configuration_begins_another_history(promises):
     history = History(promises)
     for token in (b"<a.2>", b"<a.3>"):
-        promises.asked(token)
-    kept, void = (history.invoked(b"k", KeyCommand(Verb.SET, t)) for t in (b"<a.1>", b"<a.2>"))
-    history.ended(kept, Fate.ACKNOWLEDGED, b"OK")
-    promises.applied([entry(1, b"<a.1>"), entry(2, b"<a.2>")])
-    seen = history.invoked(b"k", KeyCommand(Verb.GET))
-    history.ended(seen, Fate.ACKNOWLEDGED, b"<a.2>")
-    history.forced(agreed=1)
-    history.ended(void, Fate.UNKNOWN)
-    never = history.invoked(b"k", KeyCommand(Verb.SET, b"<a.3>"))
-    history.ended(never, Fate.UNKNOWN)
+        promises.on_request(token)
+    kept, void = (
+        history.begin_operation(b"k", KeyCommand(Verb.SET, t)) for t in (b"<a.1>", b"<a.2>")
+    )
+    history.end_operation(kept, RequestOutcome.ACKNOWLEDGED, b"OK")
+    promises.on_applied([entry(1, b"<a.1>"), entry(2, b"<a.2>")])
+    seen = history.begin_operation(b"k", KeyCommand(Verb.GET))
+    history.end_operation(seen, RequestOutcome.ACKNOWLEDGED, b"<a.2>")
+    history.on_forced_recovery(agreed=1)
+    history.end_operation(void, RequestOutcome.UNKNOWN)
+    never = history.begin_operation(b"k", KeyCommand(Verb.SET, b"<a.3>"))
+    history.end_operation(never, RequestOutcome.UNKNOWN)
 
-    before, after = history.judged()
+    before, after = history.histories_to_check()
 
     assert [kept, seen, void] == [one.invoked for one in before]
     assert [kept] == [one.invoked for one in after]

@@ -18,7 +18,12 @@ from leto.server.world import (
     Transmit,
 )
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.redis_client import LOST, Manners, Question, RedisClient
+from leto_sim.server_level.redis_client import (
+    CONNECTION_LOST,
+    ClientBehaviour,
+    ClientRequest,
+    RedisClient,
+)
 from leto_sim.world.time import SECOND
 
 ADDRESSES = ("10.0.0.1:5379", "10.0.0.2:5379")
@@ -35,12 +40,12 @@ class FakeServer:
         self.now = 0
         self._left = count
         calm = {"hurry_chance": 0.0, "leave_chance": 0.0, **manners}
-        self.client = RedisClient(ADDRESSES, self._questions, Random(1), Manners(**calm))
+        self.client = RedisClient(ADDRESSES, self._questions, Random(1), ClientBehaviour(**calm))
         self.tell(Started(()))
 
     def _questions(self):
         count, self._left = self._left, 0
-        return [Question((b"PING",), self.heard.append) for _ in range(count)]
+        return [ClientRequest((b"PING",), self.heard.append) for _ in range(count)]
 
     def tell(self, fact):
         for order in self.client.handle(fact, self.now, 0):
@@ -115,7 +120,7 @@ def test_what_is_not_answered_is_lost():
 
     server.run(7 * SECOND)
 
-    assert [LOST, LOST] == server.heard
+    assert [CONNECTION_LOST, CONNECTION_LOST] == server.heard
     assert 1 == server.closed
 
 
@@ -128,7 +133,7 @@ def test_it_dials_again_when_the_server_is_gone():
     server.run(SECOND)
 
     assert 3 == len(server.dialled)
-    assert [LOST, LOST] == server.heard
+    assert [CONNECTION_LOST, CONNECTION_LOST] == server.heard
 
 
 def test_quit_behind_a_pipeline_has_its_own_answer():

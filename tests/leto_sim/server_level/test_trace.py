@@ -36,9 +36,9 @@ def test_a_recording_shows_dials_and_messages_between_servers_and_changes_nothin
         digests.append(run.run().digest)
 
     assert digests[0] == digests[1]
-    passages = recording.passages
+    passages = recording.flights
     assert {DIALS, "Hello", "AppendEntries"} <= {one.text.partition(" ")[0] for one in passages}
     assert {"id1", "id2", "id3"} == {end for one in passages for end in (one.source, one.target)}
     for passage in passages:
-        assert all(passage.sent_event < arrival.taken_event for arrival in passage.arrivals)
+        assert all(passage.sent_event < arrival.handled_event for arrival in passage.arrivals)
     assert any(passage.arrivals for passage in passages)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import sync_playwright
 
-from leto_sim.view.document import PROGRAM, render_page
+from leto_sim.view.document import SCRIPT_NAMES, render_page
 from tests.support.recorded import recorded_violation
 
 ARGUMENTS = [
@@ -29,7 +29,7 @@ def test_the_page_holds_everything_and_asks_for_nothing():
     assert "</script><script>alert" not in page  # no text of a run ends its element
     assert "@@" not in page
     assert None is re.search(r"""(?:src|href)\s*=\s*["']?(?:https?:|//)|@import|url\(""", page)
-    assert sorted(PROGRAM) == sorted(file.stem for file in folder.glob("*.js"))
+    assert sorted(SCRIPT_NAMES) == sorted(file.stem for file in folder.glob("*.js"))
 
 
 # --- in a browser --------------------------------------------------------------------------

@@ -10,11 +10,11 @@ from leto_sim import CommandWorkload, Invariant
 from leto_sim.faults import Crash, TakeSnapshotNow
 from leto_sim.levels import level_named
 from leto_sim.node_level.faults import PlannedFault
-from leto_sim.parts import Parts
+from leto_sim.parts import SystemUnderTest
 from leto_sim.result import TraceLine
-from leto_sim.screen import Standing
-from leto_sim.view.document import document
-from leto_sim.view.recording import Change, Recording
+from leto_sim.screen import NodeSummary
+from leto_sim.view.document import build_document
+from leto_sim.view.recording import Recording, SummaryChange
 from leto_sim.world.time import MS
 from tests.support.machines import Adder
 from tests.support.recorded import recorded_violation
@@ -22,23 +22,25 @@ from tests.support.sims import QUIET
 
 
 def line(event):
-    return TraceLine(event=event, time_us=event * 10, lanes=(), text="id1 timer")
+    return TraceLine(event=event, time_us=event * 10, state_labels=(), text="id1 timer")
 
 
 def test_what_changes_is_written_down():
-    machines = [Standing(name="id1", is_up=True), Standing(name="id2", is_up=True)]
+    machines = [NodeSummary(name="id1", is_up=True), NodeSummary(name="id2", is_up=True)]
     recording = Recording(lambda: machines)
-    recording.moment(line(1))
-    recording.moment(line(2))
-    machines[1] = Standing(name="id2")
-    recording.links_cut([("id1", "id2")])  # nobody sees these: others are cut before anything more
-    recording.links_cut([("id2", "id1"), ("id1", "id2")])
-    recording.reset("id1", "id2")
+    recording.on_trace_line(line(1))
+    recording.on_trace_line(line(2))
+    machines[1] = NodeSummary(name="id2")
+    recording.on_links_cut(
+        [("id1", "id2")]
+    )  # nobody sees these: others are cut before anything more
+    recording.on_links_cut([("id2", "id1"), ("id1", "id2")])
+    recording.on_reset("id1", "id2")
 
-    recording.moment(line(4))
+    recording.on_trace_line(line(4))
 
-    up = [Change(0, Standing(name=name, is_up=True)) for name in ("id1", "id2")]
-    assert [*up, Change(2, Standing(name="id2"))] == recording.changes
+    up = [SummaryChange(0, NodeSummary(name=name, is_up=True)) for name in ("id1", "id2")]
+    assert [*up, SummaryChange(2, NodeSummary(name="id2"))] == recording.changes
     assert {2: [("id1", "id2"), ("id2", "id1")]} == recording.cuts
     assert [(2, "id1", "id2")] == recording.resets
 
@@ -69,13 +71,13 @@ def test_moments_are_columns_and_everything_else_lies_between_them():
 
 def test_cuts_and_resets_name_a_client_since_it_has_no_lane():
     whole = recorded()
-    recording = Recording(whole.run.standings)
+    recording = Recording(whole.run.node_summaries)
     recording.moments.extend(whole.recording.moments[:3])
     recording.changes.extend(whole.recording.changes[:3])
-    recording.links_cut([("c1", "id2")])
-    recording.reset("id1", "c1")
+    recording.on_links_cut([("c1", "id2")])
+    recording.on_reset("id1", "c1")
 
-    shown = document(recording, whole.result, whole.run)
+    shown = build_document(recording, whole.result, whole.run)
 
     assert [[3, [["c1", 1]]]] == shown["cuts"]
     assert [[2, 0, "c1"]] == shown["resets"]  # what broke after the last moment broke there
@@ -99,19 +101,19 @@ def test_what_the_machines_hold_shows_why_something_is_violated(level):
         looks.extend(node for node in cluster.running if node.lives > 1 and node.last_applied)
         return len(looks) < 20  # the page shows what has happened before the violation
 
-    simulated = level_named(level).with_parts(
-        Parts(
+    simulated = level_named(level).with_system(
+        SystemUnderTest(
             machine=Adder,
             workload=CommandWorkload(commands=[b"1"]),
             invariants=(Invariant("nothing is restored", nothing_is_restored),),
         )
     )
     drawn = simulated.draw(5, nodes=3, events_max=3_000)
-    run = simulated.begin(RESTARTED if level == "node" else drawn, traced=True)
+    run = simulated.create_run(RESTARTED if level == "node" else drawn, traced=True)
     recording = run.record()
     result = run.run()
 
-    whole = json.loads(json.dumps(document(recording, result, run)))
+    whole = json.loads(json.dumps(build_document(recording, result, run)))
 
     lines = whole["witness"]["lines"]
     assert ["id1", "id2", "id3"] == whole["names"][:3]

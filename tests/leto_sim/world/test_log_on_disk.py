@@ -9,7 +9,7 @@ from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import HardState, SnapshotChunk, SnapshotMark
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 from leto_sim.result import PropertyViolated
-from leto_sim.world.log_on_disk import Platter
+from leto_sim.world.log_on_disk import DurableState
 from tests.support.observed import entry
 
 RECEIVED = EntryId(3, 9)
@@ -30,38 +30,38 @@ def chunk(offset, data):
 
 
 @pytest.fixture
-def platter():
+def durable_state():
     """With three entries, and the contents of two snapshots that are not named."""
-    platter = Platter()
+    durable_state = DurableState()
     entries = tuple(entry(1, index) for index in (1, 2, 3))
-    platter.perform(Write(seq=1, hard_state=HardState(1), entries=entries))
+    durable_state.apply_write(Write(seq=1, hard_state=HardState(1), entries=entries))
     for index in (1, 2):
-        platter.keep_content(EntryId(1, index), b"content")
-    return platter
+        durable_state.store_snapshot(EntryId(1, index), b"content")
+    return durable_state
 
 
-def test_a_node_finds_its_latest_term_log_and_named_snapshot(platter):
+def test_a_node_finds_its_latest_term_log_and_named_snapshot(durable_state):
     taken = mark(EntryId(1, 2), before_log=EntryId(1, 1))
-    platter.perform(Write(seq=2, hard_state=HardState(4, NodeId(2)), snapshot=taken))
-    platter.perform(Write(seq=3, truncate_from=3, entries=(entry(4, 3),)))
+    durable_state.apply_write(Write(seq=2, hard_state=HardState(4, NodeId(2)), snapshot=taken))
+    durable_state.apply_write(Write(seq=3, truncate_from=3, entries=(entry(4, 3),)))
 
-    restored = platter.restored(NodeId(1), 2)
+    restored = durable_state.recover(NodeId(1), 2)
 
     assert (HardState(4, NodeId(2)), taken) == (restored.hard_state, restored.snapshot)
     assert (entry(1, 2), entry(4, 3)) == restored.entries
-    assert b"content" == platter.content(taken)
+    assert b"content" == durable_state.snapshot_content(taken)
 
 
-def test_a_received_snapshot_replaces_a_log_that_does_not_reach_it(platter):
-    platter.perform(Write(seq=2, chunk=chunk(0, b"con")))
-    part = platter.restored(NodeId(1), 2).part
-    platter.perform(Write(seq=3, chunk=chunk(3, b"tent")))
+def test_a_received_snapshot_replaces_a_log_that_does_not_reach_it(durable_state):
+    durable_state.apply_write(Write(seq=2, chunk=chunk(0, b"con")))
+    part = durable_state.recover(NodeId(1), 2).part
+    durable_state.apply_write(Write(seq=3, chunk=chunk(3, b"tent")))
 
-    platter.perform(Write(seq=4, truncate_from=3, snapshot=mark(RECEIVED)))
+    durable_state.apply_write(Write(seq=4, truncate_from=3, snapshot=mark(RECEIVED)))
 
     assert (RECEIVED, 3) == (part.last_included, part.size_bytes)
-    assert (RECEIVED, []) == (platter.last, platter.log.entries)
-    assert b"tent" == platter.content_piece(RECEIVED, 3, 99)
+    assert (RECEIVED, []) == (durable_state.last, durable_state.log.entries)
+    assert b"tent" == durable_state.read_snapshot_chunk(RECEIVED, 3, 99)
 
 
 @pytest.mark.parametrize(
@@ -77,22 +77,22 @@ def test_a_received_snapshot_replaces_a_log_that_does_not_reach_it(platter):
         ([Write(seq=2, chunk=chunk(1, b"x"))], "does not follow the one before"),
     ],
 )  # fmt: skip
-def test_writes_that_cannot_follow_each_other_are_violations(platter, writes, complaint):
+def test_writes_that_cannot_follow_each_other_are_violations(durable_state, writes, complaint):
     *possible, last = writes
     for write in possible:
-        platter.perform(write)
+        durable_state.apply_write(write)
 
     with pytest.raises(PropertyViolated, match=complaint):
-        platter.perform(last)
+        durable_state.apply_write(last)
 
 
-def test_compaction_deletes_what_is_needed_no_more_and_nothing_else(platter):
-    platter.perform(Write(seq=2, snapshot=mark(EntryId(1, 2))))
+def test_compaction_deletes_what_is_needed_no_more_and_nothing_else(durable_state):
+    durable_state.apply_write(Write(seq=2, snapshot=mark(EntryId(1, 2))))
 
-    platter.compact(EntryId(1, 2), EntryId(1, 2))
+    durable_state.compact(EntryId(1, 2), EntryId(1, 2))
 
-    assert [entry(1, 3)] == platter.log.entries
+    assert [entry(1, 3)] == durable_state.log.entries
     with pytest.raises(PropertyViolated, match="was deleted"):
-        platter.content_piece(EntryId(1, 1), 0, 1)
+        durable_state.read_snapshot_chunk(EntryId(1, 1), 0, 1)
     with pytest.raises(PropertyViolated, match="deletes the named snapshot"):
-        platter.compact(EntryId(1, 2), EntryId(1, 3))
+        durable_state.compact(EntryId(1, 2), EntryId(1, 3))

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from leto_sim.result import PropertyViolated
-from leto_sim.world.time import Clock, Processor, Scheduler, duration, noticing_standstill
+from leto_sim.world.time import Clock, Processor, Scheduler, detect_stalled_time, format_duration
 
 clocks = st.builds(Clock, st.integers(0, 10**12), st.integers(400_000, 1_600_000))
 
@@ -31,19 +31,19 @@ def test_what_is_due_at_the_same_time_happens_in_the_order_of_scheduling():
 
 @given(clocks, st.integers(0, 10**12), st.integers(0, 10**6), st.integers(0, 2_000_000))
 def test_a_clock_never_goes_back_not_even_when_its_rate_changes(clock, time_us, later_us, rate):
-    before = clock.at(time_us)
-    clock.run_at(rate, time_us)
+    before = clock.reading_at(time_us)
+    clock.set_rate(rate, time_us)
 
-    assert before <= clock.at(time_us) <= clock.at(time_us + later_us)
+    assert before <= clock.reading_at(time_us) <= clock.reading_at(time_us + later_us)
 
 
 @given(clocks, st.integers(0, 10**12))
 def test_a_clock_knows_the_first_moment_at_which_it_shows_a_time(clock, elapsed_us):
     shown = clock.offset_us + elapsed_us
 
-    when = clock.when(shown)
+    when = clock.world_time_of(shown)
 
-    assert clock.at(when - 1) < shown <= clock.at(when)
+    assert clock.reading_at(when - 1) < shown <= clock.reading_at(when)
 
 
 def test_a_process_that_has_worked_lets_other_events_wait():
@@ -51,12 +51,12 @@ def test_a_process_that_has_worked_lets_other_events_wait():
 
     def handle(event):
         handled.append((event, scheduler.now))
-        processor.work_for(10)
+        processor.occupy_for(10)
 
     processor = Processor(scheduler, handle)
-    processor.work_for(5)
+    processor.occupy_for(5)
     for event in "ab":
-        processor.put_off(event)
+        processor.defer(event)
     run(scheduler)
 
     assert [("a", 5), ("b", 15)] == handled
@@ -70,7 +70,7 @@ def test_a_slow_process_handles_one_event_after_the_other(is_paused):
     if is_paused:
         processor.pause()
     for event in "ab":
-        processor.put_off(event)
+        processor.defer(event)
     if is_paused:
         run(scheduler)
         assert [] == handled
@@ -83,7 +83,7 @@ def test_a_slow_process_handles_one_event_after_the_other(is_paused):
 
 def test_an_event_without_end_is_a_violation_that_the_code_under_test_cannot_catch():
     def catch_all():
-        with noticing_standstill(Scheduler(), 0.01):
+        with detect_stalled_time(Scheduler(), 0.01):
             try:
                 for _ in count():
                     pass
@@ -97,4 +97,4 @@ def test_an_event_without_end_is_a_violation_that_the_code_under_test_cannot_cat
 def test_durations_are_exact():
     durations = [0, 7, -1_500, 20_000, 1_000_001]
 
-    assert ["0 µs", "7 µs", "-1.5 ms", "20 ms", "1.000001 s"] == [*map(duration, durations)]
+    assert ["0 µs", "7 µs", "-1.5 ms", "20 ms", "1.000001 s"] == [*map(format_duration, durations)]

@@ -11,13 +11,33 @@ from leto.kv.lua.libraries.bits import bit
 from leto.kv.lua.libraries.cjson import cjson
 from leto.kv.lua.libraries.cmsgpack import cmsgpack
 from leto.kv.lua.libraries.structs import struct_
-from leto.kv.lua.libraries.values import Function, Library, LibraryError, LuaTable, Tables, Value
+from leto.kv.lua.libraries.values import (
+    Function,
+    Library,
+    LibraryError,
+    LuaContext,
+    LuaTable,
+    Value,
+)
 
-LIBRARIES: Final[Mapping[bytes, Callable[[Tables], Library]]] = {
+LIBRARIES: Final[Mapping[bytes, Callable[[LuaContext], Library]]] = {
     b"bit": bit,
     b"cjson": cjson,
     b"cmsgpack": cmsgpack,
     b"struct": struct_,
 }
 
-__all__ = ["LIBRARIES", "Function", "Library", "LibraryError", "LuaTable", "Tables", "Value"]
+__all__ = [
+    "LIBRARIES",
+    "Function",
+    "Library",
+    "LibraryError",
+    "LuaContext",
+    "LuaTable",
+    "Tables",
+    "Value",
+]
+
+
+# Names from earlier releases.
+Tables = LuaContext

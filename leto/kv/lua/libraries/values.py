@@ -23,11 +23,11 @@ class LuaTable(Protocol):
         ...
 
 
-class Tables(Protocol):
+class LuaContext(Protocol):
     """What libraries need of the Lua that runs."""
 
     null: object  # stands for JSON's null
-    is_logged: bool  # the log has the script itself: all is as in earlier releases
+    is_legacy_script: bool  # the log has the script itself: all is as in earlier releases
     json_settings: dict[bytes, Value]  # what the script has chosen for `cjson`
 
     def is_table(self, value: Value) -> bool:
@@ -42,20 +42,20 @@ class Tables(Protocol):
         """The keys of a table with their values, in the order that a script sees."""
         ...
 
-    def make(self, values: Mapping[Value, Value] | Library | Sequence[Value]) -> Value:
+    def make_table(self, values: Mapping[Value, Value] | Library | Sequence[Value]) -> Value:
         """Make a table."""
         ...
 
-    def offer(self, library: Library) -> Value:
+    def make_library_table(self, library: Library) -> Value:
         """Make a table of functions that Lua may call."""
         ...
 
-    def spend(self, size_bytes: int = 0) -> None:
+    def charge_steps(self, size_bytes: int = 0) -> None:
         """Count one value, and its bytes, as steps of the script; raise an error at their end."""
         ...
 
 
-def number_of(value: Value) -> float:
+def to_number(value: Value) -> float:
     """Take a number as Lua does: a text may be one."""
     if isinstance(value, bytes):
         with contextlib.suppress(ValueError):
@@ -65,14 +65,14 @@ def number_of(value: Value) -> float:
     raise TypeError("number expected")
 
 
-def too_large(lua: Tables, number: int) -> int:
+def allow_large_integer(lua: LuaContext, number: int) -> int:
     """An integer that Lua has only as a float; earlier releases refused it."""
-    if lua.is_logged:
+    if lua.is_legacy_script:
         raise OverflowError("Python int too large to convert to C long")
     return number
 
 
-def pairs_of(lua: Tables, value: Value) -> list[tuple[Value, Value]]:
+def serializable_pairs(lua: LuaContext, value: Value) -> list[tuple[Value, Value]]:
     """The keys of a table with their values; an error if one is not a string or number."""
     pairs = lua.items(value)
     for key, _ in pairs:

@@ -15,11 +15,11 @@ from leto.kv import errors
 from leto.kv.commands.options import read_count, read_multi_pop
 from leto.kv.commands.table import CommandGroup
 from leto.kv.keys.scan import scan_elements
-from leto.kv.storage.buckets import Buckets
-from leto.kv.storage.chance import Chance, read_sample_size
+from leto.kv.storage.buckets import BucketedDict
+from leto.kv.storage.chance import Prng, read_sample_size
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.storage.shared_order import SharedOrder
+from leto.kv.storage.shared_order import CowSortedList
 from leto.resp import (
     NULL_ARRAY,
     Double,
@@ -31,15 +31,15 @@ from leto.resp import (
     parse_double,
 )
 from leto.steps import (
-    Long,
+    Incremental,
     Steps,
     collect,
-    let_go,
-    parts_of,
-    pieces,
-    small_pieces,
-    sort_parts,
-    unseen,
+    iter_chunks,
+    iter_result_chunks,
+    iter_small_chunks,
+    release,
+    sort_chunks,
+    untrack_gc,
 )
 
 command = CommandGroup("sorted-set")
@@ -64,8 +64,8 @@ class SortedSet(Scannable):
     def __init__(self) -> None:
         super().__init__()
         # Both to be read; written by the methods here.
-        self.entries: Buckets[Entry] = Buckets()
-        self.order: SharedOrder[Entry] = SharedOrder()  # lowest first
+        self.entries: BucketedDict[Entry] = BucketedDict()
+        self.order: CowSortedList[Entry] = CowSortedList()  # lowest first
 
     def __len__(self) -> int:
         """How many members there are."""
@@ -84,19 +84,19 @@ class SortedSet(Scannable):
         else:
             self.order.remove(old)
             member = old[1]  # keep the stored object, not a second copy of its bytes
-        entry = unseen((score, member))
+        entry = untrack_gc((score, member))
         self.entries.set(member, entry)
         self.order.add(entry)
         return old is None
 
     def extend(self, entries: list[Entry]) -> None:
         """Take in members that are new: many of them sooner than each by `set`."""
-        self.order.update(self.take_in(entries))
+        self.order.update(self.add_unordered(entries))
 
-    def take_in(self, entries: list[Entry]) -> list[Entry]:
+    def add_unordered(self, entries: list[Entry]) -> list[Entry]:
         """Add new members to `entries` only; the caller adds them to `order` later."""
         for entry in entries:
-            self.entries.set(entry[1], unseen(entry))
+            self.entries.set(entry[1], untrack_gc(entry))
             self.size_bytes += len(entry[1]) + _ENTRY_OVERHEAD_BYTES
         return entries
 
@@ -109,10 +109,10 @@ class SortedSet(Scannable):
         self.size_bytes -= len(member) + _ENTRY_OVERHEAD_BYTES
         return True
 
-    def take(self, first: int, after: int) -> Steps[list[Entry]]:
+    def pop_rank_range(self, first: int, after: int) -> Steps[list[Entry]]:
         """Take away the members whose ranks begin at `first` and end before `after`."""
         taken: list[Entry] = []
-        for ranks in small_pieces(range(first, after)):
+        for ranks in iter_small_chunks(range(first, after)):
             entries = list(self.order.islice(first, first + len(ranks)))
             del self.order[first : first + len(ranks)]
             for _, member in entries:
@@ -142,7 +142,7 @@ class SortedSet(Scannable):
         self.extend(list(zip(scores, strings[::2], strict=True)))
 
     @classmethod
-    def accepts(cls, strings: Sequence[bytes]) -> bool:
+    def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
         """Each member once, and each score a number."""
         scores, members = strings[1::2], strings[::2]
         return (
@@ -168,45 +168,47 @@ class SortedSet(Scannable):
 
 
 _MEMBER: Final = itemgetter(1)  # of an entry
-_NOTHING: Final = SortedSet()  # what a key without a value holds, to be read
+_EMPTY_SORTED_SET: Final = SortedSet()  # what a key without a value holds, to be read
 
 
-def find(keyspace: Keyspace, key: bytes) -> SortedSet:
+def get_sorted_set(keyspace: Keyspace, key: bytes) -> SortedSet:
     """Return a sorted set to be read, an empty one if there is none."""
-    value = keyspace.find(key, SortedSet)
-    return _NOTHING if value is None else value
+    value = keyspace.get_collection(key, SortedSet)
+    return _EMPTY_SORTED_SET if value is None else value
 
 
-def list_members(
+def members_reply(
     keyspace: Keyspace, entries: Iterable[Entry], count: int, *, with_scores: bool
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     """Answer so many members, perhaps with their scores."""
     if with_scores:
-        return keyspace.listed(map(_with_score, entries), count, PairsReply)
-    return keyspace.listed(map(_MEMBER, entries), count, tuple)
+        return keyspace.build_reply(map(_member_and_score, entries), count, PairsReply)
+    return keyspace.build_reply(map(_MEMBER, entries), count, tuple)
 
 
-def list_parts(
+def members_reply_from_parts(
     keyspace: Keyspace, parts: Iterator[list[Entry]], count: int, *, with_scores: bool
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     """Answer members that steps find in parts, perhaps with their scores."""
     if with_scores:
-        pairs = (list(map(_with_score, entries)) for entries in parts)
-        return keyspace.in_parts(pairs, count, PairsReply)
-    return keyspace.in_parts((list(map(_MEMBER, part)) for part in parts), count, tuple)
+        pairs = (list(map(_member_and_score, entries)) for entries in parts)
+        return keyspace.build_reply_from_parts(pairs, count, PairsReply)
+    return keyspace.build_reply_from_parts(
+        (list(map(_MEMBER, part)) for part in parts), count, tuple
+    )
 
 
-def _with_score(entry: Entry) -> tuple[bytes, Double]:
+def _member_and_score(entry: Entry) -> tuple[bytes, Double]:
     score, member = entry
     return member, Double(score)
 
 
-def store(keyspace: Keyspace, key: bytes, parts: Iterable[list[Entry]]) -> Steps[Reply]:
+def store_sorted_set(keyspace: Keyspace, key: bytes, parts: Iterable[list[Entry]]) -> Steps[Reply]:
     """Give a key a new sorted set in place of what it has; return how many members that has."""
     value = SortedSet()
-    in_order = yield from sort_parts(map(value.take_in, parts))
-    for entries in pieces(let_go(in_order)):
-        value.order.put_last(entries)
+    in_order = yield from sort_chunks(map(value.add_unordered, parts))
+    for entries in iter_chunks(release(in_order)):
+        value.order.extend_sorted(entries)
         yield
     if value:
         keyspace.put(key, value)
@@ -215,7 +217,7 @@ def store(keyspace: Keyspace, key: bytes, parts: Iterable[list[Entry]]) -> Steps
     return len(value)
 
 
-def options_in(words: Request, sizes: Mapping[bytes, int]) -> Iterator[tuple[bytes, Request]]:
+def split_options(words: Request, sizes: Mapping[bytes, int]) -> Iterator[tuple[bytes, Request]]:
     """Cut words into options, each with as many values as it takes.
 
     What is none of these, or has too few values, comes as an option without a name: a syntax
@@ -235,7 +237,7 @@ def options_in(words: Request, sizes: Mapping[bytes, int]) -> Iterator[tuple[byt
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 
 
-def options_of_zadd(arguments: Request) -> list[bytes]:
+def zadd_options(arguments: Request) -> list[bytes]:
     """The words between ZADD's key and the first score."""
     return list(takewhile(_ADD_OPTIONS.__contains__, map(bytes.upper, arguments[2:])))
 
@@ -247,7 +249,7 @@ def options_of_zadd(arguments: Request) -> list[bytes]:
     differs="Scores are decimal and finite, or `inf`. Leto refuses `0x10` and `1e400`, here and in all commands on sorted sets.",
 )
 def zadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    options = options_of_zadd(arguments)
+    options = zadd_options(arguments)
     pairs = arguments[2 + len(options) :]
     if not pairs or len(pairs) % 2:
         return errors.SYNTAX
@@ -256,28 +258,28 @@ def zadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if sum([option in options for option in (b"NX", b"GT", b"LT")]) > 1:
         return errors.GT_LT_OR_NX
     if b"INCR" in options and len(pairs) > 2:  # noqa: PLR2004 - a score, a member
-        return errors.INCR_OF_SEVERAL
-    return _add(keyspace, arguments[1], options, pairs)
+        return errors.INCR_WITH_SEVERAL_PAIRS
+    return _add_members(keyspace, arguments[1], options, pairs)
 
 
 @command(
     "ZINCRBY key increment member", "write denyoom fast; 1.2.0", "Increment the score of a member"
 )
 def zincrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _add(keyspace, arguments[1], [b"INCR"], arguments[2:])
+    return _add_members(keyspace, arguments[1], [b"INCR"], arguments[2:])
 
 
-def _add(keyspace: Keyspace, key: bytes, options: list[bytes], pairs: Request) -> Reply:
+def _add_members(keyspace: Keyspace, key: bytes, options: list[bytes], pairs: Request) -> Reply:
     scores = [parse_double(text) for text in pairs[::2]]
     if None in scores:
         return errors.NOT_A_FLOAT
-    value = keyspace.open(key, SortedSet)
+    value = keyspace.get_for_update(key, SortedSet)
     added = changed = 0
     score = None
     for given, member in zip(scores, pairs[1::2], strict=True):
         assert given is not None, "all were read"
         old = value.score(member)
-        score = _score_after(options, old, given)
+        score = _new_score(options, old, given)
         if score is None or score == old:
             continue
         if math.isnan(score):  # by INCR alone, which has one member
@@ -285,13 +287,13 @@ def _add(keyspace: Keyspace, key: bytes, options: list[bytes], pairs: Request) -
         added += value.set(member, score)
         changed += 1
     if changed:
-        keyspace.close(key, value)
+        keyspace.save_collection(key, value)
     if b"INCR" in options:
         return None if score is None else Double(score)
     return changed if b"CH" in options else added
 
 
-def _score_after(options: list[bytes], old: float | None, given: float) -> float | None:
+def _new_score(options: list[bytes], old: float | None, given: float) -> float | None:
     """Compute what score a member gets; None if the options leave it alone."""
     if old is None:
         return None if b"XX" in options else given
@@ -309,30 +311,30 @@ def _score_after(options: list[bytes], old: float | None, given: float) -> float
 @command("ZREM key member ...", "write fast; delete; 1.2.0", "Remove members of a sorted set")
 def zrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
-    value = keyspace.open(key, SortedSet)
+    value = keyspace.get_for_update(key, SortedSet)
     removed = sum([value.remove(member) for member in arguments[2:]])
     if removed:
-        keyspace.close(key, value)
+        keyspace.save_collection(key, value)
     return removed
 
 
 @command("ZCARD key", "readonly fast; RO; 1.2.0", "Count the members of a sorted set")
 def zcard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(find(keyspace, arguments[1]))
+    return len(get_sorted_set(keyspace, arguments[1]))
 
 
 @command("ZSCORE key member", "readonly fast; 1.2.0", "Return the score of a member")
 def zscore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _told(find(keyspace, arguments[1]).score(arguments[2]))
+    return _score_reply(get_sorted_set(keyspace, arguments[1]).score(arguments[2]))
 
 
 @command("ZMSCORE key member ...", "readonly fast; 6.2.0", "Return the scores of several members")
 def zmscore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = find(keyspace, arguments[1])
-    return tuple([_told(value.score(member)) for member in arguments[2:]])
+    value = get_sorted_set(keyspace, arguments[1])
+    return tuple([_score_reply(value.score(member)) for member in arguments[2:]])
 
 
-def _told(score: float | None) -> Double | None:
+def _score_reply(score: float | None) -> Double | None:
     return None if score is None else Double(score)
 
 
@@ -340,23 +342,23 @@ def _told(score: float | None) -> Double | None:
     "ZRANK key member [WITHSCORE]", "readonly fast; 2.0.0", "Return a member's rank, lowest first"
 )
 def zrank(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _rank(keyspace, arguments, highest_first=False)
+    return _rank_reply(keyspace, arguments, highest_first=False)
 
 
 @command(
     "ZREVRANK key member [WITHSCORE]", "readonly fast; 2.0.0", "Return the rank, highest first"
 )
 def zrevrank(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return _rank(keyspace, arguments, highest_first=True)
+    return _rank_reply(keyspace, arguments, highest_first=True)
 
 
-def _rank(keyspace: Keyspace, arguments: Request, *, highest_first: bool) -> Reply:
+def _rank_reply(keyspace: Keyspace, arguments: Request, *, highest_first: bool) -> Reply:
     _, key, member, *options = arguments
     if len(options) > 1:
         return errors.wrong_arity(arguments[0].decode().lower())
     if options and options[0].upper() != b"WITHSCORE":
         return errors.SYNTAX
-    value = find(keyspace, key)
+    value = get_sorted_set(keyspace, key)
     entry = value.entries.get(member)
     if entry is None:
         return NULL_ARRAY if options else None
@@ -369,39 +371,39 @@ def _rank(keyspace: Keyspace, arguments: Request, *, highest_first: bool) -> Rep
 @command(
     "ZPOPMIN key [count]", "write fast; access delete; 5.0.0", "Remove and return lowest members"
 )
-def zpopmin(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def zpopmin(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _pop(keyspace, arguments, highest=False)
 
 
 @command("ZPOPMAX key [count]", "write fast; access delete; 5.0.0", "Remove and return top members")
-def zpopmax(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def zpopmax(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _pop(keyspace, arguments, highest=True)
 
 
-def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | Long[Reply]:
+def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | Incremental[Reply]:
     _, key, *counts = arguments
     if len(counts) > 1:
         return errors.SYNTAX
     count = read_count(counts[0], 0, errors.NOT_POSITIVE) if counts else 1
-    value = find(keyspace, key)
+    value = get_sorted_set(keyspace, key)
 
     def answer() -> "Steps[Reply]":
-        entries = yield from pop(keyspace, key, count, highest=highest)
-        pairs = yield from collect(map(_with_score, let_go(entries)))
+        entries = yield from pop_members(keyspace, key, count, highest=highest)
+        pairs = yield from collect(map(_member_and_score, release(entries)))
         return PairsReply(tuple(pairs)) if counts or not pairs else pairs[0]
 
-    return keyspace.result_of(answer(), min(count, len(value)))
+    return keyspace.run_steps(answer(), min(count, len(value)))
 
 
-def pop(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[list[Entry]]:
+def pop_members(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[list[Entry]]:
     """Take so many members, or all, from an end of what is a sorted set if it is there."""
-    value = keyspace.open(key, SortedSet)
+    value = keyspace.get_for_update(key, SortedSet)
     count = min(count, len(value))
     if not count:
         return []
     first = len(value) - count if highest else 0
-    entries = yield from value.take(first, first + count)
-    keyspace.close(key, value)
+    entries = yield from value.pop_rank_range(first, first + count)
+    keyspace.save_collection(key, value)
     return entries[::-1] if highest else entries
 
 
@@ -410,20 +412,20 @@ def pop(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[l
     "write; access delete; 7.0.0",
     "Remove and return members of the first sorted set that has any",
 )
-def zmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def zmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     keys, end, count = read_multi_pop(arguments, (b"MIN", b"MAX"))
     for key in keys:
-        value = find(keyspace, key)
+        value = get_sorted_set(keyspace, key)
         if value:
-            steps = _pop_from(keyspace, key, count, highest=end == b"MAX")
-            return keyspace.result_of(steps, min(count, len(value)))
+            steps = _pop_with_key(keyspace, key, count, highest=end == b"MAX")
+            return keyspace.run_steps(steps, min(count, len(value)))
     return NULL_ARRAY
 
 
-def _pop_from(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[Reply]:
+def _pop_with_key(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[Reply]:
     """Answer the key, too."""
-    entries = yield from pop(keyspace, key, count, highest=highest)
-    return key, tuple((yield from collect(map(_with_score, let_go(entries)))))
+    entries = yield from pop_members(keyspace, key, count, highest=highest)
+    return key, tuple((yield from collect(map(_member_and_score, release(entries)))))
 
 
 @command(
@@ -435,18 +437,20 @@ def zscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return scan_elements(keyspace, arguments, SortedSet)
 
 
-@command("ZRANDMEMBER key [count [WITHSCORES]]", "readonly; 6.2.0", "Return random members").draws
-def zrandmember(keyspace: Keyspace, arguments: Request, chance: Chance) -> Reply | Long[Reply]:
+@command(
+    "ZRANDMEMBER key [count [WITHSCORES]]", "readonly; 6.2.0", "Return random members"
+).with_prng
+def zrandmember(keyspace: Keyspace, arguments: Request, chance: Prng) -> Reply | Incremental[Reply]:
     _, key, *options = arguments
     count = read_sample_size(options[0]) if options else 1
     has_scores = [word.upper() for word in options[1:]] == [b"WITHSCORES"]
     if options[1:] and not has_scores:
         return errors.SYNTAX
-    entries = find(keyspace, key).entries
-    chosen = parts_of(entries.sample(count, chance))
+    entries = get_sorted_set(keyspace, key).entries
+    chosen = iter_result_chunks(entries.sample(count, chance))
     if not options:
         return next(chain.from_iterable(chosen), None)
     if not has_scores:
-        return keyspace.in_parts(chosen, abs(count), tuple)
+        return keyspace.build_reply_from_parts(chosen, abs(count), tuple)
     found = ([entry for entry in map(entries.get, some) if entry is not None] for some in chosen)
-    return list_parts(keyspace, found, abs(count), with_scores=True)
+    return members_reply_from_parts(keyspace, found, abs(count), with_scores=True)

@@ -12,26 +12,33 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import read_at_least, read_count, sizes_of
+from leto.kv.commands.options import option_arg_counts, read_at_least, read_count
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.sorted_sets.commands import Entry, SortedSet, find, options_in, store, zadd
+from leto.kv.types.sorted_sets.commands import (
+    Entry,
+    SortedSet,
+    get_sorted_set,
+    split_options,
+    store_sorted_set,
+    zadd,
+)
 from leto.kv.types.sorted_sets.geohash import (
     EARTH_RADIUS_M,
     LATITUDE_MAX,
     LONGITUDE_MAX,
     Position,
-    cells,
-    cells_of_redis,
-    decode,
+    covering_cells,
+    decode_position,
     distance_m,
-    encode,
-    write_geohash,
+    encode_position,
+    format_geohash,
+    redis_search_cells,
 )
 from leto.kv.types.sorted_sets.polygons import Polygon
 from leto.resp import NULL_ARRAY, Double, Reply, Request, parse_double, parse_integer
-from leto.steps import Long, Steps, collect, let_go, small_pieces, sort_in_steps
+from leto.steps import Incremental, Steps, collect, iter_small_chunks, release, sort_in_steps
 
 command = CommandGroup("geo")
 
@@ -55,7 +62,7 @@ def geoadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
         return errors.SYNTAX
     pairs: list[bytes] = []
     for longitude, latitude, member in zip(places[::3], places[1::3], places[2::3], strict=True):
-        pairs += (b"%d" % encode(_read_position(longitude, latitude)), member)
+        pairs += (b"%d" % encode_position(_read_position(longitude, latitude)), member)
     return zadd(keyspace, (b"ZADD", arguments[1], *options, *pairs), stamp_ms)
 
 
@@ -69,12 +76,17 @@ def _read_position(longitude_text: bytes, latitude_text: bytes) -> Position:
 
 @command("GEOPOS key [member ...]", "readonly; 3.2.0", "Return longitudes and latitudes")
 def geopos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = find(keyspace, arguments[1])
+    value = get_sorted_set(keyspace, arguments[1])
     scores = [value.score(member) for member in arguments[2:]]
-    return tuple([NULL_ARRAY if score is None else _told(decode(score)) for score in scores])
+    return tuple(
+        [
+            NULL_ARRAY if score is None else _position_reply(decode_position(score))
+            for score in scores
+        ]
+    )
 
 
-def _told(position: Position) -> tuple[Double, ...]:
+def _position_reply(position: Position) -> tuple[Double, ...]:
     """A position as Redis writes it, with up to 17 places behind the point."""
     texts = [(b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in position]
     return tuple([Double(degrees, text) for degrees, text in zip(position, texts, strict=True)])
@@ -82,9 +94,9 @@ def _told(position: Position) -> tuple[Double, ...]:
 
 @command("GEOHASH key [member ...]", "readonly; 3.2.0", "Return geohashes")
 def geohash(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = find(keyspace, arguments[1])
+    value = get_sorted_set(keyspace, arguments[1])
     scores = [value.score(member) for member in arguments[2:]]
-    return tuple([None if score is None else write_geohash(score) for score in scores])
+    return tuple([None if score is None else format_geohash(score) for score in scores])
 
 
 @command("GEODIST key member1 member2 [M | KM | FT | MI]", "readonly; 3.2.0", "Return a distance")
@@ -93,15 +105,15 @@ def geodist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if len(units) > 1:
         return errors.SYNTAX
     unit_m = required(_UNITS_M.get(units[0].upper() if units else b"M"), errors.NO_SUCH_UNIT)
-    value = find(keyspace, key)
+    value = get_sorted_set(keyspace, key)
     score, other_score = value.score(member), value.score(other)
     if score is None or other_score is None:
         return None
-    return b"%.4f" % (distance_m(decode(score), decode(other_score)) / unit_m)
+    return b"%.4f" % (distance_m(decode_position(score), decode_position(other_score)) / unit_m)
 
 
 @attrs.frozen
-class _Place:
+class _GeoMatch:
     """A member that a search has found."""
 
     member: bytes
@@ -117,7 +129,7 @@ class _Search:
     value: SortedSet
     command_level: int
     center: Position = (0.0, 0.0)
-    center_by: bytes = b""  # the word that said it
+    center_option: bytes = b""  # the word that said it
     shape: bytes = b""  # BYRADIUS, BYBOX or BYPOLYGON
     polygon: Polygon | None = None
     east_m: float = 0.0  # the radius, or half the width
@@ -125,48 +137,52 @@ class _Search:
     unit_m: float = 1.0
     order: bytes = b""  # ASC or DESC
     count: int = 0  # all
-    takes_any: bool = False
-    shown: dict[bytes, None] = attrs.field(factory=dict[bytes, None])  # WITHDIST and its like
+    accepts_any: bool = False
+    with_options: dict[bytes, None] = attrs.field(
+        factory=dict[bytes, None]
+    )  # WITHDIST and its like
     destination: bytes | None = None
     stores_distances: bool = False
 
     def read(self, words: Request, sizes: Mapping[bytes, int]) -> None:
         """Take in words, of which the command knows these, with so many values each."""
         if _POLYGON in sizes:
-            sizes = {**sizes, _POLYGON: _polygon_size(words)}
-        for name, values in options_in(words, sizes):
-            self._take(name, values)
+            sizes = {**sizes, _POLYGON: _polygon_arg_count(words)}
+        for name, values in split_options(words, sizes):
+            self._read_option(name, values)
 
-    def _take(self, name: bytes, values: Request) -> None:
+    def _read_option(self, name: bytes, values: Request) -> None:
         match name:
-            case b"FROMMEMBER" | b"FROMLONLAT" if self.center_by in {b"", name}:
-                self._take_center(name, values)
+            case b"FROMMEMBER" | b"FROMLONLAT" if self.center_option in {b"", name}:
+                self._read_center(name, values)
             case b"BYRADIUS" | b"BYBOX" if self.shape in {b"", name}:
-                self._take_shape(name, values)
-            case b"BYPOLYGON" if not self.shape and not self.center_by:
-                self._take_polygon(values)
+                self._read_shape(name, values)
+            case b"BYPOLYGON" if not self.shape and not self.center_option:
+                self._read_polygon(values)
             case b"ASC" | b"DESC":
                 self.order = name
             case b"COUNT":
                 self.count = read_at_least(values[0], 1, errors.COUNT_NOT_POSITIVE)
             case b"ANY":
-                self.takes_any = True
+                self.accepts_any = True
             case b"WITHDIST" | b"WITHHASH" | b"WITHCOORD":
-                self.shown[name] = None
+                self.with_options[name] = None
             case b"STORE" | b"STOREDIST":
                 self.stores_distances = name == b"STOREDIST"
                 self.destination = values[0] if values else self.destination
             case _:
                 raise CommandError(errors.SYNTAX)
 
-    def _take_center(self, name: bytes, values: Request) -> None:
-        self.center_by = name
+    def _read_center(self, name: bytes, values: Request) -> None:
+        self.center_option = name
         if name == b"FROMLONLAT":
             self.center = _read_position(*values)
         elif self.value:  # without one, nothing is found anyway
-            self.center = decode(required(self.value.score(values[0]), errors.NO_SUCH_PLACE))
+            self.center = decode_position(
+                required(self.value.score(values[0]), errors.NO_SUCH_GEO_MEMBER)
+            )
 
-    def _take_shape(self, name: bytes, values: Request) -> None:
+    def _read_shape(self, name: bytes, values: Request) -> None:
         self.shape = name
         *texts, unit = values
         names = ("width", "height") if name == b"BYBOX" else ("radius",)
@@ -177,35 +193,35 @@ class _Search:
                 raise CommandError(errors.not_numeric(what))
             sizes.append(size)
         if min(sizes) < 0:
-            raise CommandError(errors.negative(" or ".join(reversed(names))))
+            raise CommandError(errors.negative_value(" or ".join(reversed(names))))
         self.unit_m = required(_UNITS_M.get(unit.upper()), errors.NO_SUCH_UNIT)
         # Half of a width, a whole radius.
         reach_m = [size * self.unit_m / len(names) for size in sizes]
         self.east_m, self.north_m = reach_m[0], reach_m[-1]
 
-    def _take_polygon(self, values: Request) -> None:
+    def _read_polygon(self, values: Request) -> None:
         if self.command_level < NEWEST_OPTIONS_LEVEL:
             raise CommandError(errors.SYNTAX)
-        count = read_count(values[0], 1, errors.NO_VERTEX_COUNT)
+        count = read_count(values[0], 1, errors.INVALID_VERTEX_COUNT)
         if count < _VERTICES_MIN or len(values) != 1 + 2 * count:
-            raise CommandError(errors.FEW_VERTICES)
+            raise CommandError(errors.TOO_FEW_VERTICES)
         vertices = list(map(_read_position, values[1::2], values[2::2]))
-        self.shape = self.center_by = _POLYGON
+        self.shape = self.center_option = _POLYGON
         self.polygon = Polygon(vertices)
         self.center = self.polygon.center()
-        self.east_m, self.north_m = self.polygon.reach_m(self.center)
+        self.east_m, self.north_m = self.polygon.extent_m(self.center)
 
-    def check(self, command: bytes) -> None:
+    def validate(self, command: bytes) -> None:
         """Tell what is missing, or does not fit, when all words have been read."""
-        if self.destination is not None and self.shown:
+        if self.destination is not None and self.with_options:
             is_search = command.upper() == b"GEOSEARCHSTORE"
             storing = "GEOSEARCHSTORE" if is_search else "STORE option in GEORADIUS"
             raise CommandError(errors.store_with_details(storing))
-        if not self.center_by:
+        if not self.center_option:
             raise CommandError(errors.not_exactly_one("FROMMEMBER or FROMLONLAT", command))
         if not self.shape:
             raise CommandError(errors.not_exactly_one("BYRADIUS and BYBOX", command))
-        if self.takes_any and not self.count:
+        if self.accepts_any and not self.count:
             raise CommandError(errors.ANY_WITHOUT_COUNT)
 
     def candidates(self) -> tuple[Iterator[Entry], int]:
@@ -213,40 +229,40 @@ class _Search:
         order, area = self.value.order, (self.center, self.east_m, self.north_m)
         reach_m = math.hypot(self.east_m, self.north_m) if self.shape == b"BYBOX" else self.east_m
         is_in_order = self.command_level >= _REDIS_ORDER_LEVEL and self.polygon is None
-        found = cells_of_redis(*area, reach_m) if is_in_order else None
-        ranges = [((low, b""), (high, b"")) for low, high in found or cells(*area)]
+        found = redis_search_cells(*area, reach_m) if is_in_order else None
+        ranges = [((low, b""), (high, b"")) for low, high in found or covering_cells(*area)]
         count = sum([order.bisect_left(high) - order.bisect_left(low) for low, high in ranges])
         entries = [order.irange(*ends, (True, False)) for ends in ranges]
         return chain.from_iterable(entries), count
 
-    def places(self, candidates: Iterator[Entry]) -> Steps[list[_Place]]:
+    def find_matches(self, candidates: Iterator[Entry]) -> Steps[list[_GeoMatch]]:
         """Find what is asked for."""
-        found: list[_Place] = []
-        for entries in small_pieces(candidates):
-            found += self._places_within(entries)
+        found: list[_GeoMatch] = []
+        for entries in iter_small_chunks(candidates):
+            found += self._filter_by_shape(entries)
             yield
-            if self.takes_any and len(found) >= self.count:
+            if self.accepts_any and len(found) >= self.count:
                 del found[self.count :]
                 break
-        order = self.order or (b"ASC" if self.count and not self.takes_any else b"")
+        order = self.order or (b"ASC" if self.count and not self.accepts_any else b"")
         if order:
             sign = 1 if order == b"ASC" else -1
             distances = ((sign * place.distance_m, at) for at, place in enumerate(found))
             in_order = yield from sort_in_steps(distances)
-            chosen = islice(let_go(in_order), self.count or None)
+            chosen = islice(release(in_order), self.count or None)
             return (yield from collect(found[at] for _, at in chosen))
         return found[: self.count] if self.count else found
 
-    def _places_within(self, entries: list[Entry]) -> Iterator[_Place]:
+    def _filter_by_shape(self, entries: list[Entry]) -> Iterator[_GeoMatch]:
         longitude, latitude = self.center
         north_degrees = math.degrees(self.north_m / EARTH_RADIUS_M)
         is_box = self.shape == b"BYBOX"
         for score, member in entries:
-            position = decode(score)
+            position = decode_position(score)
             if self.polygon is not None:
-                if self.polygon.has(position):
+                if self.polygon.contains(position):
                     way_m = distance_m(self.center, position)
-                    yield _Place(member, score, position, way_m)
+                    yield _GeoMatch(member, score, position, way_m)
                 continue
             if abs(position[1] - latitude) > north_degrees:
                 continue  # which is soon said of many
@@ -254,23 +270,25 @@ class _Search:
                 continue
             way_m = distance_m(self.center, position)
             if is_box or way_m <= self.east_m:
-                yield _Place(member, score, position, way_m)
+                yield _GeoMatch(member, score, position, way_m)
 
-    def entry(self, place: _Place) -> Entry:
+    def to_entry(self, place: _GeoMatch) -> Entry:
         """What is stored of a place."""
         score = place.distance_m / self.unit_m if self.stores_distances else place.score
         return score, place.member
 
-    def tell(self, place: _Place) -> Reply:
+    def to_reply(self, place: _GeoMatch) -> Reply:
         """Answer a place, with what is to be shown of it."""
-        if not self.shown:
+        if not self.with_options:
             return place.member
         details: dict[bytes, Reply] = {
             b"WITHDIST": b"%.4f" % (place.distance_m / self.unit_m),
             b"WITHHASH": int(place.score),
-            b"WITHCOORD": _told(place.position),
+            b"WITHCOORD": _position_reply(place.position),
         }
-        return place.member, *[detail for name, detail in details.items() if name in self.shown]
+        return place.member, *[
+            detail for name, detail in details.items() if name in self.with_options
+        ]
 
 
 @command(
@@ -280,7 +298,7 @@ class _Search:
     differs="Also finds all members on the other side of the 180th meridian; Redis misses some of them.",
     arity=-7,
 )
-def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _search(keyspace, arguments, arguments[1], arguments[2:])
 
 
@@ -290,7 +308,9 @@ def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
     "Store the places in a circle, a box or a polygon",
     arity=-8,
 )
-def geosearchstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def geosearchstore(
+    keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Incremental[Reply]:
     return _search(keyspace, arguments, arguments[2], arguments[3:], destination=arguments[1])
 
 
@@ -305,7 +325,7 @@ def geosearchstore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Re
     "readonly; 3.2.10",
     "Find the places in a circle",
 )
-def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     area = (b"FROMLONLAT", *arguments[2:4], b"BYRADIUS", *arguments[4:6])
     return _search(keyspace, arguments, arguments[1], arguments[6:], area)
 
@@ -323,12 +343,12 @@ def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
 )
 def georadiusbymember(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     area = (b"FROMMEMBER", arguments[2], b"BYRADIUS", *arguments[3:5])
     return _search(keyspace, arguments, arguments[1], arguments[5:], area)
 
 
-def _polygon_size(words: Request) -> int:
+def _polygon_arg_count(words: Request) -> int:
     """Count the values behind BYPOLYGON: as many as it says, or all that there are."""
     names = [word.upper() for word in words]
     if _POLYGON not in names:
@@ -345,19 +365,21 @@ def _search(
     words: Request,
     area: Request = (),
     destination: bytes | None = None,
-) -> Reply | Long[Reply]:
-    value = find(keyspace, key)
+) -> Reply | Incremental[Reply]:
+    value = get_sorted_set(keyspace, key)
     search = _Search(value, keyspace.command_level, destination=destination)
-    search.read(area, sizes_of(b"GEOSEARCH"))
-    search.read(words, sizes_of(arguments[0]))
-    search.check(arguments[0])
+    search.read(area, option_arg_counts(b"GEOSEARCH"))
+    search.read(words, option_arg_counts(arguments[0]))
+    search.validate(arguments[0])
     candidates, count = search.candidates()
 
     def answer() -> Steps[Reply]:
-        places = yield from search.places(candidates)
+        places = yield from search.find_matches(candidates)
         if search.destination is None:
-            return tuple((yield from collect(map(search.tell, let_go(places)))))
-        entries = map(search.entry, let_go(places))
-        return (yield from store(keyspace, search.destination, small_pieces(entries)))
+            return tuple((yield from collect(map(search.to_reply, release(places)))))
+        entries = map(search.to_entry, release(places))
+        return (
+            yield from store_sorted_set(keyspace, search.destination, iter_small_chunks(entries))
+        )
 
-    return keyspace.result_of(answer(), count)
+    return keyspace.run_steps(answer(), count)

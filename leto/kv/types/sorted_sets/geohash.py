@@ -22,46 +22,48 @@ LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878  # of a square map of the earth
 EARTH_RADIUS_M: Final = 6_372_797.560856  # Redis's
 
-_STEPS: Final = 26  # bits of each coordinate
+_COORDINATE_BITS: Final = 26  # bits of each coordinate
 _CELLS_MAX: Final = 4  # of a search, side by side
 _MARGIN: Final = 1e-6  # degrees: more than calculations are wrong by
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
-_LETTERS: Final = 10  # of five bits each
-_WORD: Final = 1 << 64
+_GEOHASH_LETTERS: Final = 10  # of five bits each
+_UINT64_LIMIT: Final = 1 << 64
 
 
-def encode(position: Position, latitude_max: float = LATITUDE_MAX) -> int:
+def encode_position(position: Position, latitude_max: float = LATITUDE_MAX) -> int:
     """Return the score of a position."""
     longitude, latitude = position
-    column = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * (1 << _STEPS))
-    row = int((latitude + latitude_max) / (2 * latitude_max) * (1 << _STEPS))
-    return _join(column, row)
+    column = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * (1 << _COORDINATE_BITS))
+    row = int((latitude + latitude_max) / (2 * latitude_max) * (1 << _COORDINATE_BITS))
+    return _interleave_bits(column, row)
 
 
-def _join(column: int, row: int) -> int:
+def _interleave_bits(column: int, row: int) -> int:
     """Let the bits of two numbers take turns: in base 4, a bit is every second one."""
     return 2 * int(f"{column:b}", 4) + int(f"{row:b}", 4)
 
 
-def decode(score: float) -> Position:
+def decode_position(score: float) -> Position:
     """Return the middle of the smallest cell, which is all that a score knows."""
     # What is not a position, such as infinity, becomes 64 bits as in Redis.
-    number = 0 if score >= _WORD else int(max(score, -_WORD // 2)) % _WORD
+    number = 0 if score >= _UINT64_LIMIT else int(max(score, -_UINT64_LIMIT // 2)) % _UINT64_LIMIT
     bits = f"{number:064b}"
-    return _middle(bits[::2], LONGITUDE_MAX), _middle(bits[1::2], LATITUDE_MAX)
+    return _cell_center(bits[::2], LONGITUDE_MAX), _cell_center(bits[1::2], LATITUDE_MAX)
 
 
-def _middle(bits: str, limit: float) -> float:
+def _cell_center(bits: str, limit: float) -> float:
     number = int(bits, 2)
-    low = -limit + number / (1 << _STEPS) * (2 * limit)
-    high = -limit + (number + 1) / (1 << _STEPS) * (2 * limit)
+    low = -limit + number / (1 << _COORDINATE_BITS) * (2 * limit)
+    high = -limit + (number + 1) / (1 << _COORDINATE_BITS) * (2 * limit)
     return max(-limit, min((low + high) / 2, limit))
 
 
-def write_geohash(score: float) -> bytes:
+def format_geohash(score: float) -> bytes:
     """Write a position as other programs do: their latitudes go up to the poles."""
-    bits = encode(decode(score), latitude_max=90.0)
-    letters = [bits >> 2 * _STEPS - 5 * number & 31 for number in range(1, _LETTERS + 1)]
+    bits = encode_position(decode_position(score), latitude_max=90.0)
+    letters = [
+        bits >> 2 * _COORDINATE_BITS - 5 * number & 31 for number in range(1, _GEOHASH_LETTERS + 1)
+    ]
     return bytes([_ALPHABET[letter] for letter in letters]) + b"0"
 
 
@@ -108,7 +110,7 @@ def distance_m(position: Position, other: Position) -> float:
     return 2 * EARTH_RADIUS_M * arcsine(min(math.sqrt(square), 1.0))
 
 
-def cells_of_redis(
+def redis_search_cells(
     center: Position, east_m: float, north_m: float, reach_m: float
 ) -> list[tuple[int, int]] | None:
     """List the cells in which Redis searches, in its order: that of results which are not sorted.
@@ -122,19 +124,19 @@ def cells_of_redis(
     east = math.degrees(east_m / EARTH_RADIUS_M / _cosine_of(abs(latitude) + north))
     if abs(longitude) + east > LONGITUDE_MAX:
         return None
-    steps = _STEPS + 2
+    steps = _COORDINATE_BITS + 2
     if reach_m:
         steps = 1
-        while reach_m < _MAP_M:
+        while reach_m < _MERCATOR_MAX_M:
             reach_m *= 2
             steps += 1
     steps -= 2 + (abs(latitude) > 66) + (abs(latitude) > 80)  # noqa: PLR2004 - Redis's
-    steps = min(max(steps, 1), _STEPS)
+    steps = min(max(steps, 1), _COORDINATE_BITS)
     edges = (longitude - east, longitude + east), (latitude - north, latitude + north)
-    sides = _sides(center, edges, steps)
+    sides = _neighbor_coverage(center, edges, steps)
     if steps > 1 and any(far for _, _, _, far in sides):  # the cells beside the center's end before
         steps -= 1
-        sides = _sides(center, edges, steps)
+        sides = _neighbor_coverage(center, edges, steps)
     (column, left, right, _), (row, below, above, _) = sides
     if steps == 1:
         left = right = below = above = True
@@ -142,17 +144,19 @@ def cells_of_redis(
     for east_by, north_by in _NEIGHBORS:
         is_needed = (left, True, right)[east_by + 1] and (below, True, above)[north_by + 1]
         if is_needed:
-            found.append(_join((column + east_by) % (1 << steps), (row + north_by) % (1 << steps)))
-    shift = 2 * (_STEPS - steps)
+            found.append(
+                _interleave_bits((column + east_by) % (1 << steps), (row + north_by) % (1 << steps))
+            )
+    shift = 2 * (_COORDINATE_BITS - steps)
     return [(cell << shift, cell + 1 << shift) for cell in dict.fromkeys(found)]
 
 
-_MAP_M: Final = 20_037_726.37  # half of the earth's circumference on Redis's map
+_MERCATOR_MAX_M: Final = 20_037_726.37  # half of the earth's circumference on Redis's map
 # The center's cell, and those to its sides and corners: how far east and north they are.
 _NEIGHBORS: Final = ((0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
 
 
-def _sides(
+def _neighbor_coverage(
     center: Position, edges: tuple[tuple[float, float], tuple[float, float]], steps: int
 ) -> list[tuple[int, bool, bool, bool]]:
     """Of columns, then of rows: the center's, whether the one before is needed, and the one behind.
@@ -173,7 +177,7 @@ def _sides(
     return found
 
 
-def cells(center: Position, east_m: float, north_m: float) -> Iterator[tuple[int, int]]:
+def covering_cells(center: Position, east_m: float, north_m: float) -> Iterator[tuple[int, int]]:
     """List cells that hold all positions within so many metres, to each side and up and down.
 
     The one of the center is the first.
@@ -183,7 +187,7 @@ def cells(center: Position, east_m: float, north_m: float) -> Iterator[tuple[int
     """
     longitude, latitude = center
     north = math.degrees(north_m / EARTH_RADIUS_M) + _MARGIN
-    east = _reach_east(east_m, abs(latitude) + north) + _MARGIN
+    east = _longitude_span_degrees(east_m, abs(latitude) + north) + _MARGIN
     left, right = (
         (at + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) for at in (longitude - east, longitude + east)
     )
@@ -191,7 +195,7 @@ def cells(center: Position, east_m: float, north_m: float) -> Iterator[tuple[int
         min(max((at + LATITUDE_MAX) / (2 * LATITUDE_MAX), 0.0), 1.0)
         for at in (latitude - north, latitude + north)
     )
-    steps = _STEPS
+    steps = _COORDINATE_BITS
     while steps > 1 and max(right - left, high - low) * (1 << steps) > _CELLS_MAX - 1:
         steps -= 1
     count = 1 << steps
@@ -204,11 +208,11 @@ def cells(center: Position, east_m: float, north_m: float) -> Iterator[tuple[int
     rows = range(int(low * count), int(high * count) + 1)
     for column in sorted(dict.fromkeys(numbers), key=lambda each: each != own_column):
         for row in sorted(rows, key=lambda each: each != own_row):
-            cell = _join(column, row)
-            yield cell << 2 * (_STEPS - steps), cell + 1 << 2 * (_STEPS - steps)
+            cell = _interleave_bits(column, row)
+            yield cell << 2 * (_COORDINATE_BITS - steps), cell + 1 << 2 * (_COORDINATE_BITS - steps)
 
 
-def _reach_east(east_m: float, latitude: float) -> float:
+def _longitude_span_degrees(east_m: float, latitude: float) -> float:
     """How many degrees of longitude so many metres can be, up to a latitude."""
     if latitude >= 90.0 or east_m >= math.pi * EARTH_RADIUS_M:  # noqa: PLR2004 - the pole
         return LONGITUDE_MAX

@@ -17,7 +17,7 @@ from leto.kv.types.sorted_sets.geohash import (
     sine,
 )
 
-_NEAR_THE_POLE: float = 89.9  # degrees
+_LATITUDE_LIMIT_DEGREES: float = 89.9  # degrees
 
 
 @attrs.frozen
@@ -43,17 +43,17 @@ class Polygon:
         latitude = math.degrees(arcsine(min(abs(up) / length, 1.0)))
         return math.copysign(longitude, north), math.copysign(latitude, up)
 
-    def reach_m(self, center: Position) -> tuple[float, float]:
+    def extent_m(self, center: Position) -> tuple[float, float]:
         """How far the polygon reaches from there, to the sides and up or down."""
         east = max(abs(longitude - center[0]) for longitude, _ in self.vertices)
         north = max(abs(latitude - center[1]) for _, latitude in self.vertices)
-        farthest = min(abs(center[1]) + north, _NEAR_THE_POLE)
+        farthest = min(abs(center[1]) + north, _LATITUDE_LIMIT_DEGREES)
         if east >= 180.0:  # noqa: PLR2004 - half of the earth
             return math.pi * EARTH_RADIUS_M, math.radians(north) * EARTH_RADIUS_M
         east_m = distance_m((0.0, farthest), (east, farthest))
         return east_m, math.radians(north) * EARTH_RADIUS_M
 
-    def has(self, position: Position) -> bool:
+    def contains(self, position: Position) -> bool:
         """Tell if a place is inside: a line from there to the east crosses an odd number of edges."""
         longitude, latitude = position
         is_inside = False

@@ -10,17 +10,17 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import at_least, read_at_least, read_integer, read_options
+from leto.kv.commands.options import at_least_parser, read_at_least, read_integer, read_options
 from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
-from leto.kv.digests import HAS_DIGESTS, NO_DIGESTS
+from leto.kv.digests import HAS_XXHASH, XXHASH_MISSING
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.producers import COUNT_MAX, DURATION_S_MAX, name_of
+from leto.kv.types.streams.producers import COUNT_MAX, DURATION_S_MAX, auto_idempotent_id
 from leto.kv.types.streams.records import (
+    AFTER_LAST_ID,
     FIRST_ID,
     LAST_ID,
     NUMBER_MAX,
-    PAST_ALL,
     StreamId,
     format_id,
     make_id,
@@ -29,16 +29,16 @@ from leto.kv.types.streams.records import (
     read_id,
 )
 from leto.kv.types.streams.references import ACKED, DELREF, POLICIES, trim_by_policy
-from leto.kv.types.streams.value import Stream, strings_of
+from leto.kv.types.streams.value import Stream, decode_entry_fields
 from leto.resp import NULL_ARRAY, OK, Reply, Request
-from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, in_steps, pieces
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or_defer
 
 command = CommandGroup("stream")
 
-_ROUGHLY: Final = 100  # entries: `~` trims by so many
-_ROUGH_LIMIT: Final = 100 * _ROUGHLY
+_APPROXIMATE_TRIM_ENTRIES: Final = 100  # entries: `~` trims by so many
+_APPROXIMATE_TRIM_LIMIT: Final = 100 * _APPROXIMATE_TRIM_ENTRIES
 # The options of XADD that say which client has made the entry, with how many words are behind each.
-_PRODUCER_WORDS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
+_PRODUCER_OPTION_ARG_COUNTS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
 
 
 @command(
@@ -49,19 +49,19 @@ _PRODUCER_WORDS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
 def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     options = _Options(keyspace.command_level, least_id=make_id(stamp_ms, 0))
     options.read(arguments, is_adding=True)
-    key, strings = arguments[1], arguments[options.after + 1 :]
+    key, strings = arguments[1], arguments[options.next_arg_index + 1 :]
     if not strings or len(strings) % 2:
         return errors.wrong_arity("xadd")
     if options.greatest_id == FIRST_ID:
         return errors.STREAM_ID_ZERO
-    if options.producer and not options.name and not HAS_DIGESTS:
-        return NO_DIGESTS
-    stream = keyspace.open(key, Stream)
-    if not options.makes_stream and keyspace.get(key) is None:
+    if options.producer and not options.idempotent_id and not HAS_XXHASH:
+        return XXHASH_MISSING
+    stream = keyspace.get_for_update(key, Stream)
+    if not options.creates_stream and keyspace.get(key) is None:
         return None
     if options.producer:
-        options.name = options.name or name_of(strings)
-        known_id = stream.find_sent(options.producer, options.name, stamp_ms)
+        options.idempotent_id = options.idempotent_id or auto_idempotent_id(strings)
+        known_id = stream.find_duplicate(options.producer, options.idempotent_id, stamp_ms)
         if known_id is not None:
             return format_id(known_id)
     if stream.last_id == LAST_ID:
@@ -70,11 +70,11 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     if new_id > options.greatest_id:
         return errors.STREAM_ID_TOO_SMALL
     stream.append(new_id, strings)
-    stream.forget_sent(stamp_ms)
+    stream.expire_idempotent_ids(stamp_ms)
     if options.producer:
-        stream.remember_sent(options.producer, options.name, new_id)
+        stream.add_idempotent_id(options.producer, options.idempotent_id, new_id)
     options.trim(keyspace, stream)
-    keyspace.close(key, stream)
+    keyspace.save_collection(key, stream)
     return format_id(new_id)
 
 
@@ -87,10 +87,10 @@ def xtrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     options = _Options(keyspace.command_level)
     options.read(arguments, is_adding=False)
     key = arguments[1]
-    stream = keyspace.open(key, Stream)
+    stream = keyspace.get_for_update(key, Stream)
     trimmed = options.trim(keyspace, stream)
     if trimmed:
-        keyspace.close(key, stream)
+        keyspace.save_collection(key, stream)
     return trimmed
 
 
@@ -101,68 +101,74 @@ class _Options:
     command_level: int
     least_id: StreamId = FIRST_ID  # of the new entry; for `*` the time
     greatest_id: StreamId = LAST_ID
-    makes_stream: bool = True
+    creates_stream: bool = True
     length_max: int | None = None  # MAXLEN
     min_id: StreamId | None = None  # MINID
-    is_rough: bool = False  # ~
+    is_approximate: bool = False  # ~
     limit: int | None = None
     policy: bytes = b""  # KEEPREF, which is usual, DELREF or ACKED
     producer: bytes = b""  # IDMP, IDMPAUTO: which client has made the entry,
-    name: bytes = b""  # and IDMP: by which id the client knows the entry
+    idempotent_id: bytes = b""  # and IDMP: by which id the client knows the entry
     has_id: bool = False  # it is not `*`
-    after: int = 2  # the place of the first argument that is not an option
+    next_arg_index: int = 2  # the place of the first argument that is not an option
 
     def read(self, arguments: Request, *, is_adding: bool) -> None:
         """Read the options, and behind those of XADD the id."""
-        while self.after < len(arguments):
-            word = arguments[self.after].upper()
-            has_argument = self.after + 1 < len(arguments)
+        while self.next_arg_index < len(arguments):
+            word = arguments[self.next_arg_index].upper()
+            has_argument = self.next_arg_index + 1 < len(arguments)
             if word in {b"MAXLEN", b"MINID"} and has_argument:
                 self._read_threshold(word, arguments)
             elif word == b"LIMIT" and has_argument:
-                self.after += 1
-                self.limit = read_at_least(arguments[self.after], 0, errors.NEGATIVE_TRIM_LIMIT)
-            elif self._has_policy(word):
+                self.next_arg_index += 1
+                self.limit = read_at_least(
+                    arguments[self.next_arg_index], 0, errors.NEGATIVE_TRIM_LIMIT
+                )
+            elif self._is_policy_option(word):
                 self.policy = word
             elif is_adding and word == b"NOMKSTREAM":
-                self.makes_stream = False
-            elif is_adding and self._has_producer(word, arguments):
+                self.creates_stream = False
+            elif is_adding and self._is_producer_option(word, arguments):
                 self._read_producer(word, arguments)
             elif is_adding:
                 self._read_id(word)
                 break
             else:
                 raise CommandError(errors.SYNTAX)
-            self.after += 1
-        self._check(is_adding=is_adding)
+            self.next_arg_index += 1
+        self._validate(is_adding=is_adding)
 
-    def _has_policy(self, word: bytes) -> bool:
+    def _is_policy_option(self, word: bytes) -> bool:
         is_known = self.command_level >= NEWEST_OPTIONS_LEVEL
         return is_known and not self.policy and word in POLICIES
 
-    def _has_producer(self, word: bytes, arguments: Request) -> bool:
-        is_known = self.command_level >= NEWEST_OPTIONS_LEVEL and word in _PRODUCER_WORDS
-        return is_known and self.after + _PRODUCER_WORDS[word] < len(arguments)
+    def _is_producer_option(self, word: bytes, arguments: Request) -> bool:
+        is_known = (
+            self.command_level >= NEWEST_OPTIONS_LEVEL and word in _PRODUCER_OPTION_ARG_COUNTS
+        )
+        return is_known and self.next_arg_index + _PRODUCER_OPTION_ARG_COUNTS[word] < len(arguments)
 
     def _read_producer(self, word: bytes, arguments: Request) -> None:
         if self.producer:
             raise CommandError(errors.TWO_PRODUCERS)
-        count = _PRODUCER_WORDS[word]
-        said = arguments[self.after + 1 : self.after + 1 + count]
-        self.after += count
+        count = _PRODUCER_OPTION_ARG_COUNTS[word]
+        said = arguments[self.next_arg_index + 1 : self.next_arg_index + 1 + count]
+        self.next_arg_index += count
         if not all(said):
             missing = "idempotent" if said[0] else "producer"
             raise CommandError(errors.empty_producer(word.decode(), missing))
-        self.producer, self.name = said[0], said[-1] if word == b"IDMP" else b""
+        self.producer, self.idempotent_id = said[0], said[-1] if word == b"IDMP" else b""
 
     def _read_threshold(self, word: bytes, arguments: Request) -> None:
         if self.length_max is not None or self.min_id is not None:
             raise CommandError(errors.MAXLEN_WITH_MINID)
-        self.after += 1
-        if arguments[self.after] in {b"~", b"="} and self.after + 1 < len(arguments):
-            self.is_rough = arguments[self.after] == b"~"
-            self.after += 1
-        threshold = arguments[self.after]
+        self.next_arg_index += 1
+        if arguments[self.next_arg_index] in {b"~", b"="} and self.next_arg_index + 1 < len(
+            arguments
+        ):
+            self.is_approximate = arguments[self.next_arg_index] == b"~"
+            self.next_arg_index += 1
+        threshold = arguments[self.next_arg_index]
         if word == b"MINID":
             self.min_id = read_id(threshold)
             return
@@ -178,7 +184,7 @@ class _Options:
         self.least_id = read_id(least)
         self.greatest_id = read_id(greatest)
 
-    def _check(self, *, is_adding: bool) -> None:
+    def _validate(self, *, is_adding: bool) -> None:
         if self.producer and self.has_id:
             raise CommandError(errors.PRODUCER_WITH_ID)
         trims = self.length_max is not None or self.min_id is not None
@@ -186,8 +192,8 @@ class _Options:
             raise CommandError(errors.LIMIT_WITHOUT_TRIMMING)
         if not trims and not is_adding:
             raise CommandError(errors.NO_TRIMMING)
-        if self.limit is not None and not self.is_rough:
-            raise CommandError(errors.LIMIT_WITHOUT_ROUGHLY)
+        if self.limit is not None and not self.is_approximate:
+            raise CommandError(errors.LIMIT_WITHOUT_APPROXIMATE)
 
     def trim(self, keyspace: Keyspace, stream: Stream) -> int:
         """Take away what is too much; return how many entries."""
@@ -197,36 +203,40 @@ class _Options:
         elif self.min_id is not None:
             count = stream.entries.count_before(self.min_id)
         if self.policy in {DELREF, ACKED}:  # each entry is looked at, so `~` means only its limit
-            if self.limit and self.limit < min(len(stream), _ROUGHLY):
+            if self.limit and self.limit < min(len(stream), _APPROXIMATE_TRIM_ENTRIES):
                 return 0
-            if self.is_rough:
-                count = min(count, (_ROUGH_LIMIT if self.limit is None else self.limit) or count)
-            return trim_by_policy(stream, self.policy, count, self.min_id or PAST_ALL)
-        if self.is_rough:
+            if self.is_approximate:
+                count = min(
+                    count, (_APPROXIMATE_TRIM_LIMIT if self.limit is None else self.limit) or count
+                )
+            return trim_by_policy(stream, self.policy, count, self.min_id or AFTER_LAST_ID)
+        if self.is_approximate:
             # Not by the blocks in which the entries are: a restored node may have others.
-            limit = (_ROUGH_LIMIT if self.limit is None else self.limit) or count
+            limit = (_APPROXIMATE_TRIM_LIMIT if self.limit is None else self.limit) or count
             if count < len(stream) or count > limit:
-                count = min(count, limit) // _ROUGHLY * _ROUGHLY
+                count = min(count, limit) // _APPROXIMATE_TRIM_ENTRIES * _APPROXIMATE_TRIM_ENTRIES
         if count:
-            keyspace.discard(stream.cut(count))
+            keyspace.discard(stream.pop_first(count))
         return count
 
 
 @command("XLEN key", "readonly fast; RO; 5.0.0", "Count the entries of a stream")
 def xlen(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(keyspace.find(arguments[1], Stream) or ())
+    return len(keyspace.get_collection(arguments[1], Stream) or ())
 
 
 @command("XDEL key id ...", "write fast; delete; 5.0.0", "Delete entries")
-def xdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def xdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     key = arguments[1]
     if keyspace.get(key) is None:
         return 0
-    stream = keyspace.open(key, Stream)
-    return in_steps(count_ids(keyspace, key, stream, stream.remove, arguments[2:]), len(arguments))
+    stream = keyspace.get_for_update(key, Stream)
+    return run_or_defer(
+        apply_to_ids(keyspace, key, stream, stream.remove, arguments[2:]), len(arguments)
+    )
 
 
-def count_ids(
+def apply_to_ids(
     keyspace: Keyspace,
     key: bytes,
     stream: Stream,
@@ -235,15 +245,15 @@ def count_ids(
 ) -> Steps[Reply]:
     """Change a stream for each id, all of which must be right; answer for how many that did something."""
     ids: list[StreamId] = []
-    for some in pieces(texts):
+    for some in iter_chunks(texts):
         ids += [read_id(text) for text in some]
         yield
     count = 0
-    for found in pieces(ids):
+    for found in iter_chunks(ids):
         count += sum(map(change, found))
         yield
     if count:
-        keyspace.close(key, stream)
+        keyspace.save_collection(key, stream)
     return count
 
 
@@ -254,25 +264,27 @@ def count_ids(
 )
 def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     last_id = read_id(arguments[2])
-    options = read_options(arguments, ENTRIESADDED=at_least(0, errors.NEGATIVE_ADDED))
-    deleted = read_id(options.text("MAXDELETEDID", b"0"))
+    options = read_options(
+        arguments, ENTRIESADDED=at_least_parser(0, errors.NEGATIVE_ENTRIES_ADDED)
+    )
+    deleted = read_id(options.get_bytes("MAXDELETEDID", b"0"))
     if deleted > last_id:
         return errors.SETID_BELOW_GIVEN_DELETED
     key = arguments[1]
     if keyspace.get(key) is None:
         return errors.NO_SUCH_KEY
-    stream = keyspace.open(key, Stream)
+    stream = keyspace.get_for_update(key, Stream)
     if last_id < stream.max_deleted_id:
         return errors.SETID_BELOW_DELETED
     if last_id < stream.entries.last_id:
         return errors.SETID_BELOW_TOP
-    added_count = options.number("ENTRIESADDED", stream.added_count)
+    added_count = options.get_int("ENTRIESADDED", stream.added_count)
     if "ENTRIESADDED" in options and added_count < len(stream):
-        return errors.ADDED_BELOW_LENGTH
+        return errors.ENTRIES_ADDED_BELOW_LENGTH
     stream.last_id, stream.added_count = last_id, added_count
     if deleted != FIRST_ID:
         stream.max_deleted_id = deleted
-    keyspace.close(key, stream)
+    keyspace.save_collection(key, stream)
     return OK
 
 
@@ -286,7 +298,7 @@ def xcfgset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, *words = arguments
     if keyspace.get(key) is None:
         return errors.NO_SUCH_KEY
-    stream = keyspace.open(key, Stream)
+    stream = keyspace.get_for_update(key, Stream)
     if not words:
         return errors.NO_PARAMETER
     settings: dict[bytes, int] = {}
@@ -301,8 +313,8 @@ def xcfgset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
         if not 1 <= number <= greatest:
             return errors.not_between(option.decode(), greatest, unit)
         settings[option] = number
-    stream.configure_sent(settings.get(b"IDMP-DURATION"), settings.get(b"IDMP-MAXSIZE"))
-    keyspace.close(key, stream)
+    stream.configure_idempotency(settings.get(b"IDMP-DURATION"), settings.get(b"IDMP-MAXSIZE"))
+    keyspace.save_collection(key, stream)
     return OK
 
 
@@ -313,24 +325,24 @@ _PRODUCER_LIMITS: Final = {
 
 
 @command("XRANGE key start end [COUNT count]", "readonly; 5.0.0", "Return a range of entries")
-def xrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def xrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _xrange(keyspace, arguments, arguments[2], arguments[3], is_reversed=False)
 
 
 @command(
     "XREVRANGE key end start [COUNT count]", "readonly; 5.0.0", "Return entries, the last first"
 )
-def xrevrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def xrevrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _xrange(keyspace, arguments, arguments[3], arguments[2], is_reversed=True)
 
 
 def _xrange(
     keyspace: Keyspace, arguments: Request, first: bytes, last: bytes, *, is_reversed: bool
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     bounds = read_bounds(first, last)
     options = read_options(arguments)
-    count = options.number("COUNT", 0) if "COUNT" in options else None
-    stream = keyspace.find(arguments[1], Stream)
+    count = options.get_int("COUNT", 0) if "COUNT" in options else None
+    stream = keyspace.get_collection(arguments[1], Stream)
     if stream is None:
         return ()
     if count is not None and count <= 0:
@@ -339,7 +351,7 @@ def _xrange(
     records = entries.between_reversed(*bounds) if is_reversed else entries.between(*bounds)
     chosen = islice(records, count)
     some = list(islice(chosen, ELEMENTS_AT_ONCE + 1))
-    return keyspace.listed(map(entry_reply, chain(some, chosen)), len(some), tuple)
+    return keyspace.build_reply(map(entry_reply, chain(some, chosen)), len(some), tuple)
 
 
 def read_bounds(first: bytes, last: bytes) -> tuple[StreamId, StreamId]:
@@ -372,7 +384,7 @@ def _read_bound(text: bytes, missing_number: int) -> StreamId | None:
 
 def entry_reply(record: bytes) -> tuple[Reply, ...]:
     """Show an entry: its id, and its fields and values."""
-    return format_id(record), strings_of(record)
+    return format_id(record), decode_entry_fields(record)
 
 
 def has_newest_options(request: Request) -> bool:

@@ -14,13 +14,13 @@ from leto.kv.errors import required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import entry_reply
 from leto.kv.types.streams.producers import Producers
-from leto.kv.types.streams.records import FIRST_ID, PAST_ALL, format_id
-from leto.kv.types.streams.value import UNKNOWN, Consumer, Delivery, Group, Stream
+from leto.kv.types.streams.records import AFTER_LAST_ID, FIRST_ID, format_id
+from leto.kv.types.streams.value import UNKNOWN, Consumer, ConsumerGroup, Delivery, Stream
 from leto.resp import MapReply, Reply, Request
 
 command = CommandGroup("stream")
 
-_SHOWN: Final = 10  # entries of each kind by FULL; Redis's, too
+_DEFAULT_FULL_COUNT: Final = 10  # entries of each kind by FULL; Redis's, too
 _BLOCK_ENTRIES: Final = 100
 
 command(
@@ -32,38 +32,38 @@ command(
 
 
 @command("XINFO CONSUMERS key group", "5.0.0", "Describe the consumers of a group")
-def _consumers(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    stream = required(keyspace.find(arguments[2], Stream), errors.NO_SUCH_KEY)
+def _xinfo_consumers(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    stream = required(keyspace.get_collection(arguments[2], Stream), errors.NO_SUCH_KEY)
     group = stream.groups.get(arguments[3])
     if group is None:
         return errors.no_group_of_key(arguments[2], arguments[3])
-    return tuple([_consumer(*item, stamp_ms) for item in sorted(group.consumers.items())])
+    return tuple([_describe_consumer(*item, stamp_ms) for item in sorted(group.consumers.items())])
 
 
 @command("XINFO GROUPS key", "5.0.0", "Describe the groups of a stream")
-def _groups(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    stream = required(keyspace.find(arguments[2], Stream), errors.NO_SUCH_KEY)
-    return tuple([_group(stream, *item) for item in sorted(stream.groups.items())])
+def _xinfo_groups(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    stream = required(keyspace.get_collection(arguments[2], Stream), errors.NO_SUCH_KEY)
+    return tuple([_describe_group(stream, *item) for item in sorted(stream.groups.items())])
 
 
-def _group(stream: Stream, name: bytes, group: Group) -> Reply:
+def _describe_group(stream: Stream, name: bytes, group: ConsumerGroup) -> Reply:
     return MapReply.of(
         {
             b"name": name,
             b"consumers": len(group.consumers),
             b"pending": len(group.pending),
             b"last-delivered-id": format_id(group.last_id),
-            b"entries-read": _known(group.entries_read),
+            b"entries-read": _none_if_unknown(group.entries_read),
             b"lag": _lag(stream, group),
         }
     )
 
 
-def _known(count: int) -> int | None:
+def _none_if_unknown(count: int) -> int | None:
     return None if count == UNKNOWN else count
 
 
-def _lag(stream: Stream, group: Group) -> int | None:
+def _lag(stream: Stream, group: ConsumerGroup) -> int | None:
     """Count the entries that the group has not got, None if nothing tells."""
     entries_read = group.entries_read
     if not len(stream) or group.last_id >= stream.last_id:
@@ -75,7 +75,7 @@ def _lag(stream: Stream, group: Group) -> int | None:
     return None if entries_read == UNKNOWN else stream.added_count - entries_read
 
 
-def _consumer(name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
+def _describe_consumer(name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
     active_ms = consumer.active_ms
     return MapReply.of(
         {
@@ -88,9 +88,9 @@ def _consumer(name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
 
 
 @command("XINFO STREAM key [FULL [COUNT count]]", "5.0.0", "Describe a stream")
-def _stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    stream = required(keyspace.find(arguments[2], Stream), errors.NO_SUCH_KEY)
-    count = _SHOWN
+def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    stream = required(keyspace.get_collection(arguments[2], Stream), errors.NO_SUCH_KEY)
+    count = _DEFAULT_FULL_COUNT
     match [word.upper() for word in arguments[3:]]:
         case [] | [b"FULL"]:
             pass
@@ -114,49 +114,55 @@ def _stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
         b"idmp-duration": producers.duration_s,
         b"idmp-maxsize": producers.count_max,
         b"pids-tracked": len(producers.entries),
-        b"iids-tracked": producers.name_count,
+        b"iids-tracked": producers.idempotent_id_count,
         b"iids-added": producers.added_count,
         b"iids-duplicates": producers.duplicate_count,
     }
     if len(arguments) > 3:  # noqa: PLR2004 - there is FULL
-        shown = (count if count >= 0 else _SHOWN) or None
+        shown = (count if count >= 0 else _DEFAULT_FULL_COUNT) or None
         fields[b"entries"] = tuple(map(entry_reply, islice(entries, shown)))
         groups = sorted(stream.groups.items())
-        fields[b"groups"] = tuple([_full_group(stream, *item, shown) for item in groups])
+        fields[b"groups"] = tuple([_describe_group_full(stream, *item, shown) for item in groups])
         return MapReply.of(fields)
-    first = next(entries.between(FIRST_ID, PAST_ALL), None)
-    last = next(entries.between_reversed(FIRST_ID, PAST_ALL), None)
+    first = next(entries.between(FIRST_ID, AFTER_LAST_ID), None)
+    last = next(entries.between_reversed(FIRST_ID, AFTER_LAST_ID), None)
     fields[b"groups"] = len(stream.groups)
     fields[b"first-entry"] = None if first is None else entry_reply(first)
     fields[b"last-entry"] = None if last is None else entry_reply(last)
     return MapReply.of(fields)
 
 
-def _full_group(stream: Stream, name: bytes, group: Group, shown: int | None) -> Reply:
-    deliveries = [Delivery.read(record) for record in islice(group.pending, shown)]
+def _describe_group_full(
+    stream: Stream, name: bytes, group: ConsumerGroup, shown: int | None
+) -> Reply:
+    deliveries = [Delivery.decode(record) for record in islice(group.pending, shown)]
     consumers = sorted(group.consumers.items())
     return MapReply.of(
         {
             b"name": name,
             b"last-delivered-id": format_id(group.last_id),
-            b"entries-read": _known(group.entries_read),
+            b"entries-read": _none_if_unknown(group.entries_read),
             b"lag": _lag(stream, group),
             b"pel-count": len(group.pending),
             b"nacked-count": group.released_count,
             b"pending": tuple(
                 [
-                    (format_id(d.stream_id), d.consumer, d.shown_ms, d.delivery_count)
+                    (format_id(d.stream_id), d.consumer, d.reported_time_ms, d.delivery_count)
                     for d in deliveries
                 ]
             ),
-            b"consumers": tuple([_full_consumer(group, *item, shown) for item in consumers]),
+            b"consumers": tuple(
+                [_describe_consumer_full(group, *item, shown) for item in consumers]
+            ),
         }
     )
 
 
-def _full_consumer(group: Group, name: bytes, consumer: Consumer, shown: int | None) -> Reply:
+def _describe_consumer_full(
+    group: ConsumerGroup, name: bytes, consumer: Consumer, shown: int | None
+) -> Reply:
     records = [group.pending.get(stream_id) for stream_id in islice(consumer.pending, shown)]
-    deliveries = [Delivery.read(record) for record in records if record is not None]
+    deliveries = [Delivery.decode(record) for record in records if record is not None]
     return MapReply.of(
         {
             b"name": name,

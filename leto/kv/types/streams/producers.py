@@ -13,14 +13,14 @@ import attrs
 
 from leto.kv.digests import xxh3_128_digest
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES
-from leto.kv.types.streams.records import ID_BYTES, StreamId, time_of
+from leto.kv.types.streams.records import ID_BYTES, StreamId, id_time_ms
 from leto.resp import INTEGER_MAX, Request
 
 DURATION_S_MAX: Final = 86_400  # Redis's, as are the others
 COUNT_MAX: Final = 10_000
 
-_DURATION_S: Final = 100
-_COUNT: Final = 100
+_DEFAULT_DURATION_S: Final = 100
+_DEFAULT_COUNT_MAX: Final = 100
 _SETTINGS: Final = struct.Struct(">QQQQ")
 _LENGTH_BYTES: Final = 4
 
@@ -29,8 +29,8 @@ _LENGTH_BYTES: Final = 4
 class Producers:
     """The ids by which a stream recognizes entries."""
 
-    duration_s: int = _DURATION_S  # for how long an id is remembered
-    count_max: int = _COUNT  # of ids for each producer
+    duration_s: int = _DEFAULT_DURATION_S  # for how long an id is remembered
+    count_max: int = _DEFAULT_COUNT_MAX  # of ids for each producer
     added_count: int = 0  # entries that had such an id
     duplicate_count: int = 0  # and those that came again
     # By producer, the one that has added an entry last at the end; its ids as they came.
@@ -40,10 +40,10 @@ class Producers:
     def find(self, producer: bytes, name: bytes, stamp_ms: int) -> StreamId | None:
         """Return the entry to which a producer gave this id, if the stream remembers the entry."""
         stream_id = self.entries.get(producer, {}).get(name)
-        return None if stream_id is None or self._is_old(stream_id, stamp_ms) else stream_id
+        return None if stream_id is None or self._is_expired(stream_id, stamp_ms) else stream_id
 
-    def _is_old(self, stream_id: StreamId, stamp_ms: int) -> bool:
-        return time_of(stream_id) + self.duration_s * 1000 < stamp_ms
+    def _is_expired(self, stream_id: StreamId, stamp_ms: int) -> bool:
+        return id_time_ms(stream_id) + self.duration_s * 1000 < stamp_ms
 
     def add(self, producer: bytes, name: bytes, stream_id: StreamId) -> None:
         """Remember an entry."""
@@ -61,11 +61,11 @@ class Producers:
             del known[oldest]
             self.size_bytes -= _size_bytes(oldest)
 
-    def forget_old(self, stamp_ms: int) -> None:
+    def remove_expired(self, stamp_ms: int) -> None:
         """Forget the ids that have been remembered for long enough."""
         while self.entries:
             producer, known = next(iter(self.entries.items()))
-            if not self._is_old(next(reversed(known.values())), stamp_ms):
+            if not self._is_expired(next(reversed(known.values())), stamp_ms):
                 break
             del self.entries[producer]
             self.size_bytes -= _size_bytes(producer) + sum(map(_size_bytes, known))
@@ -79,7 +79,7 @@ class Producers:
             self.size_bytes = 0
 
     @property
-    def name_count(self) -> int:
+    def idempotent_id_count(self) -> int:
         """How many ids are remembered."""
         return sum(map(len, self.entries.values()))
 
@@ -112,7 +112,7 @@ class Producers:
         self.added_count -= 1
 
     @staticmethod
-    def accepts(part: bytes) -> bool:
+    def is_valid_part(part: bytes) -> bool:
         """Whether it is a whole part that may come next."""
         if part[:1] == b"p":
             return (
@@ -122,7 +122,7 @@ class Producers:
         return len(part) > at + int.from_bytes(part[1 + ID_BYTES : at], "big") > at
 
 
-def name_of(strings: Request) -> bytes:
+def auto_idempotent_id(strings: Request) -> bytes:
     """The id by which a stream recognizes an entry itself: by its fields and values, in any order."""
     pairs = [
         len(field).to_bytes(_LENGTH_BYTES, "big") + field + value

@@ -15,9 +15,9 @@ from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import entry_reply
 from leto.kv.types.streams.records import (
+    AFTER_LAST_ID,
     FIRST_ID,
     LAST_ID,
-    PAST_ALL,
     StreamId,
     format_id,
     next_id,
@@ -26,7 +26,7 @@ from leto.kv.types.streams.records import (
 )
 from leto.kv.types.streams.value import Stream
 from leto.resp import NULL_ARRAY, MapReply, Reply, Request, parse_integer
-from leto.steps import ELEMENTS_AT_ONCE, Long, Steps, collect
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, collect
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,25 +40,27 @@ command = CommandGroup("stream")
     "Return the entries after an id, or wait for new ones",
     differs="With `BLOCK`, a follower needs `-writes forward` or `-writes readonly`.",
 )
-def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
-    reading = Reading()
+def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    reading = XreadOptions()
     reading.read(arguments, is_group=False)
     found: list[tuple[bytes, list[bytes], Iterator[bytes]]] = []  # the first entries, and the rest
     count = 0  # of entries: no more than a step has are counted
     for key, text in reading.streams:
-        stream = keyspace.find(key, Stream)
+        stream = keyspace.get_collection(key, Stream)
         if text == b">":
             return errors.GREATER_WITHOUT_GROUP
-        after_id = required(_read_after(stream, text), errors.INVALID_STREAM_ID)
+        after_id = required(_read_start_id(stream, text), errors.INVALID_STREAM_ID)
         if stream is not None and stream.entries.last_id > after_id:
-            records = islice(stream.entries.between(next_id(after_id), PAST_ALL), reading.count)
+            records = islice(
+                stream.entries.between(next_id(after_id), AFTER_LAST_ID), reading.count
+            )
             some = list(islice(records, ELEMENTS_AT_ONCE + 1))
             count += len(some)
             found.append((key, some, records))
     if not found:
         return NULL_ARRAY
     if count <= ELEMENTS_AT_ONCE:
-        keyspace.look_at(count)
+        keyspace.charge_work(count)
         shown = [(key, tuple(map(entry_reply, some))) for key, some, _ in found]
         return MapReply(tuple(shown), is_nested=True)
 
@@ -69,22 +71,22 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Lon
             replies.append((key, tuple((yield from collect(records)))))
         return MapReply(tuple(replies), is_nested=True)
 
-    return keyspace.result_of(answer(), count)
+    return keyspace.run_steps(answer(), count)
 
 
-def _read_after(stream: Stream | None, text: bytes) -> StreamId | None:
+def _read_start_id(stream: Stream | None, text: bytes) -> StreamId | None:
     """Read after which id XREAD begins; None if the text is not an id."""
     if text == b"+" and stream:
         return previous_id(stream.entries.last_id)  # so that the last entry is found
     return LAST_ID if text in {b"$", b"+"} else parse_id(text)
 
 
-def with_last_ids(keyspace: Keyspace, arguments: Request) -> Request:
+def resolve_last_ids(keyspace: Keyspace, arguments: Request) -> Request:
     """Write an XREAD that is to wait so that it may be tried again at any time.
 
     `$` means the last id of the moment at which the client began to wait, and `+` the last entry.
     """
-    reading = Reading()
+    reading = XreadOptions()
     try:
         reading.read(arguments, is_group=False)
     except CommandError:
@@ -102,7 +104,7 @@ def with_last_ids(keyspace: Keyspace, arguments: Request) -> Request:
 
 
 @attrs.define
-class Reading:
+class XreadOptions:
     """What stands behind XREAD and XREADGROUP, as far as it has been read."""
 
     command_level: int = 1  # that the log has reached
@@ -111,8 +113,8 @@ class Reading:
     block_ms: int | None = None
     group: bytes | None = None
     consumer: bytes = b""
-    is_acknowledged: bool = False  # NOACK
-    claimed_idle_ms: int | None = None  # CLAIM: for so long a pending entry was not delivered
+    is_noack: bool = False  # NOACK
+    claim_min_idle_ms: int | None = None  # CLAIM: for so long a pending entry was not delivered
     streams: tuple[tuple[bytes, bytes], ...] = ()  # keys, and what was said for their ids
 
     def read(self, arguments: Request, *, is_group: bool) -> None:
@@ -134,7 +136,7 @@ class Reading:
                 self.group, self.consumer = rest[:2]
                 at += 2
             elif word == b"NOACK":
-                self.is_acknowledged = True
+                self.is_noack = True
             elif word == b"CLAIM" and rest:
                 self._read_idle_time(rest[0])
                 at += 1
@@ -147,9 +149,9 @@ class Reading:
             raise CommandError(errors.MISSING_GROUP)
 
     def _read_idle_time(self, text: bytes) -> None:
-        self.claimed_idle_ms = required(parse_integer(text), errors.NO_IDLE_TIME_TO_CLAIM)
-        if self.claimed_idle_ms < 0:
-            raise CommandError(errors.NEGATIVE_IDLE_TIME_TO_CLAIM)
+        self.claim_min_idle_ms = required(parse_integer(text), errors.MIN_IDLE_TIME_NOT_AN_INTEGER)
+        if self.claim_min_idle_ms < 0:
+            raise CommandError(errors.NEGATIVE_MIN_IDLE_TIME)
 
     def _read_number(self, word: bytes, text: bytes) -> None:
         if word == b"COUNT":
@@ -161,11 +163,11 @@ class Reading:
             raise CommandError(errors.NEGATIVE_TIMEOUT)
 
 
-def claims(request: Request) -> bool:
+def has_claim_option(request: Request) -> bool:
     """Whether an XREADGROUP has the option CLAIM."""
-    reading = Reading()
+    reading = XreadOptions()
     try:  # noqa: SIM105 - `suppress` would take as long as the rest
         reading.read(request, is_group=True)
     except CommandError:
         pass
-    return reading.claimed_idle_ms is not None
+    return reading.claim_min_idle_ms is not None

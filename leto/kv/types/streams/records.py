@@ -22,7 +22,7 @@ ID_BYTES: Final = 16
 NUMBER_MAX: Final = 2**64 - 1  # of either number
 FIRST_ID: Final[StreamId] = bytes(ID_BYTES)  # of no entry
 LAST_ID: Final[StreamId] = b"\xff" * ID_BYTES
-PAST_ALL: Final = LAST_ID + b"\xff"  # greater than every record
+AFTER_LAST_ID: Final = LAST_ID + b"\xff"  # greater than every record
 RECORD_OVERHEAD_BYTES: Final = 50  # of a bytes object and its place in a block
 
 _ID: Final = struct.Struct(">QQ")
@@ -35,7 +35,7 @@ def make_id(time_ms: int, number: int) -> StreamId:
     return _ID.pack(time_ms, number)
 
 
-def time_of(stream_id: StreamId) -> int:
+def id_time_ms(stream_id: StreamId) -> int:
     """The milliseconds of an id."""
     time_ms, _ = _ID.unpack_from(stream_id)
     return int(time_ms)
@@ -64,7 +64,7 @@ def read_id(text: bytes) -> StreamId:
 def next_id(stream_id: StreamId) -> StreamId:
     """Return the id behind this one; behind the last one, what is greater than all records."""
     if stream_id == LAST_ID:
-        return PAST_ALL
+        return AFTER_LAST_ID
     return (int.from_bytes(stream_id, "big") + 1).to_bytes(ID_BYTES, "big")
 
 
@@ -80,7 +80,7 @@ class _Block(NamedTuple):
     size_bytes: int
 
 
-def _block_of(records: tuple[bytes, ...]) -> _Block:
+def _make_block(records: tuple[bytes, ...]) -> _Block:
     return _Block(records, sum(map(len, records)) + len(records) * RECORD_OVERHEAD_BYTES)
 
 
@@ -123,11 +123,11 @@ class Records:
 
     def get(self, stream_id: StreamId) -> bytes | None:
         """Return the record with that id, None if there is none."""
-        return self._find(stream_id)[2]
+        return self._locate(stream_id)[2]
 
     def between(self, first: StreamId, end: StreamId) -> Iterator[bytes]:
         """List the records from an id on, up to `end`, which is not included."""
-        for number in range(self._find(first)[0], len(self.blocks)):
+        for number in range(self._locate(first)[0], len(self.blocks)):
             records = self.blocks[number].records
             yield from records[bisect_left(records, first) : bisect_left(records, end)]
             if records[-1] >= end:
@@ -135,7 +135,7 @@ class Records:
 
     def between_reversed(self, first: StreamId, end: StreamId) -> Iterator[bytes]:
         """List what `between` does, the last first."""
-        for number in range(min(self._find(end)[0], len(self.blocks) - 1), -1, -1):
+        for number in range(min(self._locate(end)[0], len(self.blocks) - 1), -1, -1):
             records = self.blocks[number].records
             yield from reversed(records[bisect_left(records, first) : bisect_left(records, end)])
             if records[0] < first:
@@ -143,7 +143,7 @@ class Records:
 
     def count_before(self, stream_id: StreamId) -> int:
         """Count the records with lesser ids."""
-        number, place, _ = self._find(stream_id)
+        number, place, _ = self._locate(stream_id)
         return sum([len(block.records) for block in self.blocks[:number]]) + place
 
     def put(self, record: bytes) -> None:
@@ -152,9 +152,11 @@ class Records:
         if stream_id > self.last_id:
             self._append(record)
             return
-        number, place, old = self._find(stream_id)
+        number, place, old = self._locate(stream_id)
         records = self.blocks[number].records
-        self._replace(number, (*records[:place], record, *records[place + (old is not None) :]))
+        self._replace_block(
+            number, (*records[:place], record, *records[place + (old is not None) :])
+        )
 
     def _append(self, record: bytes) -> None:
         record_bytes = len(record) + RECORD_OVERHEAD_BYTES
@@ -168,13 +170,13 @@ class Records:
 
     def remove(self, stream_id: StreamId) -> bytes | None:
         """Take the record with that id away and return it, None if there is none."""
-        number, place, record = self._find(stream_id)
+        number, place, record = self._locate(stream_id)
         if record is not None:
             records = self.blocks[number].records
-            self._replace(number, records[:place] + records[place + 1 :])
+            self._replace_block(number, records[:place] + records[place + 1 :])
         return record
 
-    def cut(self, count: int) -> "Records":
+    def pop_first(self, count: int) -> "Records":
         """Take the first records away, `count` or all, and return them."""
         whole = 0  # blocks
         left = count
@@ -186,7 +188,7 @@ class Records:
         del self.blocks[:whole]
         if left and self.blocks:
             records, size_bytes = self.blocks[0]
-            part = _block_of(records[:left])
+            part = _make_block(records[:left])
             taken.blocks.append(part)
             self.blocks[0] = _Block(records[left:], size_bytes - part.size_bytes)
         taken.count = sum([len(block.records) for block in taken.blocks])
@@ -201,7 +203,7 @@ class Records:
         copy.blocks, copy.count, copy.size_bytes = self.blocks.copy(), self.count, self.size_bytes
         return copy
 
-    def _find(self, stream_id: StreamId) -> tuple[int, int, bytes | None]:
+    def _locate(self, stream_id: StreamId) -> tuple[int, int, bytes | None]:
         """Return which block has the record with that id, or would; its place there; and it."""
         if not self.blocks:
             return 0, 0, None
@@ -211,11 +213,11 @@ class Records:
         is_there = place < len(records) and records[place].startswith(stream_id)
         return number, place, records[place] if is_there else None
 
-    def _replace(self, number: int, records: tuple[bytes, ...]) -> None:
+    def _replace_block(self, number: int, records: tuple[bytes, ...]) -> None:
         """Let a block have these records instead of its own; a long one becomes two."""
         old = self.blocks[number]
         half = len(records) // 2 if len(records) > 2 * _BLOCK_RECORDS else len(records)
-        new = [_block_of(part) for part in (records[:half], records[half:]) if part]
+        new = [_make_block(part) for part in (records[:half], records[half:]) if part]
         self.blocks[number : number + 1] = new
         self.count += len(records) - len(old.records)
         self.size_bytes += sum([block.size_bytes for block in new]) - old.size_bytes

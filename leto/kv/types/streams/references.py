@@ -15,7 +15,7 @@ from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.records import ID_BYTES, StreamId, read_id
 from leto.kv.types.streams.value import Stream
 from leto.resp import Reply, Request
-from leto.steps import ELEMENTS_PER_STEP, Long, Steps, in_steps
+from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, run_or_defer
 
 command = CommandGroup("stream", level=4)
 
@@ -26,7 +26,7 @@ POLICIES: Final = (KEEPREF, DELREF, ACKED)
 
 _NOT_FOUND: Final = -1
 _DELETED: Final = 1
-_STILL_REFERRED_TO: Final = 2
+_STILL_REFERENCED: Final = 2
 
 
 def trim_by_policy(stream: Stream, policy: bytes, count: int, end_id: StreamId) -> int:
@@ -36,7 +36,7 @@ def trim_by_policy(stream: Stream, policy: bytes, count: int, end_id: StreamId) 
         stream_id = record[:ID_BYTES]
         if len(chosen) == count or stream_id >= end_id:
             break
-        if policy == DELREF or not _is_referred_to(stream, stream_id):
+        if policy == DELREF or not _is_referenced(stream, stream_id):
             chosen.append(stream_id)
     max_deleted_id = stream.max_deleted_id
     for stream_id in chosen:
@@ -45,7 +45,7 @@ def trim_by_policy(stream: Stream, policy: bytes, count: int, end_id: StreamId) 
     return len(chosen)
 
 
-def _is_referred_to(stream: Stream, stream_id: StreamId) -> bool:
+def _is_referenced(stream: Stream, stream_id: StreamId) -> bool:
     return any(
         stream_id > group.last_id or group.pending.get(stream_id) is not None
         for group in stream.groups.values()
@@ -54,8 +54,8 @@ def _is_referred_to(stream: Stream, stream_id: StreamId) -> bool:
 
 def _delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
     """Delete an entry as the policy says; return what XDELEX answers."""
-    if policy == ACKED and _is_referred_to(stream, stream_id):
-        return _STILL_REFERRED_TO
+    if policy == ACKED and _is_referenced(stream, stream_id):
+        return _STILL_REFERENCED
     if policy == DELREF:  # also if the entry was deleted before
         for group in stream.groups.values():
             stream.acknowledge(group, stream_id)
@@ -67,7 +67,7 @@ def _delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
     "write fast; delete; 8.2.0",
     "Delete entries and, if wanted, what groups know of the entries",
 )
-def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _delete_each(keyspace, arguments[1], None, arguments[2:], _delete)
 
 
@@ -76,7 +76,7 @@ def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Lo
     "write fast; delete; 8.2.0",
     "Acknowledge entries and delete the entries",
 )
-def xackdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Long[Reply]:
+def xackdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     name = arguments[2]
 
     def acknowledge_and_delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
@@ -93,9 +93,9 @@ def _delete_each(
     group: bytes | None,  # which has to be there, if any
     words: Request,
     delete: Callable[[Stream, StreamId, bytes], int],
-) -> Reply | Long[Reply]:
+) -> Reply | Incremental[Reply]:
     """Delete the entries whose ids are behind IDS; answer for each."""
-    stream = keyspace.find(key, Stream)
+    stream = keyspace.get_collection(key, Stream)
     texts: Request = ()
     policy, has_policy, at = KEEPREF, False, 0
     while at < len(words):
@@ -113,7 +113,7 @@ def _delete_each(
     if stream is None or (group is not None and group not in stream.groups):
         return (_NOT_FOUND,) * len(texts)
     ids = [read_id(text) for text in texts]
-    opened = keyspace.open(key, Stream)
+    opened = keyspace.get_for_update(key, Stream)
 
     def delete_all() -> Steps[Reply]:
         replies: list[Reply] = []
@@ -122,10 +122,10 @@ def _delete_each(
             if number % ELEMENTS_PER_STEP == 0:
                 yield
         if policy == DELREF or any(reply != _NOT_FOUND for reply in replies):
-            keyspace.close(key, opened)
+            keyspace.save_collection(key, opened)
         return tuple(replies)
 
-    return in_steps(delete_all(), len(ids))
+    return run_or_defer(delete_all(), len(ids))
 
 
 def _read_ids(words: Request) -> Request:

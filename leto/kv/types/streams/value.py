@@ -30,7 +30,7 @@ _CONSUMER: Final = struct.Struct(">qq")
 class Delivery(NamedTuple):
     """What a group remembers of an entry that a consumer got and has not acknowledged.
 
-    If XNACK has released the entry, no consumer has it: then `consumer` is empty, and `time_ms` less than
+    If XNACK has released the entry, no consumer has it: then `touch_consumer` is empty, and `time_ms` less than
     any time, but greater than that of entries that were released before.
     """
 
@@ -40,7 +40,7 @@ class Delivery(NamedTuple):
     consumer: bytes
 
     @classmethod
-    def released(cls, stream_id: StreamId, stamp_ms: int, delivery_count: int) -> "Delivery":
+    def make_released(cls, stream_id: StreamId, stamp_ms: int, delivery_count: int) -> "Delivery":
         """What remains of a delivery after XNACK."""
         return cls(stream_id, _RELEASED_MS + stamp_ms, delivery_count, b"")
 
@@ -55,17 +55,17 @@ class Delivery(NamedTuple):
         return min(self.delivery_count + 1, INTEGER_MAX)
 
     @property
-    def shown_ms(self) -> int:
+    def reported_time_ms(self) -> int:
         """When the entry was delivered, as clients read it: 0 if no consumer has the entry."""
         return max(self.time_ms, 0)
 
     @classmethod
-    def read(cls, record: bytes) -> "Delivery":
+    def decode(cls, record: bytes) -> "Delivery":
         """Read it from its record."""
         stream_id, time_ms, delivery_count = _DELIVERY.unpack_from(record)
         return cls(stream_id, time_ms, delivery_count, record[_DELIVERY.size :])
 
-    def write(self) -> bytes:
+    def encode(self) -> bytes:
         """Write its record."""
         return _DELIVERY.pack(*self[:3]) + self.consumer
 
@@ -80,7 +80,7 @@ class Consumer:
 
 
 @attrs.define
-class Group:
+class ConsumerGroup:
     """Consumers that share the entries of a stream."""
 
     last_id: StreamId  # of the entries that were delivered
@@ -91,7 +91,7 @@ class Group:
     @property
     def size_bytes(self) -> int:
         """What deliveries and consumers occupy."""
-        named = sum([_named_bytes(name) for name in self.consumers])
+        named = sum([_name_overhead_bytes(name) for name in self.consumers])
         listed = sum([consumer.pending.size_bytes for consumer in self.consumers.values()])
         return self.pending.size_bytes + named + listed
 
@@ -100,7 +100,7 @@ class Group:
         """How many pending entries no consumer has."""
         return len(self.pending) - sum([len(one.pending) for one in self.consumers.values()])
 
-    def copy(self) -> "Group":
+    def copy(self) -> "ConsumerGroup":
         """Return an independent copy."""
         consumers = {
             name: attrs.evolve(consumer, pending=consumer.pending.copy())
@@ -129,12 +129,12 @@ class Stream(Collection):
     code: ClassVar[int] = 5
     empty_bytes: ClassVar[int] = 450
     strings_per_element: ClassVar[int] = 1
-    stays_empty: ClassVar[bool] = True
+    persists_when_empty: ClassVar[bool] = True
 
     def __init__(self) -> None:
         super().__init__()
         self.entries = Records()  # to be read; written by the methods here
-        self.groups: dict[bytes, Group] = {}  # as `entries`
+        self.groups: dict[bytes, ConsumerGroup] = {}  # as `entries`
         # None: the stream has the usual settings, and remembers no id of a producer.
         self.producers: Producers | None = None
         self.last_id = FIRST_ID  # the greatest that was ever given, or what XSETID says
@@ -150,7 +150,7 @@ class Stream(Collection):
 
     def append(self, stream_id: StreamId, strings: Request) -> None:
         """Add an entry, fields with their values, whose id is greater than `last_id`."""
-        self._append(record_of(stream_id, strings))
+        self._append(encode_entry(stream_id, strings))
 
     def _append(self, record: bytes) -> None:
         before_bytes = self.entries.size_bytes
@@ -168,11 +168,11 @@ class Stream(Collection):
         self.max_deleted_id = max(self.max_deleted_id, stream_id)
         return True
 
-    def cut(self, count: int) -> "Stream":
+    def pop_first(self, count: int) -> "Stream":
         """Take the first entries away, and return them: many take their time to be freed."""
         taken = Stream()
         taken.generation = self.generation
-        taken.entries = self.entries.cut(count)
+        taken.entries = self.entries.pop_first(count)
         self.size_bytes -= taken.entries.size_bytes
         return taken
 
@@ -193,7 +193,7 @@ class Stream(Collection):
 
     # Entries that clients send again.
 
-    def find_sent(self, producer: bytes, name: bytes, stamp_ms: int) -> StreamId | None:
+    def find_duplicate(self, producer: bytes, name: bytes, stamp_ms: int) -> StreamId | None:
         """Return the entry to which a producer gave this id, and count that the entry came again."""
         if self.producers is None:
             return None
@@ -201,16 +201,16 @@ class Stream(Collection):
         self.producers.duplicate_count += stream_id is not None
         return stream_id
 
-    def remember_sent(self, producer: bytes, name: bytes, stream_id: StreamId) -> None:
+    def add_idempotent_id(self, producer: bytes, name: bytes, stream_id: StreamId) -> None:
         """Remember an entry by the id that a producer gave it."""
         self._change_producers(lambda producers: producers.add(producer, name, stream_id))
 
-    def forget_sent(self, stamp_ms: int) -> None:
+    def expire_idempotent_ids(self, stamp_ms: int) -> None:
         """Forget the ids that producers gave long ago."""
         if self.producers is not None:
-            self._change_producers(lambda producers: producers.forget_old(stamp_ms))
+            self._change_producers(lambda producers: producers.remove_expired(stamp_ms))
 
-    def configure_sent(self, duration_s: int | None, count_max: int | None) -> None:
+    def configure_idempotency(self, duration_s: int | None, count_max: int | None) -> None:
         """Change how long, and how many, ids of producers are remembered."""
         self._change_producers(lambda producers: producers.configure(duration_s, count_max))
 
@@ -223,29 +223,29 @@ class Stream(Collection):
 
     # Groups.
 
-    def add_group(self, name: bytes, group: Group) -> None:
+    def add_group(self, name: bytes, group: ConsumerGroup) -> None:
         """Add a group that has no consumers yet."""
         self.groups[name] = group
-        self.size_bytes += _named_bytes(name)
+        self.size_bytes += _name_overhead_bytes(name)
 
     def remove_group(self, name: bytes) -> bool:
         """Take a group away with all it has; True if it was there."""
         group = self.groups.pop(name, None)
         if group is None:
             return False
-        self.size_bytes -= _named_bytes(name) + group.size_bytes
+        self.size_bytes -= _name_overhead_bytes(name) + group.size_bytes
         return True
 
-    def consumer(self, group: Group, name: bytes, stamp_ms: int) -> Consumer:
+    def touch_consumer(self, group: ConsumerGroup, name: bytes, stamp_ms: int) -> Consumer:
         """Return a consumer that asks for entries, a new one if there is none."""
         consumer = group.consumers.get(name)
         if consumer is None:
             consumer = group.consumers[name] = Consumer(stamp_ms)
-            self.size_bytes += _named_bytes(name)
+            self.size_bytes += _name_overhead_bytes(name)
         consumer.seen_ms = stamp_ms
         return consumer
 
-    def remove_consumer(self, group: Group, name: bytes) -> int:
+    def remove_consumer(self, group: ConsumerGroup, name: bytes) -> int:
         """Take a consumer away; return how many entries it had not acknowledged."""
         consumer = group.consumers.get(name)
         if consumer is None:
@@ -254,14 +254,14 @@ class Stream(Collection):
         for stream_id in pending:
             self.acknowledge(group, stream_id)
         del group.consumers[name]
-        self.size_bytes -= _named_bytes(name)
+        self.size_bytes -= _name_overhead_bytes(name)
         return len(pending)
 
-    def deliver(self, group: Group, delivery: Delivery) -> None:
+    def deliver(self, group: ConsumerGroup, delivery: Delivery) -> None:
         """Remember that a consumer got an entry, or released it, and forget the delivery before."""
         self.acknowledge(group, delivery.stream_id)
         before_bytes = group.pending.size_bytes
-        group.pending.put(delivery.write())
+        group.pending.put(delivery.encode())
         self.size_bytes += group.pending.size_bytes - before_bytes
         if not delivery.is_released:
             pending = group.consumers[delivery.consumer].pending
@@ -269,14 +269,14 @@ class Stream(Collection):
             pending.put(delivery.stream_id)
             self.size_bytes += pending.size_bytes - before_bytes
 
-    def acknowledge(self, group: Group, stream_id: StreamId) -> bool:
+    def acknowledge(self, group: ConsumerGroup, stream_id: StreamId) -> bool:
         """Forget that an entry was delivered; True if it was."""
         before_bytes = group.pending.size_bytes
         record = group.pending.remove(stream_id)
         if record is None:
             return False
         self.size_bytes += group.pending.size_bytes - before_bytes
-        delivery = Delivery.read(record)
+        delivery = Delivery.decode(record)
         if not delivery.is_released:
             pending = group.consumers[delivery.consumer].pending
             before_bytes = pending.size_bytes
@@ -300,21 +300,21 @@ class Stream(Collection):
     def string_count(self) -> int:
         """The entries, the state, what producers have sent, and each group with its consumers and deliveries."""
         groups = self.groups.values()
-        sent_count = 0 if self.producers is None else 1 + self.producers.name_count
+        sent_count = 0 if self.producers is None else 1 + self.producers.idempotent_id_count
         group_counts = [1 + len(g.consumers) + len(g.pending) for g in groups]
         return len(self) + 1 + sent_count + sum(group_counts)
 
     def dump(self) -> Iterator[bytes]:
         """Each part behind a letter that says what it is."""
-        yield from map(entry_part, self.entries)
-        yield state_part(self.last_id, self.max_deleted_id, self.added_count)
+        yield from map(encode_entry_part, self.entries)
+        yield encode_state_part(self.last_id, self.max_deleted_id, self.added_count)
         if self.producers is not None:
             yield from self.producers.dump()
         for name, group in self.groups.items():
-            yield group_part(name, group.last_id, group.entries_read)
+            yield encode_group_part(name, group.last_id, group.entries_read)
             for consumer_name, consumer in group.consumers.items():
-                yield consumer_part(consumer_name, consumer.seen_ms, consumer.active_ms)
-            yield from map(delivery_part, group.pending)
+                yield encode_consumer_part(consumer_name, consumer.seen_ms, consumer.active_ms)
+            yield from map(encode_delivery_part, group.pending)
 
     def load(self, strings: Sequence[bytes]) -> None:
         """Take in parts; consumers and deliveries belong to the last group."""
@@ -326,45 +326,47 @@ class Stream(Collection):
                 case b"s":
                     self.last_id, self.max_deleted_id, self.added_count = _STATE.unpack(part)
                 case b"p" | b"i":
-                    self._load_sent(string)
+                    self._load_producers_part(string)
                 case b"g":
                     last_id, entries_read = _GROUP.unpack_from(part)
-                    group = Group(last_id, entries_read + UNKNOWN)
+                    group = ConsumerGroup(last_id, entries_read + UNKNOWN)
                     self.add_group(part[_GROUP.size :], group)
                 case b"c":
                     seen_ms, active_ms = _CONSUMER.unpack_from(part)
                     name = part[_CONSUMER.size :]
-                    self.consumer(self._last_group, name, seen_ms).active_ms = active_ms
+                    self.touch_consumer(self._last_group, name, seen_ms).active_ms = active_ms
                 case _:
-                    self.deliver(self._last_group, Delivery.read(part))
+                    self.deliver(self._last_group, Delivery.decode(part))
 
-    def _load_sent(self, string: bytes) -> None:
+    def _load_producers_part(self, string: bytes) -> None:
         self._change_producers(lambda producers: producers.load(string))
 
     @classmethod
-    def accepts(cls, strings: Sequence[bytes]) -> bool:
+    def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
         """Whole parts in the order of `dump`, where ids grow and deliveries have a consumer."""
         value = cls()
-        return value.load_checked(strings) and value.is_whole
+        return value.load_checked(strings) and value.is_complete
 
     def load_checked(self, strings: Sequence[bytes]) -> bool:
         """Take in the next parts, if they may stand there."""
         for string in strings:
-            if self._has_state == (string[:1] in {b"e", b"s"}) or not self._accepts_next(string):
+            if self._has_state == (string[:1] in {b"e", b"s"}) or not self._is_valid_next_part(
+                string
+            ):
                 return False
             self.load([string])
             self._has_state = self._has_state or string[:1] == b"s"
         return True
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the state was there: a stream may be empty."""
         return self._has_state
 
-    def _accepts_next(self, string: bytes) -> bool:
+    def _is_valid_next_part(self, string: bytes) -> bool:
         kind, part = string[:1], string[1:]
         if kind == b"e":
-            fields = strings_of(part)
+            fields = decode_entry_fields(part)
             whole_bytes = ID_BYTES + sum([_LENGTH_BYTES + len(field) for field in fields])
             is_whole = len(part) == whole_bytes and len(fields) > 0 and len(fields) % 2 == 0
             return is_whole and part[:ID_BYTES] > self.last_id
@@ -372,7 +374,7 @@ class Stream(Collection):
             is_whole = len(part) == _STATE.size and part[:ID_BYTES] >= self.last_id
             return is_whole and _STATE.unpack(part)[2] <= INTEGER_MAX
         if kind in {b"p", b"i"}:
-            return Producers.accepts(string)
+            return Producers.is_valid_part(string)
         if kind == b"g":
             is_whole = len(part) >= _GROUP.size and part[_GROUP.size :] not in self.groups
             return is_whole and _GROUP.unpack_from(part)[1] <= INTEGER_MAX
@@ -383,7 +385,7 @@ class Stream(Collection):
             return len(part) >= _CONSUMER.size and part[_CONSUMER.size :] not in group.consumers
         if kind != b"d" or len(part) < _DELIVERY.size:
             return False
-        delivery = Delivery.read(part)
+        delivery = Delivery.decode(part)
         is_counted = max(delivery.time_ms, delivery.delivery_count) <= INTEGER_MAX
         has_owner = (
             not delivery.consumer if delivery.is_released else delivery.consumer in group.consumers
@@ -391,15 +393,15 @@ class Stream(Collection):
         return is_counted and has_owner and delivery.stream_id > group.pending.last_id
 
     @property
-    def _last_group(self) -> Group:
+    def _last_group(self) -> ConsumerGroup:
         return next(reversed(self.groups.values()))
 
     def shrink(self, count: int) -> None:
         """Let go of some entries."""
-        self.entries.cut(count)
+        self.entries.pop_first(count)
 
 
-def record_of(stream_id: StreamId, strings: Request) -> bytes:
+def encode_entry(stream_id: StreamId, strings: Request) -> bytes:
     """Write an entry with its fields and values."""
     parts = [stream_id]
     for string in strings:
@@ -407,7 +409,7 @@ def record_of(stream_id: StreamId, strings: Request) -> bytes:
     return b"".join(parts)
 
 
-def strings_of(record: bytes) -> Request:
+def decode_entry_fields(record: bytes) -> Request:
     """Read the fields and values of an entry."""
     strings = []
     at = ID_BYTES
@@ -418,7 +420,7 @@ def strings_of(record: bytes) -> Request:
     return tuple(strings)
 
 
-def _named_bytes(name: bytes) -> int:
+def _name_overhead_bytes(name: bytes) -> int:
     """What a group or a consumer occupies, without its entries."""
     return len(name) + 5 * ELEMENT_OVERHEAD_BYTES
 
@@ -426,27 +428,27 @@ def _named_bytes(name: bytes) -> int:
 # The parts of a dump.
 
 
-def entry_part(record: bytes) -> bytes:
+def encode_entry_part(record: bytes) -> bytes:
     """An entry, by its record."""
     return b"e" + record
 
 
-def state_part(last_id: StreamId, max_deleted_id: StreamId, added_count: int) -> bytes:
+def encode_state_part(last_id: StreamId, max_deleted_id: StreamId, added_count: int) -> bytes:
     """What a stream counts; all entries stand before, all groups behind."""
     return b"s" + _STATE.pack(last_id, max_deleted_id, added_count)
 
 
-def group_part(name: bytes, last_id: StreamId, entries_read: int) -> bytes:
+def encode_group_part(name: bytes, last_id: StreamId, entries_read: int) -> bytes:
     """A group; its consumers follow, then its deliveries."""
     # A client may have set the count to the greatest integer, and read on.
     return b"g" + _GROUP.pack(last_id, entries_read - UNKNOWN) + name
 
 
-def consumer_part(name: bytes, seen_ms: int, active_ms: int) -> bytes:
+def encode_consumer_part(name: bytes, seen_ms: int, active_ms: int) -> bytes:
     """A consumer."""
     return b"c" + _CONSUMER.pack(seen_ms, active_ms) + name
 
 
-def delivery_part(record: bytes) -> bytes:
+def encode_delivery_part(record: bytes) -> bytes:
     """A delivery, by its record."""
     return b"d" + record

@@ -26,67 +26,69 @@ from leto.raft.events import Event, MessageReceived
 from leto.raft.messages import AppendEntries, TimeoutNow
 from leto.raft.status import Status
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
-from leto.server.host.identity import Identity
-from leto.server.log.members.inquiry import Sighting
+from leto.server.host.identity import NodeIdentity
+from leto.server.log.members.inquiry import ProbeResult
 from leto.wire import NO_CLUSTER, ClusterId
 
-_FOUNDING_LEADER: Final = NodeId(0)
+_BOOTSTRAP_LEADER: Final = NodeId(0)
 
 
 @attrs.define(eq=False)
-class Founding:
+class Bootstrap:
     """The answers of the other nodes in one round of questions, and the decisions that follow."""
 
-    _identity: Identity
+    _identity: NodeIdentity
     _status: Status
-    _tell: Callable[[Event], None]
+    _emit_event: Callable[[Event], None]
     _targets: tuple[str, ...]  # the addresses that -join names
-    _answered: dict[str, None] = attrs.field(factory=dict, init=False)  # an ordered set of targets
-    _blank: dict[str, Sighting] = attrs.field(factory=dict, init=False)  # by target
-    without: tuple[str, ...] = ()  # targets that the operator has named as dead
+    _responded: dict[str, None] = attrs.field(factory=dict, init=False)  # an ordered set of targets
+    _blank_by_target: dict[str, ProbeResult] = attrs.field(factory=dict, init=False)  # by target
+    excluded_targets: tuple[str, ...] = ()  # targets that the operator has named as dead
 
     def begin_round(self) -> None:
         """Forget the answers: this node asks all targets again."""
-        self._answered.clear()
-        self._blank.clear()
+        self._responded.clear()
+        self._blank_by_target.clear()
 
-    def answered(self, target: str) -> None:
+    def record_response(self, target: str) -> None:
         """A node has answered at this target, so an operator cannot call it dead."""
-        self._answered[target] = None
+        self._responded[target] = None
 
-    def saw_blank(self, target: str, seen: Sighting) -> None:
+    def record_blank(self, target: str, seen: ProbeResult) -> None:
         """The node at this target does not belong to a cluster."""
-        self._blank[target] = seen
+        self._blank_by_target[target] = seen
 
     # --- what follows at the end of a round ------------------------------------------------
 
     @property
-    def is_by_itself(self) -> bool:
+    def targets_only_self(self) -> bool:
         """Whether every target is this node."""
-        is_asked = len(self._blank) == len(self._targets)
-        return is_asked and list(self._nodes) == [self._identity.node_id]
+        is_asked = len(self._blank_by_target) == len(self._targets)
+        return is_asked and list(self._blank_nodes) == [self._identity.node_id]
 
     @property
-    def missing(self) -> tuple[str, ...]:
+    def missing_targets(self) -> tuple[str, ...]:
         """The targets that must answer before a cluster is founded: each may hold the data."""
-        words = [seen.founds_without for seen in self._blank.values()]
-        without = {*self.without, *(target for word in words for target in word)}
-        excused = without.difference(self._answered)
-        return tuple(t for t in self._targets if t not in self._blank and t not in excused)
+        words = [seen.excluded_targets for seen in self._blank_by_target.values()]
+        without = {*self.excluded_targets, *(target for word in words for target in word)}
+        excused = without.difference(self._responded)
+        return tuple(
+            t for t in self._targets if t not in self._blank_by_target and t not in excused
+        )
 
     @property
-    def replaceable(self) -> tuple[str, ...]:
+    def excludable_targets(self) -> tuple[str, ...]:
         """The missing targets, if an operator could allow the cluster without them."""
-        missing = self.missing
-        is_possible = self._has_majority and not any(t in self._answered for t in missing)
+        missing = self.missing_targets
+        is_possible = self._has_majority and not any(t in self._responded for t in missing)
         return missing if is_possible else ()
 
     @property
-    def next_support(self) -> ClusterId | None:
+    def next_founder_vote(self) -> ClusterId | None:
         """The founder that this node should support, if it has supported another one, or none."""
-        if not self._may_choose:
+        if not self._may_vote:
             return None
-        nodes, support = self._nodes, self._identity.cluster_id
+        nodes, support = self._blank_nodes, self._identity.cluster_id
         founder = nodes.get(NodeId(support))
         founders = [node for node, seen in nodes.items() if seen.cluster_id == ClusterId(node)]
         if founder is None:  # this node has supported none, or the founder is gone
@@ -102,12 +104,12 @@ class Founding:
         return None if ClusterId(choice) == support else ClusterId(choice)
 
     @property
-    def may_found(self) -> bool:
+    def may_bootstrap(self) -> bool:
         """Whether all nodes support this one."""
         us = ClusterId(self._identity.node_id)
-        return self._may_choose and all(seen.cluster_id == us for seen in self._nodes.values())
+        return self._may_vote and all(seen.cluster_id == us for seen in self._blank_nodes.values())
 
-    def found(self) -> None:
+    def bootstrap(self) -> None:
         """Found the cluster, with this node as its only member.
 
         As when a node joins, the configuration comes from a leader. This leader does not exist: the node sends the
@@ -121,21 +123,21 @@ class Founding:
         append = AppendEntries(
             term=term, round=1, prev=BEFORE_LOG, entries=(first,), leader_commit=1
         )
-        self._tell(MessageReceived(_FOUNDING_LEADER, append))
-        self._tell(MessageReceived(_FOUNDING_LEADER, TimeoutNow(term=term)))
+        self._emit_event(MessageReceived(_BOOTSTRAP_LEADER, append))
+        self._emit_event(MessageReceived(_BOOTSTRAP_LEADER, TimeoutNow(term=term)))
 
     # --- the operator's order --------------------------------------------------------------
 
-    def objection_to_found(self, without: Iterable[str]) -> str | None:
+    def check_exclusion(self, without: Iterable[str]) -> str | None:
         """Why an operator cannot found the cluster without these targets, or None."""
         given = dict.fromkeys(without)
         unknown = [target for target in given if target not in self._targets]
         left = len(self._targets) - len(given)
         if unknown:
-            return f"{unknown[0]} is not one of the nodes that -join names: {self._named}"
+            return f"{unknown[0]} is not one of the nodes that -join names: {self._targets_text}"
         if left * 2 <= len(self._targets):
             return (
-                f"more than half of the nodes that -join names have to be there: {self._named}."
+                f"more than half of the nodes that -join names have to be there: {self._targets_text}."
                 " For fewer, change -join, or start one node without it"
             )
         return None
@@ -143,21 +145,21 @@ class Founding:
     # --- inside ----------------------------------------------------------------------------
 
     @property
-    def _named(self) -> str:
+    def _targets_text(self) -> str:
         return ", ".join(self._targets)
 
     @property
-    def _nodes(self) -> dict[NodeId, Sighting]:
+    def _blank_nodes(self) -> dict[NodeId, ProbeResult]:
         """The blank nodes that -join names."""
-        return {s.node_id: s for s in self._blank.values() if s.node_id is not None}
+        return {s.node_id: s for s in self._blank_by_target.values() if s.node_id is not None}
 
     @property
     def _has_majority(self) -> bool:
         """Whether this node and enough others have answered, and are blank."""
-        nodes = self._nodes
-        is_majority = len(self._blank) * 2 > len(self._targets)
+        nodes = self._blank_nodes
+        is_majority = len(self._blank_by_target) * 2 > len(self._targets)
         return is_majority and len(nodes) > 1 and self._identity.node_id in nodes  # invariant 2
 
     @property
-    def _may_choose(self) -> bool:
-        return self._has_majority and not self.missing
+    def _may_vote(self) -> bool:
+        return self._has_majority and not self.missing_targets

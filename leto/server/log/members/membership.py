@@ -6,7 +6,7 @@ under way, the request is repeated here.
 
 Invariants:
     1. Nothing is proposed before the joiner has answered at its address.
-    2. Each request is answered once, within `_PATIENCE_US`.
+    2. Each request is answered once, within `_REQUEST_TIMEOUT_US`.
 """
 
 from __future__ import annotations
@@ -35,46 +35,46 @@ if TYPE_CHECKING:
     from leto.raft.status import Status
     from leto.raft.types import Micros, NodeId
     from leto.server.host.host import Host
-    from leto.server.host.identity import Identity
+    from leto.server.host.identity import NodeIdentity
     from leto.server.host.links import Links
     from leto.server.log.machine import LoggedMachine
-    from leto.server.log.replica import Replica
+    from leto.server.log.replica import RaftDriver
     from leto.wire import Hello
 
-_PATIENCE_US: Final = 3_600_000  # less than the 4 s of a slot, whose error would say less
+_REQUEST_TIMEOUT_US: Final = 3_600_000  # less than the 4 s of a slot, whose error would say less
 _RETRY_US: Final = 50_000
-_PROMOTION_US: Final = 3_000_000  # how long JOIN waits for the joiner to become a voter
+_PROMOTION_WAIT_US: Final = 3_000_000  # how long JOIN waits for the joiner to become a voter
 
-Answer: TypeAlias = Callable[[Reply], None]
+ReplyCallback: TypeAlias = Callable[[Reply], None]
 
-Changes: TypeAlias = Generator[ConfigurationChange | None, bool | None, Reply]
+ChangeSteps: TypeAlias = Generator[ConfigurationChange | None, bool | None, Reply]
 """Yields the changes that a request needs, one after the other, or None to wait for a moment; returns the reply.
 
 The generator is sent whether its change was committed. If not, another change was under way, and the configuration may
 be different now.
 """
 
-_TOO_LONG: Final = ErrorReply("CLUSTERDOWN it took too long; nothing was changed")
+_TIMED_OUT: Final = ErrorReply("CLUSTERDOWN it took too long; nothing was changed")
 
-_PASSING: Final = frozenset(
+_TRANSIENT_REFUSALS: Final = frozenset(
     {Refusal.CHANGE_PENDING, Refusal.LEADER_NOT_READY, Refusal.TRANSFER_PENDING}
 )
 
 
 @attrs.define(eq=False)
-class _Request:
+class _ChangeRequest:
     """A request without an answer."""
 
-    answer: Answer
-    asked_at: Micros
-    too_late: Callable[[], Reply]
-    is_in_doubt: bool = False  # a change was proposed, and may still be committed
+    on_reply: ReplyCallback
+    requested_at: Micros
+    make_timeout_reply: Callable[[], Reply]
+    is_proposed: bool = False  # a change was proposed, and may still be committed
     is_done: bool = False
 
     def finish(self, reply: Reply) -> None:
         assert not self.is_done, "each request is answered once (invariant 2)"
         self.is_done = True
-        self.answer(reply)
+        self.on_reply(reply)
 
 
 class Membership:
@@ -84,29 +84,29 @@ class Membership:
         self,
         host: Host,
         machine: LoggedMachine,
-        replica: Replica,
+        raft_driver: RaftDriver,
         links: Links,
-        identity: Identity,
+        identity: NodeIdentity,
     ) -> None:
         self._turn = host.turn
         self._timers = host.timers
         self._machine = machine
-        self._replica = replica
-        self._status: Status = replica.status
+        self._raft_driver = raft_driver
+        self._status: Status = raft_driver.status
         self._links = links
         self._identity = identity
         # Whether an operator may remove a dividing member; given by `leto.server.groups`.
-        self.may_give_up: Callable[[NodeId], bool] = lambda _node_id: False
+        self.may_remove_splitting_member: Callable[[NodeId], bool] = lambda _node_id: False
 
     # --- JOIN --------------------------------------------------------------------
 
-    def join(self, address: str, name: str, seen_at: str, answer: Answer) -> None:
+    def join(self, address: str, name: str, seen_at: str, answer: ReplyCallback) -> None:
         """Make the node that answers at `address` a member of that name.
 
         `seen_at`: this node's end of the connection that brought the JOIN, so an address that others can use.
         """
         self._identity.learn_host(seen_at)
-        request = self._open(
+        request = self._start_request(
             answer, lambda: ErrorReply(f"{errors.CHANGE_UNKNOWN.message}: JOIN of {name}")
         )
         ours = self._identity
@@ -115,59 +115,61 @@ class Membership:
             for member in self._status.configuration.members
             if member.node_id != ours.node_id and member.address != address
         ]
-        objection = objection_to_address(address, [*others, str(ours.peer_address)])
-        if objection is not None:
-            request.finish(ErrorReply(f"ERR {objection}; nothing was changed"))
+        rejection = check_peer_address(address, [*others, str(ours.peer_address)])
+        if rejection is not None:
+            request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
             return
-        self._links.introduce(
-            address, lambda found: self._introduced(request, address, name, found)
+        self._links.handshake_with(
+            address, lambda found: self._on_joiner_handshake(request, address, name, found)
         )
 
-    def _introduced(self, request: _Request, address: str, name: str, found: Hello | str) -> None:
+    def _on_joiner_handshake(
+        self, request: _ChangeRequest, address: str, name: str, found: Hello | str
+    ) -> None:
         if request.is_done:
             return
         if isinstance(found, str):
-            objection = f"cannot reach {address}, which must be a node's -raftbind: {found}"
+            rejection = f"cannot reach {address}, which must be a node's -raftbind: {found}"
         elif found.name != name:
-            objection = f"the node at {address} is named '{found.name}', not '{name}'"
+            rejection = f"the node at {address} is named '{found.name}', not '{name}'"
         elif found.command_level < self._machine.command_level:
-            objection = f"{name} would not know every command of the log: upgrade it first"
+            rejection = f"{name} would not know every command of the log: upgrade it first"
         else:
             role = MemberRole.JOINING
             joiner = Member(node_id=found.node_id, name=name, address=address, role=role)
-            self._go_on(request, self._admit(joiner, request.asked_at))
+            self._advance(request, self._admit(joiner, request.requested_at))
             return
-        request.finish(ErrorReply(f"ERR {objection}; nothing was changed"))
+        request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
 
-    def _admit(self, joiner: Member, asked_at: Micros) -> Changes:
+    def _admit(self, joiner: Member, asked_at: Micros) -> ChangeSteps:
         """Make the changes that the joiner needs, then wait until they are committed."""
-        change = self._missing_for(joiner)
+        change = self._next_change_for(joiner)
         while change is not None:
-            objection = _objection_to_joiner(self._status.configuration, joiner)
-            if objection is not None:
-                return ErrorReply(f"ERR {objection}")
+            rejection = _check_joiner(self._status.configuration, joiner)
+            if rejection is not None:
+                return ErrorReply(f"ERR {rejection}")
             yield change
-            change = self._missing_for(joiner)
+            change = self._next_change_for(joiner)
         while True:
             member = self._status.committed_configuration.member(joiner.node_id)
             if member is not None and member.address != joiner.address:
                 member = None  # another JOIN changes its address, and is not committed yet
-            if member is None and not self._replica.is_leading:
+            if member is None and not self._raft_driver.is_leading:
                 return errors.CHANGE_UNKNOWN
             if member is not None and (
-                member.role is MemberRole.VOTER or self._turn.now - asked_at >= _PROMOTION_US
+                member.role is MemberRole.VOTER or self._turn.now - asked_at >= _PROMOTION_WAIT_US
             ):
                 self._turn.info("node joined", peer=member.name, address=member.address)
                 return OK
             yield None
 
-    def _missing_for(self, joiner: Member) -> ConfigurationChange | None:
+    def _next_change_for(self, joiner: Member) -> ConfigurationChange | None:
         """The next change that the joiner needs; None if it is a member at its address."""
         configuration, here = self._status.configuration, self._identity.peer_address
         ours = configuration.member(self._identity.node_id)
         # If so, this node gets a new address.
         is_joiner = ours is not None and ours.node_id == joiner.node_id
-        if ours and not is_joiner and here.names_a_host and ours.address != str(here):
+        if ours and not is_joiner and here.has_specific_host and ours.address != str(here):
             return ChangeAddress(ours.node_id, str(here))
         known = configuration.member(joiner.node_id)
         if known is None:
@@ -177,16 +179,16 @@ class Membership:
 
     # --- LEAVE -------------------------------------------------------------------
 
-    def leave(self, name: str, answer: Answer) -> None:
+    def leave(self, name: str, answer: ReplyCallback) -> None:
         """End the membership of the node of that name."""
 
         def too_late() -> Reply:
             text = f"{errors.CHANGE_UNKNOWN.message}: LEAVE of {name} is not committed"
-            return ErrorReply(text + self.missing())
+            return ErrorReply(text + self.describe_unlinked_members())
 
-        self._go_on(self._open(answer, too_late), self._remove(name))
+        self._advance(self._start_request(answer, too_late), self._remove(name))
 
-    def _remove(self, name: str) -> Changes:
+    def _remove(self, name: str) -> ChangeSteps:
         while True:
             configuration = self._status.configuration
             member = configuration.named(name)
@@ -198,12 +200,12 @@ class Membership:
                     self._turn.info("node left", peer=member.name, address=member.address)
                     return OK
             elif self._status.committed_configuration.named(name) is None:
-                return _no_member(name)
+                return _no_such_member(name)
             else:
                 # Another LEAVE has removed the member, and may still be rolled back.
                 yield None
 
-    def missing(self) -> str:
+    def describe_unlinked_members(self) -> str:
         """Name the members without a link, as the end of a sentence; empty if there are none."""
         names = [
             member.name
@@ -215,35 +217,40 @@ class Membership:
     # --- other changes -----------------------------------------------------------
 
     def change_member(
-        self, name: str, change_of: Callable[[NodeId], ConfigurationChange], answer: Answer
+        self, name: str, change_of: Callable[[NodeId], ConfigurationChange], answer: ReplyCallback
     ) -> None:
         """Change something about the member of that name."""
 
-        def change() -> Changes:
+        def change() -> ChangeSteps:
             while (member := self._status.configuration.named(name)) is not None:
                 if (yield change_of(member.node_id)):
                     return OK
-            return _no_member(name)
+            return _no_such_member(name)
 
-        self._go_on(self._open(answer, lambda: errors.CHANGE_UNKNOWN), change())
+        self._advance(self._start_request(answer, lambda: errors.CHANGE_UNKNOWN), change())
 
-    def change_lease(self, change: ChangeLease, answer: Answer) -> None:
+    def change_lease(self, change: ChangeLease, answer: ReplyCallback) -> None:
         """Set how long a voter that acknowledges the leader grants no vote (§6.4.1)."""
-        self._go_on(self._open(answer, lambda: errors.CHANGE_UNKNOWN), _make(change))
+        self._advance(
+            self._start_request(answer, lambda: errors.CHANGE_UNKNOWN),
+            _retry_until_committed(change),
+        )
 
     # --- all requests -------------------------------------------------------------------
 
-    def _open(self, answer: Answer, too_late: Callable[[], Reply]) -> _Request:
-        request = _Request(answer, self._turn.now, too_late)
-        self._timers.call_in(_PATIENCE_US, lambda: self._give_up(request))
+    def _start_request(
+        self, answer: ReplyCallback, too_late: Callable[[], Reply]
+    ) -> _ChangeRequest:
+        request = _ChangeRequest(answer, self._turn.now, too_late)
+        self._timers.call_in(_REQUEST_TIMEOUT_US, lambda: self._on_timeout(request))
         return request
 
-    def _give_up(self, request: _Request) -> None:
+    def _on_timeout(self, request: _ChangeRequest) -> None:
         if not request.is_done:
-            request.finish(request.too_late() if request.is_in_doubt else _TOO_LONG)
+            request.finish(request.make_timeout_reply() if request.is_proposed else _TIMED_OUT)
 
-    def _go_on(
-        self, request: _Request, changes: Changes, *, is_committed: bool | None = None
+    def _advance(
+        self, request: _ChangeRequest, changes: ChangeSteps, *, is_committed: bool | None = None
     ) -> None:
         """Propose the next change, or answer. `is_committed`: whether the last change was; None before the first."""
         if request.is_done:
@@ -255,67 +262,69 @@ class Membership:
             return
 
         def look_again() -> None:
-            self._go_on(request, changes, is_committed=False)
+            self._advance(request, changes, is_committed=False)
 
         def answered(outcome: Outcome) -> None:
             if isinstance(outcome, Committed):
-                self._go_on(request, changes, is_committed=True)
+                self._advance(request, changes, is_committed=True)
             elif request.is_done:
                 pass
             elif not isinstance(outcome, Refused):
-                request.finish(request.too_late())
-            elif outcome.refusal in _PASSING:
-                request.is_in_doubt = False
+                request.finish(request.make_timeout_reply())
+            elif outcome.refusal in _TRANSIENT_REFUSALS:
+                request.is_proposed = False
                 self._timers.call_in(_RETRY_US, look_again)
             else:
-                request.finish(self._refusal(outcome))
+                request.finish(self._refusal_reply(outcome))
 
         if change is None:
             self._timers.call_in(_RETRY_US, look_again)
-        elif (objection := self._objection_while_dividing(change)) is not None:
-            request.finish(objection)
+        elif (rejection := self._check_no_split_pending(change)) is not None:
+            request.finish(rejection)
         else:
-            request.is_in_doubt = True
-            self._replica.request_changes((change,), answered)
+            request.is_proposed = True
+            self._raft_driver.request_changes((change,), answered)
 
-    def _objection_while_dividing(self, change: ConfigurationChange) -> ErrorReply | None:
+    def _check_no_split_pending(self, change: ConfigurationChange) -> ErrorReply | None:
         """The members stay as they are until all dividing members have moved to their new group."""
         configuration = self._status.configuration
-        names = sorted([m.name for m in configuration.members if m.role is MemberRole.DIVIDING])
-        if not names or (isinstance(change, RemoveMember) and self.may_give_up(change.node_id)):
+        names = sorted([m.name for m in configuration.members if m.role is MemberRole.SPLITTING])
+        if not names or (
+            isinstance(change, RemoveMember) and self.may_remove_splitting_member(change.node_id)
+        ):
             return None
         return ErrorReply(
             f"BUSY the cluster is being divided, and waits for {', '.join(names)}; nothing was changed"
         )
 
-    def _refusal(self, refused: Refused) -> Reply:
+    def _refusal_reply(self, refused: Refused) -> Reply:
         if refused.refusal is Refusal.NOT_LEADER:
             leader = refused.leader
             return errors.not_leader(
-                None if leader is None else self._links.client_addresses.for_nodes(leader)
+                None if leader is None else self._links.client_addresses.internal_address(leader)
             )
         return ErrorReply(f"ERR {refused.refusal.value}; nothing was changed")
 
 
-def _make(change: ConfigurationChange) -> Changes:
+def _retry_until_committed(change: ConfigurationChange) -> ChangeSteps:
     while not (yield change):
         pass  # another change was under way
     return OK
 
 
-def _no_member(name: str) -> ErrorReply:
+def _no_such_member(name: str) -> ErrorReply:
     return ErrorReply(f"ERR no such member '{name}'")
 
 
-def objection_to_address(text: str, others: Iterable[str]) -> str | None:
+def check_peer_address(text: str, others: Iterable[str]) -> str | None:
     """Why no node can be added at this address, or None."""
     address = parse_address(text)
-    if address is None or address.port == 0 or not address.names_a_host:
+    if address is None or address.port == 0 or not address.has_specific_host:
         return f"'{text}' is not the host:port of a peer port (the joiner's -raftbind)"
     for other in map(parse_address, others):
         if (
             other is not None
-            and other.names_a_host
+            and other.has_specific_host
             and other.is_loopback is not address.is_loopback
         ):
             return (
@@ -325,7 +334,7 @@ def objection_to_address(text: str, others: Iterable[str]) -> str | None:
     return None
 
 
-def _objection_to_joiner(configuration: Configuration, joiner: Member) -> str | None:
+def _check_joiner(configuration: Configuration, joiner: Member) -> str | None:
     for member in configuration.members:
         if member.node_id == joiner.node_id:
             continue

@@ -12,26 +12,26 @@ from typing import TYPE_CHECKING, Final
 
 from leto.resp import Reply
 from leto.server.host.host import Host
-from leto.server.host.identity import Identity
-from leto.server.host.timers import Alarm
+from leto.server.host.identity import NodeIdentity
+from leto.server.host.timers import Timer
 from leto.server.log.machine import LoggedMachine
-from leto.server.log.members.inquiry import Inquiry, is_other_group, sighting_in
+from leto.server.log.members.inquiry import Probe, is_other_shard, parse_probe_result
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId
 
 if TYPE_CHECKING:
     from leto.raft.types import Micros
 
-_LOOK_EVERY_US: Final = 5_000_000
+_PROBE_INTERVAL_US: Final = 5_000_000
 _GONE_AFTER_US: Final = 20_000_000  # after it was last seen
-_REPLY_WITHIN_US: Final = 2_000_000
+_PROBE_TIMEOUT_US: Final = 2_000_000
 
 
-class OtherCluster:
+class ClusterMismatch:
     """The other cluster, as long as it exists."""
 
     def __init__(
-        self, host: Host, machine: LoggedMachine, identity: Identity, log: WriteAheadLog
+        self, host: Host, machine: LoggedMachine, identity: NodeIdentity, log: WriteAheadLog
     ) -> None:
         self._host = host
         self._machine = machine
@@ -40,22 +40,22 @@ class OtherCluster:
         self._cluster_id = NO_CLUSTER
         self._address = ""  # a client address there, if one is known
         self._key_count: int | None = None
-        self._seen_at: Micros = 0
-        self._how = ""
-        self._is_told = False  # the operator has been told
-        self._inquiry: Inquiry | None = None
-        self._alarm = Alarm(host.timers, self._look)
+        self._last_seen_at: Micros = 0
+        self._reason = ""
+        self._is_logged = False  # the operator has been told
+        self._probe: Probe | None = None
+        self._timer = Timer(host.timers, self._probe_other_cluster)
 
-    def met(self, cluster_id: ClusterId, address: str, how: str) -> None:
+    def on_detected(self, cluster_id: ClusterId, address: str, how: str) -> None:
         """A node of the other cluster has the address of a member, or looks for its members at this node."""
-        self._seen_at = self._host.turn.now
+        self._last_seen_at = self._host.turn.now
         if self._cluster_id != NO_CLUSTER:
             return
-        self._cluster_id, self._address, self._how = cluster_id, address, how
-        self._key_count, self._is_told = None, False
-        if not self._log.had_others:
-            self._identity.rival = cluster_id
-        self._alarm.set_in(0)
+        self._cluster_id, self._address, self._reason = cluster_id, address, how
+        self._key_count, self._is_logged = None, False
+        if not self._log.had_peers:
+            self._identity.other_cluster_id = cluster_id
+        self._timer.set_in(0)
 
     @property
     def description(self) -> str:
@@ -67,7 +67,7 @@ class OtherCluster:
         there = f" at {self._address}" if self._address else ""
         keys = "an unknown number of" if self._key_count is None else str(self._key_count)
         theirs = f"cluster {self._cluster_id:016x}{there} has {keys} keys"
-        refuses = self._identity.rival != NO_CLUSTER
+        refuses = self._identity.other_cluster_id != NO_CLUSTER
         stops = f" {name} takes no writes until then." if refuses else ""
         return (
             f"TWO CLUSTERS: which one holds your data? {ours}, {theirs}. Keep the one with your"
@@ -77,42 +77,42 @@ class OtherCluster:
 
     # --- inside ------------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _probe_other_cluster(self) -> None:
         """Ask whether the other cluster still exists, and how many keys it has."""
         if self._address:
-            self._inquiry = Inquiry(
+            self._probe = Probe(
                 self._host,
                 self._address,
-                self._answered,
-                lambda _: self._go_on(),
-                _REPLY_WITHIN_US,
+                self._on_response,
+                lambda _: self._log_and_reschedule(),
+                _PROBE_TIMEOUT_US,
             )
         else:
-            self._go_on()
+            self._log_and_reschedule()
 
-    def _answered(self, reply: Reply) -> None:
-        seen = sighting_in(reply)
-        assert self._inquiry is not None, "it was answered"
-        self._inquiry.end()
+    def _on_response(self, reply: Reply) -> None:
+        seen = parse_probe_result(reply)
+        assert self._probe is not None, "it was answered"
+        self._probe.close()
         is_there = seen is not None and seen.cluster_id == self._cluster_id and not seen.is_blank
-        if seen is not None and is_there and not is_other_group(seen, self._identity):
-            self._seen_at, self._key_count = self._host.turn.now, seen.key_count
+        if seen is not None and is_there and not is_other_shard(seen, self._identity):
+            self._last_seen_at, self._key_count = self._host.turn.now, seen.key_count
         elif seen is not None and seen.node_id is not None:
-            self._end()  # the node there has another cluster now, or has turned out to share the keys
+            self._clear()  # the node there has another cluster now, or has turned out to share the keys
             return
-        self._go_on()
+        self._log_and_reschedule()
 
-    def _go_on(self) -> None:
+    def _log_and_reschedule(self) -> None:
         """Tell the operator, then look again later."""
-        if not self._is_told:
-            self._is_told = True
-            self._host.turn.error(self.description, reason=self._how)
-        silence_us = self._host.turn.now - self._seen_at
-        if silence_us > _GONE_AFTER_US and self._identity.rival == NO_CLUSTER:
-            self._end()
+        if not self._is_logged:
+            self._is_logged = True
+            self._host.turn.error(self.description, reason=self._reason)
+        silence_us = self._host.turn.now - self._last_seen_at
+        if silence_us > _GONE_AFTER_US and self._identity.other_cluster_id == NO_CLUSTER:
+            self._clear()
         else:  # a node that takes no writes waits for an answer: the other cluster may have the data
-            self._alarm.set_in(_LOOK_EVERY_US)
+            self._timer.set_in(_PROBE_INTERVAL_US)
 
-    def _end(self) -> None:
+    def _clear(self) -> None:
         self._host.turn.info("the other cluster is gone", cluster=f"{self._cluster_id:016x}")
-        self._cluster_id = self._identity.rival = NO_CLUSTER
+        self._cluster_id = self._identity.other_cluster_id = NO_CLUSTER

@@ -15,14 +15,14 @@ from leto.raft.configuration import Configuration
 from leto.raft.status import Status
 from leto.raft.types import NodeId
 from leto.resp import ErrorReply, Reply
-from leto.server.host.host import EXIT_NOT_WANTED, Host
-from leto.server.host.identity import Identity
-from leto.server.host.timers import Alarm
-from leto.server.log.members.joining import Joining
+from leto.server.host.host import EXIT_NOT_A_MEMBER, Host
+from leto.server.host.identity import NodeIdentity
+from leto.server.host.timers import Timer
+from leto.server.log.members.joining import Joiner
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId, Hello
 
-_FAREWELL_US: Final = 1_000_000  # a removed leader lets the others learn what it committed
+_EXIT_DELAY_US: Final = 1_000_000  # a removed leader lets the others learn what it committed
 
 
 class OwnMembership:
@@ -35,21 +35,21 @@ class OwnMembership:
     def __init__(
         self,
         host: Host,
-        identity: Identity,
+        identity: NodeIdentity,
         status: Status,
         log: WriteAheadLog,
-        begin_to_join: Callable[[], Joining] | None,
+        start_joiner: Callable[[], Joiner] | None,
     ) -> None:
         self._host = host
         self._identity = identity
         self._status = status
         self._log = log
-        self._begin_to_join = begin_to_join
-        self._is_member = self._is_in(status.committed_configuration)
-        self._farewell = Alarm(
-            host.timers, lambda: self._end_removed("this node was removed from the cluster")
+        self._start_joiner = start_joiner
+        self._is_member = self._is_member_of(status.committed_configuration)
+        self._exit_timer = Timer(
+            host.timers, lambda: self._exit_as_removed("this node was removed from the cluster")
         )
-        self._joining = begin_to_join() if begin_to_join and self.is_blank else None
+        self._joiner = start_joiner() if start_joiner and self.is_blank else None
 
     @property
     def is_blank(self) -> bool:
@@ -60,33 +60,33 @@ class OwnMembership:
     def is_alone(self) -> bool:
         """Whether this node is the only member of its cluster."""
         configuration = self._status.configuration
-        return len(configuration.members) == 1 and self._is_in(configuration)
+        return len(configuration.members) == 1 and self._is_member_of(configuration)
 
     @property
-    def waits_for(self) -> str:
+    def wait_reason(self) -> str:
         """Why a blank node has not joined yet; empty if the node is a member."""
-        return "" if self._joining is None else self._joining.waits_for
+        return "" if self._joiner is None else self._joiner.wait_reason
 
     @property
-    def founds_without(self) -> tuple[str, ...]:
+    def excluded_targets(self) -> tuple[str, ...]:
         """The nodes that an operator has named as dead, so that a blank node may found a cluster without them."""
-        return () if self._joining is None else self._joining.founding.without
+        return () if self._joiner is None else self._joiner.bootstrap.excluded_targets
 
-    def found_without(self, named: Iterable[str], answer: Callable[[Reply], None]) -> None:
+    def bootstrap_without(self, named: Iterable[str], answer: Callable[[Reply], None]) -> None:
         """RAFT FOUND WITHOUT: see `leto.server.log.members.founding`."""
-        if self._joining is None:
+        if self._joiner is None:
             text = "this node belongs to a cluster: only a node without data founds one"
             answer(ErrorReply(f"ERR {text}; nothing was changed"))
         else:
-            self._joining.found_without(named, answer)
+            self._joiner.bootstrap_without(named, answer)
 
     def is_of_other_cluster(self, cluster_id: ClusterId) -> bool:
         """Whether that cluster exists and is neither this node's own nor another of its groups."""
         identity = self._identity
-        known = {NO_CLUSTER, identity.cluster_id, *identity.other_groups}
-        return cluster_id not in known and not identity.awaits_groups
+        known = {NO_CLUSTER, identity.cluster_id, *identity.known_shard_ids}
+        return cluster_id not in known and not identity.has_unapplied_split
 
-    def has_seen_leave(self, node_id: NodeId) -> bool:
+    def is_removed(self, node_id: NodeId) -> bool:
         """Whether the other node is certainly not a member any more."""
         status = self._status
         return (
@@ -95,53 +95,53 @@ class OwnMembership:
             and status.configuration.member(node_id) is None
         )
 
-    def follow(self, configuration: Configuration) -> None:
+    def on_configuration_change(self, configuration: Configuration) -> None:
         """A new configuration is effective."""
         ours = configuration.member(self._identity.node_id)
         if ours is not None:
             self._identity.learn_host(ours.address, is_certain=True)  # after a restart, too
         if configuration.has_company:
-            self._log.note_others()
-        self._end_joining_if_in()
-        if self._joining is None and self._begin_to_join and self.is_blank:
+            self._log.record_has_peers()
+        self._finish_joining_if_member()
+        if self._joiner is None and self._start_joiner and self.is_blank:
             # The entry that had admitted this node may have been rolled back (§4.1).
-            self._joining = self._begin_to_join()
+            self._joiner = self._start_joiner()
 
-    def committed(self, configuration: Configuration) -> None:
+    def on_configuration_committed(self, configuration: Configuration) -> None:
         """A configuration has been committed and applied."""
-        was_member, self._is_member = self._is_member, self._is_in(configuration)
+        was_member, self._is_member = self._is_member, self._is_member_of(configuration)
         if self._is_member:
-            self._end_joining_if_in()
-            self._farewell.set(None)  # the node was removed, and is admitted again
+            self._finish_joining_if_member()
+            self._exit_timer.set(None)  # the node was removed, and is admitted again
         elif was_member:
-            self._farewell.set_in(_FAREWELL_US)
+            self._exit_timer.set_in(_EXIT_DELAY_US)
 
-    def told_removed(self, by: Hello, text: str) -> None:
+    def on_removal_notice(self, by: Hello, text: str) -> None:
         """A peer says that this node is not a member any more."""
         was_member = self._is_member or self._status.was_admitted
-        if self._farewell.at is None and not was_member:
+        if self._exit_timer.deadline is None and not was_member:
             # §4.1: an admission that was never committed may be rolled back, and then this node was never a member.
             # If the farewell runs, this node has seen that its removal is committed, even if a snapshot has
             # replaced that entry.
-            if self._joining is None and self._begin_to_join:
-                self._joining = self._begin_to_join()
-            if self._joining is not None:
+            if self._joiner is None and self._start_joiner:
+                self._joiner = self._start_joiner()
+            if self._joiner is not None:
                 return
-        self._end_removed(f"{by.name} says: {text}")
+        self._exit_as_removed(f"{by.name} says: {text}")
 
     # --- inside ----------------------------------------------------------------------
 
-    def _is_in(self, configuration: Configuration) -> bool:
+    def _is_member_of(self, configuration: Configuration) -> bool:
         return configuration.member(self._identity.node_id) is not None
 
-    def _end_joining_if_in(self) -> None:
-        if self._joining is not None and self._is_in(self._status.committed_configuration):
-            self._joining.finish()
-            self._joining = None
+    def _finish_joining_if_member(self) -> None:
+        if self._joiner is not None and self._is_member_of(self._status.committed_configuration):
+            self._joiner.finish()
+            self._joiner = None
 
-    def _end_removed(self, what: str) -> None:
+    def _exit_as_removed(self, what: str) -> None:
         name = self._identity.settings.name
         self._host.stop(
-            EXIT_NOT_WANTED,
+            EXIT_NOT_A_MEMBER,
             f"{what}; to come back, move its data directory away and start {name} with -join",
         )

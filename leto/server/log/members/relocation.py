@@ -19,103 +19,109 @@ from leto.raft.configuration import ChangeAddress, Configuration, Member
 from leto.raft.types import Micros, NodeId
 from leto.server.addresses import Address, parse_address
 from leto.server.host.host import Host
-from leto.server.host.identity import Identity
+from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
-from leto.server.host.timers import Alarm
-from leto.server.log.members.membership import objection_to_address
-from leto.server.log.replica import Replica
+from leto.server.host.timers import Timer
+from leto.server.log.members.membership import check_peer_address
+from leto.server.log.replica import RaftDriver
 from leto.wire import Hello
 
 _RETRY_US: Final = 100_000  # another change is under way, or this leader is not ready
-_ASK_AGAIN_US: Final = 10_000_000  # the member did not answer at the address that it names
-_NOWHERE: Final = ""
+_PROBE_RETRY_US: Final = 10_000_000  # the member did not answer at the address that it names
+_NO_ADDRESS: Final = ""
 
 
-class Relocation:
+class AddressChanges:
     """Looks for members whose address in the configuration is out of date."""
 
-    def __init__(self, host: Host, replica: Replica, links: Links, identity: Identity) -> None:
+    def __init__(
+        self, host: Host, raft_driver: RaftDriver, links: Links, identity: NodeIdentity
+    ) -> None:
         self._turn = host.turn
-        self._replica = replica
+        self._raft_driver = raft_driver
         self._links = links
         self._identity = identity
         self._not_before: dict[NodeId, Micros] = {}  # when to try again, by member
         # Remote ends of links whose members answer at their old address.
-        self._found: dict[NodeId, str] = {}
-        self._alarm = Alarm(host.timers, self._look)
+        self._dismissed_addresses: dict[NodeId, str] = {}
+        self._timer = Timer(host.timers, self._poll)
 
-    def look_soon(self) -> None:
+    def schedule_poll(self) -> None:
         """A member has named its address, or the configuration or the leader has changed."""
-        self._alarm.set_in(0)
+        self._timer.set_in(0)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Look for members that have moved."""
-        now, status = self._turn.now, self._replica.status
+        now, status = self._turn.now, self._raft_driver.status
         put_off, self._not_before = self._not_before, {}
-        if not self._replica.is_leading:
-            self._found.clear()
+        if not self._raft_driver.is_leading:
+            self._dismissed_addresses.clear()
             return
         if not status.is_ready:
-            self._alarm.set_in(_RETRY_US)
+            self._timer.set_in(_RETRY_US)
             return
         for member in status.configuration.members:
-            address = self._said_address(member, status.configuration)
-            seen = self._seen_address(member, status.configuration)
+            address = self._reported_address(member, status.configuration)
+            seen = self._observed_address(member, status.configuration)
             if address is None or (address == member.address and seen is None):
                 continue
             not_before = put_off.get(member.node_id, 0)
             if now < not_before:
-                self._put_off(member, not_before)
+                self._postpone(member, not_before)
             elif address != member.address:
-                self._look_for(member, address)
+                self._verify_new_address(member, address)
             elif seen is not None:
-                self._look_whether_moved(member, seen)
+                self._verify_old_address(member, seen)
 
-    def _said_address(self, member: Member, configuration: Configuration) -> str | None:
+    def _reported_address(self, member: Member, configuration: Configuration) -> str | None:
         """The address that the member names, if the configuration could have it."""
         known = parse_address(member.address)
-        if known is None or not known.names_a_host:
+        if known is None or not known.has_specific_host:
             return None  # a founder learns its host from the first JOIN
         if member.node_id == self._identity.node_id:
             said = str(self._identity.peer_address)
         else:
             hello = self._links.hello_of(member.node_id)
             said = hello.peer_address if hello is not None else ""
-        return said if _is_possible(said, member, configuration) else None
+        return said if _is_usable_address(said, member, configuration) else None
 
-    def _seen_address(self, member: Member, configuration: Configuration) -> str | None:
+    def _observed_address(self, member: Member, configuration: Configuration) -> str | None:
         """The address at the remote end of the member's link, if its host differs from the configuration's."""
         known = parse_address(member.address)
-        if known is None or known.is_name:
+        if known is None or known.is_hostname:
             return None
         if member.node_id != self._identity.node_id:
-            seen = self._links.seen_address(member.node_id)
-        elif self._identity.has_own_host or self._links.is_found(member.node_id):
+            seen = self._links.observed_address(member.node_id)
+        elif self._identity.has_configured_host or self._links.is_reached_by_peers(member.node_id):
             return None
         else:
             seen = str(Address(self._links.own_host, self._identity.peer_address.port))
         there = parse_address(seen)
-        if there is None or there.host == known.host or self._found.get(member.node_id) == seen:
+        if (
+            there is None
+            or there.host == known.host
+            or self._dismissed_addresses.get(member.node_id) == seen
+        ):
             return None
-        return seen if _is_possible(seen, member, configuration) else None
+        return seen if _is_usable_address(seen, member, configuration) else None
 
-    def _look_whether_moved(self, member: Member, seen: str) -> None:
-        self._put_off(member, self._turn.now + _ASK_AGAIN_US)
+    def _verify_old_address(self, member: Member, seen: str) -> None:
+        self._postpone(member, self._turn.now + _PROBE_RETRY_US)
 
         def introduced(found: Hello | str) -> None:
             if isinstance(found, Hello) and found.node_id == member.node_id:
-                self._found[member.node_id] = seen
+                self._dismissed_addresses[member.node_id] = seen
             else:
-                self._look_for(member, seen)
+                self._verify_new_address(member, seen)
 
-        self._links.introduce(member.address, introduced)
+        self._links.handshake_with(member.address, introduced)
 
-    def _look_for(self, member: Member, address: str) -> None:
-        self._put_off(member, self._turn.now + _ASK_AGAIN_US)
+    def _verify_new_address(self, member: Member, address: str) -> None:
+        self._postpone(member, self._turn.now + _PROBE_RETRY_US)
 
         def introduced(found: Hello | str) -> None:
             if isinstance(found, Hello) and found.node_id == member.node_id:
-                self._record(member, address)
+                self._propose_address(member, address)
             else:
                 there = found if isinstance(found, str) else f"{found} is there"
                 self._turn.warn(
@@ -125,29 +131,31 @@ class Relocation:
                     reason=there,
                 )
 
-        self._links.introduce(address, introduced)
+        self._links.handshake_with(address, introduced)
 
-    def _record(self, member: Member, address: str) -> None:
+    def _propose_address(self, member: Member, address: str) -> None:
         def answered(outcome: Outcome) -> None:
             if isinstance(outcome, Committed):
                 self._turn.info("member moved", peer=member.name, address=address)
             if isinstance(outcome, Committed | Refused):
-                self._put_off(member, self._turn.now + _RETRY_US)
+                self._postpone(member, self._turn.now + _RETRY_US)
 
-        configuration = self._replica.status.configuration
-        self._replica.request_changes(changes_of_place(configuration, member, address), answered)
+        configuration = self._raft_driver.status.configuration
+        self._raft_driver.request_changes(
+            changes_for_move(configuration, member, address), answered
+        )
 
-    def _put_off(self, member: Member, until: Micros) -> None:
+    def _postpone(self, member: Member, until: Micros) -> None:
         self._not_before[member.node_id] = until
-        self._alarm.set_earlier(until)
+        self._timer.set_earlier(until)
 
 
-def _is_possible(address: str, member: Member, configuration: Configuration) -> bool:
+def _is_usable_address(address: str, member: Member, configuration: Configuration) -> bool:
     others = [other.address for other in configuration.members if other is not member]
-    return objection_to_address(address, others) is None
+    return check_peer_address(address, others) is None
 
 
-def changes_of_place(
+def changes_for_move(
     configuration: Configuration, member: Member, address: str
 ) -> tuple[ChangeAddress, ...]:
     """The changes that give this address to the member, and the member's old one to the member that had it."""
@@ -155,5 +163,5 @@ def changes_of_place(
     for other in configuration.members:
         if other.address == address and other.node_id != member.node_id:
             there = ChangeAddress(other.node_id, member.address)
-            return ChangeAddress(other.node_id, _NOWHERE), move, there
+            return ChangeAddress(other.node_id, _NO_ADDRESS), move, there
     return (move,)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from leto.resp import OK
-from leto.server.log.members.inquiry import Inquiry, sighting_in
+from leto.server.log.members.inquiry import Probe, parse_probe_result
 
 if TYPE_CHECKING:
     from leto.raft.types import Micros
@@ -24,25 +24,25 @@ class Takeover:
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._inquiry: Inquiry | None = None
+        self._probe: Probe | None = None
         self._not_before: Micros = 0
 
-    def ask(self, leader_address: str) -> None:
+    def request_transfer(self, leader_address: str) -> None:
         """Ask the leader at this client address, unless an inquiry is under way or has just ended."""
-        if self._inquiry is None and self._host.turn.now >= self._not_before:
-            self._inquiry = Inquiry(self._host, leader_address, self._answered, self._end)
+        if self._probe is None and self._host.turn.now >= self._not_before:
+            self._probe = Probe(self._host, leader_address, self._on_response, self._finish)
 
-    def _answered(self, reply: Reply) -> None:
+    def _on_response(self, reply: Reply) -> None:
         """The leader has answered `INFO raft`, or whether it hands over."""
-        assert self._inquiry is not None, "it was asked"
-        if sighting_in(reply) is not None:
-            self._inquiry.ask(b"RAFT", b"TRANSFER", self._host.settings.name.encode())
+        assert self._probe is not None, "it was asked"
+        if parse_probe_result(reply) is not None:
+            self._probe.send_request(b"RAFT", b"TRANSFER", self._host.settings.name.encode())
         else:
-            self._inquiry.end()
-            self._end("" if reply == OK else str(reply))
+            self._probe.close()
+            self._finish("" if reply == OK else str(reply))
 
-    def _end(self, reason: str) -> None:
-        self._inquiry = None
+    def _finish(self, reason: str) -> None:
+        self._probe = None
         self._not_before = self._host.turn.now + _RETRY_US
         if reason:
             remedy = "upgrade the leader, or have this node lead"

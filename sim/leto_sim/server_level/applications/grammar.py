@@ -22,16 +22,18 @@ _TYPES: Final = (
 _VALUES: Final = (*b"a b c 1 2 30 2.5".split(), b"", b"w\xff\x00\r\n", b"long" * 15)
 _JUNK: Final = (b"", b"-1", b"x", b"1e400", b"9223372036854775808", b"\xff", b"nan")
 _KEYS_OF_A_TYPE: Final = 2
-_OTHER_TYPE: Final = 0.1  # the share of keys that hold something else
-_USED_MAX: Final = 8
-_USED: Final = 0.9  # the share of keys, where any type will do, that have been used lately
-_NONSENSE: Final = 0.05  # of requests
+_WRONG_TYPE_SHARE: Final = 0.1  # the share of keys that hold something else
+_RECENT_KEYS_MAX: Final = 8
+_RECENT_KEY_SHARE: Final = (
+    0.9  # the share of keys, where any type will do, that have been used lately
+)
+_MALFORMED_SHARE: Final = 0.05  # of requests
 _REPEATED_MAX: Final = 3
 
-_PUT: Final = b"return redis.call('SET', KEYS[1], ARGV[1])"
-_LOOK: Final = b"return redis.call('GET', KEYS[1])"
+_SET_SCRIPT: Final = b"return redis.call('SET', KEYS[1], ARGV[1])"
+_GET_SCRIPT: Final = b"return redis.call('GET', KEYS[1])"
 _SCRIPTS: Final = (
-    _PUT,
+    _SET_SCRIPT,
     b"redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('LRANGE', KEYS[1], 0, -1)",
     b"return {redis.pcall('INCR', KEYS[1]), math.random(100), redis.call('TIME')[1], {1.5, 'x'}}",
     b"return {pcall(cjson.decode, ARGV[1]), string.format('%.17g', math.exp(-0.052)), #ARGV}",
@@ -39,7 +41,7 @@ _SCRIPTS: Final = (
     b"redis.call('DEL', KEYS[1]) return redis.call('HSET', KEYS[1], 'f', tostring({}))",
 )
 # It learns how much memory it has.
-_GREEDY: Final = (
+_MEMORY_HOG_SCRIPT: Final = (
     b"local kept, n = {}, 0 while pcall(function() kept[n] = string.rep('x', 2^20 + n) end)"
     b" do n = n + 1 end redis.call('SET', KEYS[1], n) return n"
 )
@@ -49,52 +51,52 @@ redis.register_function('call', function(keys, words) return redis.call(unpack(w
 redis.register_function{function_name='look', flags={'no-writes'},
     callback=function(keys) return redis.call('GET', keys[1]) end}
 """
-_GREEDY_CHANCE: Final = 0.02
+_MEMORY_HOG_PROBABILITY: Final = 0.02
 
 
 @attrs.frozen
-class _Group:
-    options: tuple["_Words", ...]
+class _Alternatives:
+    options: tuple["_Terms", ...]
     is_repeated: bool
 
 
-_Words: TypeAlias = tuple["str | _Group", ...]
+_Terms: TypeAlias = tuple["str | _Alternatives", ...]
 
 
 @attrs.frozen(kw_only=True)
-class Form:
+class CommandSyntax:
     """How clients write a command."""
 
     name: str  # as in Leto's table
-    words: _Words = attrs.field(repr=False)
-    is_refused: bool  # always
-    disturbs: bool  # other clients
-    is_order: bool  # only operators send it
+    terms: _Terms = attrs.field(repr=False)
+    is_always_rejected: bool  # always
+    disturbs_others: bool  # other clients
+    is_admin: bool  # only operators send it
 
 
 @cache
-def forms() -> Sequence[Form]:
+def load_syntaxes() -> Sequence[CommandSyntax]:
     lines = files(__package__).joinpath("requests.txt").read_text(encoding="utf-8").splitlines()
-    return [_read(line.split()) for line in lines if not line.startswith("#")]
+    return [_parse_line(line.split()) for line in lines if not line.startswith("#")]
 
 
-def _read(words: list[str]) -> Form:
+def _parse_line(words: list[str]) -> CommandSyntax:
     mark = words.pop(0) if words[0] in {"-", "!", "$"} else ""
     name = words[0].lower()
-    return Form(
+    return CommandSyntax(
         name=name,
-        words=_sequence(iter(words)),
-        is_refused=mark == "-",
-        disturbs=mark == "!",
-        is_order=mark == "$",
+        terms=_parse_terms(iter(words)),
+        is_always_rejected=mark == "-",
+        disturbs_others=mark == "!",
+        is_admin=mark == "$",
     )
 
 
-def _sequence(words: Iterator[str]) -> _Words:
-    return tuple(_group(words) if word == "(" else word for word in words)
+def _parse_terms(words: Iterator[str]) -> _Terms:
+    return tuple(_parse_alternatives(words) if word == "(" else word for word in words)
 
 
-def _group(words: Iterator[str]) -> _Group:
+def _parse_alternatives(words: Iterator[str]) -> _Alternatives:
     """The words up to the bracket that closes this one."""
     depth, options, last = 1, [list[str]()], ""
     for last in words:
@@ -105,21 +107,21 @@ def _group(words: Iterator[str]) -> _Group:
             options.append([])
         else:
             options[-1].append(last)
-    return _Group(tuple(_sequence(iter(one)) for one in options), last == ")+")
+    return _Alternatives(tuple(_parse_terms(iter(one)) for one in options), last == ")+")
 
 
-class Words:
+class RequestGenerator:
     """Draws requests of one client.
 
-    `known` is what it has learnt: its `session`, and a `dump`; `parameters`: those of CONFIG.
+    `learned` is what it has learnt: its `session`, and a `dump`; `parameters`: those of CONFIG.
     """
 
     def __init__(self, rng: Random, now_ms: Callable[[], int], prefixes: Sequence[bytes]) -> None:
-        self.known = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
+        self.learned = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
         self.parameters: Sequence[bytes] = [b"maxmemory"]
         self._rng = rng
         self._prefixes = prefixes
-        self._used = deque[bytes](maxlen=_USED_MAX)
+        self._recent_keys = deque[bytes](maxlen=_RECENT_KEYS_MAX)
         any_of = rng.choice
 
         def between(least: int, most: int) -> Callable[[], bytes]:
@@ -136,9 +138,9 @@ class Words:
         def later(unit_ms: int) -> Callable[[], bytes]:
             return lambda: b"%d" % ((now_ms() + rng.randint(-1_000, 9_000)) // unit_ms)
 
-        self._drawn: Mapping[str, Callable[[], bytes]] = {
-            **{name: self._key_of(name) for name in _TYPES},
-            "key": self._key_of(None),
+        self._generators: Mapping[str, Callable[[], bytes]] = {
+            **{name: self._key_generator(name) for name in _TYPES},
+            "key": self._key_generator(None),
             "value": lambda: any_of(_VALUES),
             "integer": one_of("1 1 2 -3 100 9223372036854775807"),
             "float": one_of("0.1 -2 3e3 inf"),
@@ -176,38 +178,42 @@ class Words:
             "setting": one_of("0 1 10 200 -1 1kb 20kb 1mb auto yes no KEA"),
             "none": lambda: b"0",
             "ticket": one_of("1.2.3 x"),
-            "script": lambda: _GREEDY if rng.random() < _GREEDY_CHANCE else any_of(_SCRIPTS),
-            "script_ro": lambda: _LOOK,
+            "script": lambda: (
+                _MEMORY_HOG_SCRIPT if rng.random() < _MEMORY_HOG_PROBABILITY else any_of(_SCRIPTS)
+            ),
+            "script_ro": lambda: _GET_SCRIPT,
             "sha": lambda: sha1(any_of(_SCRIPTS)).hexdigest().encode(),  # noqa: S324 - Redis's
-            "sha_ro": lambda: sha1(_LOOK).hexdigest().encode(),  # noqa: S324 - the same
+            "sha_ro": lambda: sha1(_GET_SCRIPT).hexdigest().encode(),  # noqa: S324 - the same
             "library": lambda: LIBRARY,
-            **{name: lambda name=name: self.known[name] for name in self.known},  # type: ignore[misc]
+            **{name: lambda name=name: self.learned[name] for name in self.learned},  # type: ignore[misc]
         }
 
-    def request(self, form: Form) -> Request:
-        request = [word for one in form.words for word in self._written(one)]
+    def draw_request(self, form: CommandSyntax) -> Request:
+        request = [word for one in form.terms for word in self._expand(one)]
         is_exact = form.name.endswith("subscribe")  # it has an answer for each channel
-        if len(request) > 1 and not is_exact and self._rng.random() < _NONSENSE:
+        if len(request) > 1 and not is_exact and self._rng.random() < _MALFORMED_SHARE:
             at = self._rng.randrange(1, len(request))
             request[at : at + 1] = self._rng.choice(([], [self._rng.choice(_JUNK)], [b"x", b"y"]))
         return tuple(request)
 
-    def _written(self, part: str | _Group) -> Sequence[bytes]:
+    def _expand(self, part: str | _Alternatives) -> Sequence[bytes]:
         if isinstance(part, str):
-            drawn = self._drawn.get(part)
+            drawn = self._generators.get(part)
             return [part.encode() if drawn is None else drawn()]
         times = self._rng.randint(1, _REPEATED_MAX) if part.is_repeated else 1
         chosen = [self._rng.choice(part.options) for _ in range(times)]
-        return [word for option in chosen for one in option for word in self._written(one)]
+        return [word for option in chosen for one in option for word in self._expand(one)]
 
-    def _key_of(self, name: str | None) -> Callable[[], bytes]:
+    def _key_generator(self, name: str | None) -> Callable[[], bytes]:
         def draw() -> bytes:
             rng = self._rng
-            if self._used and rng.random() < (_OTHER_TYPE if name else _USED):
-                return rng.choice(self._used)
+            if self._recent_keys and rng.random() < (
+                _WRONG_TYPE_SHARE if name else _RECENT_KEY_SHARE
+            ):
+                return rng.choice(self._recent_keys)
             prefix, held = rng.choice(self._prefixes), name or rng.choice(_TYPES)
             key = b"%b%b%d" % (prefix, held.encode(), rng.randint(1, _KEYS_OF_A_TYPE))
-            self._used.append(key)
+            self._recent_keys.append(key)
             return key
 
         return draw

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.recorded import TOLD_IN_TIME
-from leto_sim.server_level.key_comparison import key_named
-from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Question, fate_of, words_in
+from leto_sim.server_level.applications.recorded import INVALIDATED_IN_TIME
+from leto_sim.server_level.key_comparison import format_key
+from leto_sim.server_level.promises import RequestOutcome
+from leto_sim.server_level.redis_client import ClientRequest, request_outcome_of, strings_in
 from leto_sim.world.time import MS
 
 if TYPE_CHECKING:
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 World: TypeAlias = "KeyValueRun"
 
 POPPED_ONCE: Final = "what is pushed to a queue is popped once, or is still there"
-WOKEN: Final = "a client that waits is given what is there"
-HEARD: Final = "who listens to a channel hears what is published there"
+BLOCKED_CLIENT_SERVED: Final = "a client that waits is given what is there"
+SUBSCRIBER_RECEIVES: Final = "who listens to a channel hears what is published there"
 
 _WORKERS: Final = 3  # of a shift
 # Words in small letters are the shift's lists, the worker's, its patience, a script and new jobs.
-_WAITS: Final = (
+_BLOCKING_POPS: Final = (
     *(b"BLPOP a b wait", b"BLPOP b a wait", b"BRPOP a b wait", b"BLMPOP wait 2 a b LEFT"),
     *(b"BLMOVE a own LEFT RIGHT wait", b"BLMOVE b own RIGHT LEFT wait"),
 )
@@ -36,22 +36,22 @@ _PUSHES: Final = (
     *(b"RPUSH a job", b"LPUSH b job", b"RPUSH a job job", b"EVAL both 2 a b job job"),
     *(b"EVAL move 2 a other job", b"EVAL move 2 b other job"),
 )
-_BOTH: Final = b"for at, key in ipairs(KEYS) do redis.call('RPUSH', key, ARGV[at]) end"
-_MOVE: Final = b"""redis.call('RPUSH', KEYS[2], ARGV[1])
+_PUSH_BOTH_SCRIPT: Final = b"for at, key in ipairs(KEYS) do redis.call('RPUSH', key, ARGV[at]) end"
+_PUSH_AND_MOVE_SCRIPT: Final = b"""redis.call('RPUSH', KEYS[2], ARGV[1])
 return redis.call('LMOVE', KEYS[2], KEYS[1], 'LEFT', 'RIGHT')"""
 _MESSAGES: Final = (b"publish news job", b"EVAL script 1 news job", b"EVAL script 1 news job")
-_PUBLISH: Final = b"return redis.call('%b', KEYS[1], ARGV[1])"
-_HEARING: Final = (  # how to listen, how to be heard, and what stands in front of the channel
+_PUBLISH_SCRIPT: Final = b"return redis.call('%b', KEYS[1], ARGV[1])"
+_SUBSCRIPTION_KINDS: Final = (  # how to listen, how to be heard, and what stands in front of the channel
     (b"SUBSCRIBE", b"PUBLISH", (b"message",)),
     (b"PSUBSCRIBE", b"PUBLISH", (b"pmessage", b"CHANNEL")),
     (b"SSUBSCRIBE", b"SPUBLISH", (b"smessage",)),
 )
-_CREW: Final = (b"GROUP", b"crew", b"ann", b"BLOCK", b"0", b"STREAMS")
-_LOOKS: Final = 14  # before a fault is reported: for longer than a node may take to answer
-_LEAVES: Final = 0.3  # the share of workers
-_TRACKS: Final = 0.5  # the share of listeners
+_XREADGROUP_ARGS: Final = (b"GROUP", b"crew", b"ann", b"BLOCK", b"0", b"STREAMS")
+_CHECK_ATTEMPTS: Final = 14  # before a fault is reported: for longer than a node may take to answer
+_DISCONNECT_SHARE: Final = 0.3  # the share of workers
+_TRACKING_SHARE: Final = 0.5  # the share of listeners
 _SOON_MS: Final = 20
-_AT_ONCE_MS: Final = 3
+_IMMEDIATE_MS: Final = 3
 _JOBS_MAX: Final = 100  # of a shift
 
 
@@ -63,88 +63,96 @@ class _Worker:
     ) -> None:
         self.request = request
         self.node = node
-        self.own = own  # its list
+        self.own_list = own  # its list
         self.wait_ms = wait_ms  # 0: for ever
-        self.told: list[Reply] = []  # its one answer
+        self.replies: list[Reply] = []  # its one answer
         self.has_left = False
-        self._hang_up = world.command(request, node, self.told.append)
-        self._is_owed = partial(world.owes, node, request)  # or its connection is lost
+        self._disconnect = world.command(request, node, self.replies.append)
+        self._is_pending = partial(world.has_pending, node, request)  # or its connection is lost
 
     @property
-    def waits(self) -> bool:
-        return not self.told and not self.has_left and self._is_owed()
+    def is_blocked(self) -> bool:
+        return not self.replies and not self.has_left and self._is_pending()
 
     @property
-    def is_answered(self) -> bool:
+    def has_known_outcome(self) -> bool:
         """Whether it knows what has been done; an impatient node may not know it itself."""
-        return bool(self.told) and fate_of(self.told[0]) is not Fate.UNKNOWN
+        return (
+            bool(self.replies) and request_outcome_of(self.replies[0]) is not RequestOutcome.UNKNOWN
+        )
 
     def leave(self) -> None:
-        if not self.told:
+        if not self.replies:
             self.has_left = True
-            self._hang_up()
+            self._disconnect()
 
 
-class _Listener:
+class _Subscriber:
     """Hears a channel, or tracks the key of that name. A closed listener may miss something."""
 
     def __init__(self, channel: bytes, rng: Random) -> None:
         self.node = ""  # that it asks
-        self._subscribe, self.publish, head = rng.choice(_HEARING)
+        self._subscribe, self.publish, head = rng.choice(_SUBSCRIPTION_KINDS)
         self._head = (*[channel if word == b"CHANNEL" else word for word in head], channel)
-        self.has_heard_all = False  # that was published before it was asked to `end`
-        self.heard: list[bytes] = []
-        self.owed: list[bytes] | None = None  # published on this connection, once it listens
+        self.has_received_all = False  # that was published before it was asked to `finish`
+        self.received: list[bytes] = []
+        self.expected: list[bytes] | None = None  # published on this connection, once it listens
         self._channel = channel
-        self._tracks = rng.random() < _TRACKS
+        self._tracks = rng.random() < _TRACKING_SHARE
         self._cached: Reply = None  # whether the key exists
-        self._questions: list[Question] = []
+        self._requests: list[ClientRequest] = []
 
     def connected(self, _address: str) -> None:
-        self.owed = self._cached = None
-        self._questions.append(Question((b"HELLO", b"3")))
+        self.expected = self._cached = None
+        self._requests.append(ClientRequest((b"HELLO", b"3")))
         if self._tracks:
-            self._questions.append(Question((b"CLIENT", b"TRACKING", b"ON"), self._track))
+            self._requests.append(
+                ClientRequest((b"CLIENT", b"TRACKING", b"ON"), self._on_tracking_reply)
+            )
         else:
-            self._questions.append(Question((self._subscribe, self._channel), self._begin))
+            self._requests.append(
+                ClientRequest((self._subscribe, self._channel), self._on_subscribed)
+            )
 
-    def _track(self, reply: Reply) -> None:
+    def _on_tracking_reply(self, reply: Reply) -> None:
         if reply == OK:
-            self._questions.insert(0, Question((b"EXISTS", self._channel), self._cache))
+            self._requests.insert(
+                0, ClientRequest((b"EXISTS", self._channel), self._on_exists_reply)
+            )
 
-    def _cache(self, reply: Reply) -> None:
+    def _on_exists_reply(self, reply: Reply) -> None:
         self._cached = reply
 
-    def __call__(self) -> Sequence[Question]:
-        questions, self._questions = self._questions, []
+    def __call__(self) -> Sequence[ClientRequest]:
+        questions, self._requests = self._requests, []
         return questions
 
-    def _begin(self, reply: Reply) -> None:
+    def _on_subscribed(self, reply: Reply) -> None:
         if not isinstance(reply, ErrorReply):
-            self.owed = []
+            self.expected = []
 
-    def told(self, news: Reply) -> None:
+    def on_push(self, news: Reply) -> None:
         self._cached = None
         words = news.members if isinstance(news, Push) else news
         if isinstance(words, tuple) and words[:-1] == self._head:
-            self.heard += jobs_in(words)
+            self.received += jobs_in(words)
 
-    def end(self) -> None:
+    def finish(self) -> None:
         """What a read sees has been told before."""
-        self._questions.append(Question((b"EXISTS", self._channel), self._end))
+        self._requests.append(ClientRequest((b"EXISTS", self._channel), self._on_final_read))
 
-    def _end(self, reply: Reply) -> None:
+    def _on_final_read(self, reply: Reply) -> None:
         if isinstance(reply, ErrorReply):
-            self.end()
+            self.finish()
         elif isinstance(self._cached, int) and reply != self._cached:
             what = f"EXISTS {self._channel!r} was {self._cached}, and is {reply!r}"
-            raise PropertyViolated(TOLD_IN_TIME, f"{what} without a message", node=self.node)
+            raise PropertyViolated(INVALIDATED_IN_TIME, f"{what} without a message", node=self.node)
         else:
-            self.has_heard_all = True
+            self.has_received_all = True
 
 
-class Shift:
-    """Some workers, and jobs that come soon after `supply` is called."""
+class WorkerRound:
+    """Some workers, and jobs that come soon after `schedule_jobs` is called."""
 
     def __init__(self, world: World, number: int, rng: Random, nodes: Sequence[str]) -> None:
         self._nodes = nodes  # from which each client draws its own
@@ -152,39 +160,43 @@ class Shift:
         self._number = number
         self._rng = rng
         self._lists = {word: b"shift%d:%b" % (number, word) for word in (b"a", b"b")}
-        self._news = b"shift%d:news" % number  # a channel, and a key
-        self._count = 0  # of jobs
+        self._channel = b"shift%d:news" % number  # a channel, and a key
+        self._job_count = 0  # of jobs
         self._pushed: list[bytes] = []
-        self._listener = _Listener(self._news, rng)
+        self._subscriber = _Subscriber(self._channel, rng)
         self._stream = b"shift%d:stream" % number
         self._reader: _Worker | None = None  # of that stream, which will be deleted
         create = (b"XGROUP", b"CREATE", self._stream, b"crew", b"0", b"MKSTREAM")
-        world.command(create, None, self._read)
-        self._listener.node = rng.choice(nodes)
-        world.employ(f"listener{number}", self._listener.node, self._listener)
-        self._workers = [self._employ(b"shift%d:%d" % (number, at)) for at in range(_WORKERS)]
+        world.command(create, None, self._on_stream_created)
+        self._subscriber.node = rng.choice(nodes)
+        world.start_client(f"listener{number}", self._subscriber.node, self._subscriber)
+        self._workers = [self._start_worker(b"shift%d:%d" % (number, at)) for at in range(_WORKERS)]
 
-    def supply(self) -> None:
+    def schedule_jobs(self) -> None:
         world, rng = self._world, self._rng
-        world.command((b"SET", self._news, b"x"), None, lambda _: None)
-        soon_us = rng.choice((_AT_ONCE_MS, _SOON_MS)) * MS
+        world.command((b"SET", self._channel, b"x"), None, lambda _: None)
+        soon_us = rng.choice((_IMMEDIATE_MS, _SOON_MS)) * MS
         for _ in range(rng.randint(1, _WORKERS)):
             world.scheduler.after(rng.randrange(soon_us), self._push)
         world.scheduler.after(2 * _SOON_MS * MS, self._publish)
 
-    def _employ(self, own: bytes) -> _Worker:
+    def _start_worker(self, own: bytes) -> _Worker:
         rng = self._rng
         wait_ms = rng.choice((0, rng.randint(1, _SOON_MS)))  # 0: for ever
         words = {b"own": own, b"wait": b"%.3f" % (wait_ms / 1000)}
-        request = self._request(rng.choice(_WAITS), words)
+        request = self._build_request(rng.choice(_BLOCKING_POPS), words)
         worker = _Worker(self._world, request, own, rng.choice(self._nodes), wait_ms)
-        if rng.random() < _LEAVES:
+        if rng.random() < _DISCONNECT_SHARE:
             self._world.scheduler.after(rng.randrange(_SOON_MS * MS), worker.leave)
         return worker
 
     def _push(self) -> None:
-        words = {b"both": _BOTH, b"move": _MOVE, b"other": b"shift%d:other" % self._number}
-        request = self._request(self._rng.choice(_PUSHES), words)
+        words = {
+            b"both": _PUSH_BOTH_SCRIPT,
+            b"move": _PUSH_AND_MOVE_SCRIPT,
+            b"other": b"shift%d:other" % self._number,
+        }
+        request = self._build_request(self._rng.choice(_PUSHES), words)
         pushed = self._pushed
 
         def told(reply: Reply) -> None:
@@ -194,10 +206,10 @@ class Shift:
         self._world.command(request, None, told)
 
     def _publish(self) -> None:
-        publish = self._listener.publish
-        words = {b"news": self._news, b"publish": publish, b"script": _PUBLISH % publish}
-        request = self._request(self._rng.choice(_MESSAGES), words)
-        owed = self._listener.owed
+        publish = self._subscriber.publish
+        words = {b"news": self._channel, b"publish": publish, b"script": _PUBLISH_SCRIPT % publish}
+        request = self._build_request(self._rng.choice(_MESSAGES), words)
+        owed = self._subscriber.expected
 
         def published(reply: Reply) -> None:
             if owed is not None and not isinstance(reply, ErrorReply):
@@ -205,60 +217,66 @@ class Shift:
 
         self._world.command(request, None, published)
 
-    def _read(self, reply: Reply) -> None:
+    def _on_stream_created(self, reply: Reply) -> None:
         if reply == OK:
-            request = (b"XREADGROUP", *_CREW, self._stream, b">")
+            request = (b"XREADGROUP", *_XREADGROUP_ARGS, self._stream, b">")
             self._reader = _Worker(self._world, request, b"", self._rng.choice(self._nodes))
 
-    def _request(self, text: bytes, words: dict[bytes, bytes]) -> Request:
+    def _build_request(self, text: bytes, words: dict[bytes, bytes]) -> Request:
         words |= self._lists
         return tuple(
             self._new_job() if word == b"job" else words.get(word, word) for word in text.split()
         )
 
     def _new_job(self) -> bytes:
-        self._count += 1
-        return b"job%d" % (self._number * _JOBS_MAX + self._count)
+        self._job_count += 1
+        return b"job%d" % (self._number * _JOBS_MAX + self._job_count)
 
     def end(self) -> None:
         """What is answered from now on does not count."""
         self._pushed = self._pushed.copy()
-        self._listener.end()
+        self._subscriber.finish()
 
     @property
     def has_ended(self) -> bool:
-        return self._listener.has_heard_all
+        return self._subscriber.has_received_all
 
-    def judge(self, was_sent: Callable[[bytes], bool], *, deletes: bool = False) -> None:
+    def check(self, was_sent: Callable[[bytes], bool], *, deletes: bool = False) -> None:
         """`was_sent`: a node has told somebody of that job, who may have left by then.
 
         `deletes`: judge the reader of the stream, by deleting the stream.
         """
         looks = 1
-        while (fault := (self._look_at_reader() if deletes else self._look(was_sent))) is not None:
-            if looks == _LOOKS:
+        while (
+            fault := (self._find_reader_violation() if deletes else self._find_violation(was_sent))
+        ) is not None:
+            if looks == _CHECK_ATTEMPTS:
                 raise fault
             looks += 1
-            self._world.pause()  # what is missing may be on its way
+            self._world.run_briefly()  # what is missing may be on its way
 
-    def _look(self, was_sent: Callable[[bytes], bool]) -> PropertyViolated | None:
-        for job in self._listener.owed or ():
-            if (times := self._listener.heard.count(job)) != 1:
-                return PropertyViolated(HEARD, f"{job!r} is published, and heard {times} times")
-        lists = (*self._lists.values(), *[worker.own for worker in self._workers])
-        held = {key: jobs_in(self._world.answer_to((b"LRANGE", key, b"0", b"-1"))) for key in lists}
+    def _find_violation(self, was_sent: Callable[[bytes], bool]) -> PropertyViolated | None:
+        for job in self._subscriber.expected or ():
+            if (times := self._subscriber.received.count(job)) != 1:
+                return PropertyViolated(
+                    SUBSCRIBER_RECEIVES, f"{job!r} is published, and heard {times} times"
+                )
+        lists = (*self._lists.values(), *[worker.own_list for worker in self._workers])
+        held = {key: jobs_in(self._world.execute((b"LRANGE", key, b"0", b"-1"))) for key in lists}
         there = [job for jobs in held.values() for job in jobs]
         for worker in self._workers:
-            request, told = worker.request, jobs_in(tuple(worker.told))
+            request, told = worker.request, jobs_in(tuple(worker.replies))
             asked = b" ".join(request)
             ready = [key for key in self._lists.values() if key in request and held[key]]
-            if worker.waits and (ready or worker.wait_ms):
-                jobs = "".join(f", beside {held[key]} in {key_named(key)}" for key in ready)
-                return PropertyViolated(WOKEN, f"{asked!r} still waits{jobs}", node=worker.node)
-            if worker.own not in request:
+            if worker.is_blocked and (ready or worker.wait_ms):
+                jobs = "".join(f", beside {held[key]} in {format_key(key)}" for key in ready)
+                return PropertyViolated(
+                    BLOCKED_CLIENT_SERVED, f"{asked!r} still waits{jobs}", node=worker.node
+                )
+            if worker.own_list not in request:
                 there += told
-            elif worker.is_answered and told != held[worker.own]:
-                what = f"{asked!r} is answered {told}, and has moved {held[worker.own]}"
+            elif worker.has_known_outcome and told != held[worker.own_list]:
+                what = f"{asked!r} is answered {told}, and has moved {held[worker.own_list]}"
                 return PropertyViolated(POPPED_ONCE, what)
         counts = [(job, there.count(job)) for job in self._pushed]
         wrong = [one for one in counts if one[1] > 1]
@@ -267,7 +285,7 @@ class Shift:
         untold = [
             worker
             for worker in self._workers
-            if not (worker.waits or worker.has_left or worker.is_answered)
+            if not (worker.is_blocked or worker.has_left or worker.has_known_outcome)
         ]
         wrong += gone if len(gone) > len(untold) else ()
         if wrong:
@@ -275,13 +293,13 @@ class Shift:
             return PropertyViolated(POPPED_ONCE, what)
         return None
 
-    def _look_at_reader(self) -> PropertyViolated | None:
-        if self._reader is not None and self._reader.waits:
-            self._world.answer_to((b"DEL", self._stream))
+    def _find_reader_violation(self) -> PropertyViolated | None:
+        if self._reader is not None and self._reader.is_blocked:
+            self._world.execute((b"DEL", self._stream))
             what = f"{self._stream!r} is deleted, and XREADGROUP still waits"
-            return PropertyViolated(WOKEN, what, node=self._reader.node)
+            return PropertyViolated(BLOCKED_CLIENT_SERVED, what, node=self._reader.node)
         return None
 
 
 def jobs_in(reply: Reply) -> list[bytes]:
-    return [word for word in words_in(reply) if word.startswith(b"job") and word[3:].isdigit()]
+    return [word for word in strings_in(reply) if word.startswith(b"job") and word[3:].isdigit()]

@@ -10,22 +10,22 @@ import attrs
 
 from leto.resp import Reply
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.lists import Lists, Steps
+from leto_sim.server_level.applications.lists import ListAppendHistory, Steps
 from leto_sim.server_level.applications.workers import POPPED_ONCE, jobs_in
 from leto_sim.server_level.history import History
-from leto_sim.server_level.promises import Fate
-from leto_sim.server_level.redis_client import Asking, Question, fate_of
+from leto_sim.server_level.promises import RequestOutcome
+from leto_sim.server_level.redis_client import ClientRequest, RequestSource, request_outcome_of
 from leto_sim.server_level.requests import SessionRequests, Workload
 from leto_sim.world.time import MS, SECOND
 
-SESSIONS_DIFFER: Final = "no two sessions have one number"
+SESSION_IDS_UNIQUE: Final = "no two sessions have one number"
 _TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the slots
 QUEUES: Final = tuple(f"{tag}queue".encode() for tag in _TAGS[:2])
-_WAITS_US: Final = (20 * MS, 300 * MS)
+_POP_TIMEOUTS_US: Final = (20 * MS, 300 * MS)
 _HALF: Final = 0.5
 
 
-class TaggedLists(Lists):
+class TaggedListHistory(ListAppendHistory):
     def draw(self, rng: Random) -> Steps:
         tag = rng.choice(_TAGS)
         return [(tag + key, value) for key, value in super().draw(rng)]
@@ -38,23 +38,23 @@ class SessionForKey(SessionRequests):
         self, name: str, workload: Workload, history: History, rng: Random, ids: set[int]
     ) -> None:
         super().__init__(name, workload, history, rng)
-        self._tallies = [rng.choice(self._tallies)]
+        self._counter_keys = [rng.choice(self._counter_keys)]
         self._ids = ids  # of all sessions
 
-    def __call__(self) -> Sequence[Question]:
-        return [self._for_key(question) for question in super().__call__()]
+    def __call__(self) -> Sequence[ClientRequest]:
+        return [self._route_by_key(question) for question in super().__call__()]
 
-    def _for_key(self, question: Question) -> Question:
+    def _route_by_key(self, question: ClientRequest) -> ClientRequest:
         def heard(reply: Reply) -> None:
             if isinstance(reply, int):
                 if reply in self._ids:
-                    raise PropertyViolated(SESSIONS_DIFFER, f"session {reply} is opened again")
+                    raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {reply} is opened again")
                 self._ids.add(reply)
-            question.heard(reply)
+            question.on_reply(reply)
 
         if question.arguments[1] == b"PERFORM":
             return question
-        return Question((*question.arguments, b"FOR", self._tallies[0]), heard)
+        return ClientRequest((*question.arguments, b"FOR", self._counter_keys[0]), heard)
 
 
 @attrs.define
@@ -63,13 +63,13 @@ class Jobs:
 
     count: int = 0
     pushed: list[bytes] = attrs.field(factory=list[bytes])  # with an answer
-    refused: list[bytes] = attrs.field(factory=list[bytes])
+    rejected: list[bytes] = attrs.field(factory=list[bytes])
     popped: list[bytes] = attrs.field(factory=list[bytes])
     unknown_pops: int = 0  # each may have taken a job
 
-    def judge(self, left: Sequence[bytes]) -> None:
+    def check(self, left: Sequence[bytes]) -> None:
         found = Counter([*self.popped, *left])
-        wrong = [job for job, times in found.items() if times > 1 or job in self.refused]
+        wrong = [job for job, times in found.items() if times > 1 or job in self.rejected]
         gone = [job for job in self.pushed if job not in found]
         if wrong or len(gone) > self.unknown_pops:
             what = f"{wrong} were refused or found twice; {gone} are gone"
@@ -77,26 +77,30 @@ class Jobs:
 
 
 @attrs.define(eq=False)
-class Worker(Asking):
+class Worker(RequestSource):
     """Pushes a job, or waits for one."""
 
     _jobs: Jobs
     _rng: Random
 
-    def __call__(self) -> Sequence[Question]:
+    def __call__(self) -> Sequence[ClientRequest]:
         key = self._rng.choice(QUEUES)
         if self._rng.random() < _HALF:
-            wait_us = self._rng.choice(_WAITS_US)
-            return [Question((b"BLPOP", key, b"%.3f" % (wait_us / SECOND)), self._popped)]
+            wait_us = self._rng.choice(_POP_TIMEOUTS_US)
+            return [
+                ClientRequest((b"BLPOP", key, b"%.3f" % (wait_us / SECOND)), self._on_pop_reply)
+            ]
         self._jobs.count += 1
         job = b"job%d" % self._jobs.count
-        return [Question((b"RPUSH", key, job), partial(self._pushed, job))]
+        return [ClientRequest((b"RPUSH", key, job), partial(self._on_push_reply, job))]
 
-    def _pushed(self, job: bytes, reply: Reply) -> None:
-        fate = fate_of(reply)
-        if fate is not Fate.UNKNOWN:
-            (self._jobs.refused if fate is Fate.REFUSED else self._jobs.pushed).append(job)
+    def _on_push_reply(self, job: bytes, reply: Reply) -> None:
+        fate = request_outcome_of(reply)
+        if fate is not RequestOutcome.UNKNOWN:
+            (self._jobs.rejected if fate is RequestOutcome.REJECTED else self._jobs.pushed).append(
+                job
+            )
 
-    def _popped(self, reply: Reply) -> None:
+    def _on_pop_reply(self, reply: Reply) -> None:
         self._jobs.popped += jobs_in(reply)
-        self._jobs.unknown_pops += fate_of(reply) is Fate.UNKNOWN
+        self._jobs.unknown_pops += request_outcome_of(reply) is RequestOutcome.UNKNOWN

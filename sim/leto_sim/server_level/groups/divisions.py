@@ -8,7 +8,7 @@ from leto.raft.types import Micros
 from leto_sim.faults import PlannedServerFault
 
 
-class Moment(Enum):
+class SplitPhase(Enum):
     """Something that each node of a division does once."""
 
     MARKED = "marked"  # it orders a write of the configuration with dividing members
@@ -21,20 +21,20 @@ class Moment(Enum):
 
 
 @attrs.frozen(kw_only=True)
-class Cue:
+class PhaseFaults:
     """Faults whose times count from a moment."""
 
-    moment: Moment
+    moment: SplitPhase
     nth: int = 1  # the moment has come this often, at all nodes together
     hits_that_node: bool = False  # in place of the faults' own victims
     faults: tuple[PlannedServerFault, ...] = ()
 
 
 @attrs.frozen(kw_only=True)
-class Division:
+class PlannedSplit:
     """An operator repeats `RAFT DIVIDE` until the answer is OK."""
 
     after_us: Micros = 0  # from the beginning of the storm, or from the OK for the last division
     first_slot: int = 8192
     nodes: tuple[int, ...] = (0, 1, 2)  # further machines: 0 is the first behind the scenario's
-    cues: tuple[Cue, ...] = ()
+    cues: tuple[PhaseFaults, ...] = ()

@@ -13,33 +13,40 @@ import attrs
 from leto.kv.groups.slots import SLOT_COUNT, slot_of
 from leto.server import WriteMode
 from leto_sim import faults as f
-from leto_sim.nemesis.plan import Stage, draw_fault
-from leto_sim.scenario import changed
-from leto_sim.server_level.groups.divisions import Cue, Division, Moment
-from leto_sim.server_level.requests import Workload, lasting_keys
+from leto_sim.nemesis.plan import PlanBounds, draw_fault
+from leto_sim.scenario import evolve_nested
+from leto_sim.server_level.groups.divisions import PhaseFaults, PlannedSplit, SplitPhase
+from leto_sim.server_level.requests import Workload, persistent_keys
 from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
-_STORM_SHARE: Final = 5  # an ordinary storm has this many times as many events
-_ON_NODES: Final[Sequence[type[f.ServerFault]]] = (
+_EVENTS_DIVISOR: Final = 5  # an ordinary storm has this many times as many events
+_NODE_FAULT_KINDS: Final[Sequence[type[f.ServerFault]]] = (
     *(f.Crash, f.Crash, f.CutPower, f.CutPower, f.Pause, f.Isolate, f.StallDisk, f.FailDisk),
     *(f.StopServer, f.ResetStreams, f.TakeSnapshotNow, f.TransferLeadership, f.FillDisk),
 )
-_KINDS: Final = (*_ON_NODES, f.CutLinks, f.ClogLinks, f.SlowLinks, f.Freeze, f.Revolt)
-_ORDERS: Final = ("RAFT ROLE {} VOTER", "RAFT ROLE {} LEARNER", "RAFT TRANSFER {}", "LEAVE {}")
+_FAULT_KINDS: Final = (*_NODE_FAULT_KINDS, f.CutLinks, f.ClogLinks, f.SlowLinks, f.Freeze, f.Revolt)
+_ADMIN_COMMANDS: Final = (
+    "RAFT ROLE {} VOTER",
+    "RAFT ROLE {} LEARNER",
+    "RAFT TRANSFER {}",
+    "LEAVE {}",
+)
 _DELAYS_US: Final = (0, 0, 100, MS, 10 * MS)
-_PIECE_BYTES: Final = 2_000  # at least
-_SHARE_OF_SECOND_DIVISIONS: Final = 0.2
+_CHUNK_BYTES: Final = 2_000  # at least
+_SHARE_OF_SECOND_SPLITS: Final = 0.2
 _SHARE_AT_THAT_NODE: Final = 0.6
 
 
-def draw_divided_scenario(
+def draw_split_scenario(
     seed: int, *, nodes: int | None = None, events_max: int = 10_000
 ) -> ServerScenario:
     rng = stream(seed, "division")
     size = rng.choice((1, 2, 3, 3))
-    usual = draw_server_scenario(seed, nodes=nodes or size, events_max=events_max // _STORM_SHARE)
+    usual = draw_server_scenario(
+        seed, nodes=nodes or size, events_max=events_max // _EVENTS_DIVISOR
+    )
     workload = attrs.evolve(
         Workload(),
         clients=3,
@@ -51,33 +58,42 @@ def draw_divided_scenario(
         lists=rng.choice((0, 2)),
         queues=rng.choice((0, 2)),
     )
-    slots = [slot_of(key) + rng.randrange(2) for key in lasting_keys(workload)]
+    slots = [slot_of(key) + rng.randrange(2) for key in persistent_keys(workload)]
     first_slot = rng.choice((SLOT_COUNT // 2, rng.choice(slots), rng.randrange(2, SLOT_COUNT - 1)))
     named = tuple(range(rng.choice((1, 2, 3, 3, 3))))
     parts = [(first_slot, named)]
-    if rng.random() < _SHARE_OF_SECOND_DIVISIONS:
+    if rng.random() < _SHARE_OF_SECOND_SPLITS:
         # The old group divides again, or a founder of the new group founds the next one.
         lower, upper = rng.randrange(1, first_slot), rng.randrange(first_slot + 1, SLOT_COUNT)
         parts.append(rng.choice([(lower, (len(named),)), *[(upper, (one,)) for one in named[1:]]]))
     machines = usual.nodes + 1 + max(max(some) for _, some in parts)
-    stage = Stage(nodes=machines, patience_us=usual.config.election_timeout_max_us, duration_us=0)
+    stage = PlanBounds(
+        nodes=machines, election_timeout_us=usual.config.election_timeout_max_us, duration_us=0
+    )
     divisions = tuple(
-        Division(
+        PlannedSplit(
             after_us=rng.randrange(rng.choice((20, 100, 300)) * MS),
             first_slot=slot,
             nodes=some,
-            cues=tuple(_cues(rng, stage, [usual.nodes + one for one in some], len(parts) == 1)),
+            cues=tuple(
+                _draw_phase_faults(rng, stage, [usual.nodes + one for one in some], len(parts) == 1)
+            ),
         )
         for slot, some in parts
     )
-    times_us = sorted(rng.randrange(2 * stage.patience_us) for _ in range(rng.choice((0, 1, 3))))
-    plan = [f.PlannedServerFault(at, draw_fault(rng, stage, rng.choice(_KINDS))) for at in times_us]
-    return changed(
+    times_us = sorted(
+        rng.randrange(2 * stage.election_timeout_us) for _ in range(rng.choice((0, 1, 3)))
+    )
+    plan = [
+        f.PlannedServerFault(at, draw_fault(rng, stage, rng.choice(_FAULT_KINDS)))
+        for at in times_us
+    ]
+    return evolve_nested(
         usual,
         {
             "divisions": divisions,
             "plan": tuple(plan),
-            "duration_us": 10 * stage.patience_us,
+            "duration_us": 10 * stage.election_timeout_us,
             "workload": workload,
             "writes": rng.choice((WriteMode.REFUSE, WriteMode.MOVED, *[WriteMode.FORWARD] * 3)),
             "replicates_registers": False,
@@ -88,45 +104,55 @@ def draw_divided_scenario(
                 "retry_us": 20 * MS,
                 "idle_us": 50 * MS,
             },
-            "weather": {"window_bytes": max(usual.weather.window_bytes, _PIECE_BYTES)},
+            "weather": {"window_bytes": max(usual.weather.window_bytes, _CHUNK_BYTES)},
             "config": {
-                "snapshot_chunk_bytes": _PIECE_BYTES,
-                "snapshot_bytes_in_flight_max": 3 * _PIECE_BYTES,
+                "snapshot_chunk_bytes": _CHUNK_BYTES,
+                "snapshot_bytes_in_flight_max": 3 * _CHUNK_BYTES,
                 "snapshot_after_entries": max(usual.config.snapshot_after_entries, 20),
-                "snapshot_after_bytes": max(usual.config.snapshot_after_bytes, _PIECE_BYTES),
+                "snapshot_after_bytes": max(usual.config.snapshot_after_bytes, _CHUNK_BYTES),
             },
-            "limits": {"snapshot_chunk_bytes": _PIECE_BYTES, "snapshot_piece_bytes": _PIECE_BYTES},
+            "limits": {"snapshot_chunk_bytes": _CHUNK_BYTES, "snapshot_piece_bytes": _CHUNK_BYTES},
         },
     )
 
 
-def _cues(rng: Random, stage: Stage, named: Sequence[int], may_meddle: bool) -> Iterator[Cue]:  # noqa: FBT001
+def _draw_phase_faults(
+    rng: Random,
+    stage: PlanBounds,
+    named: Sequence[int],
+    may_meddle: bool,  # noqa: FBT001
+) -> Iterator[PhaseFaults]:
     for _ in range(rng.choice((0, 1, 2, 2, 3, 4))):
-        moment, at_us = rng.choice((*Moment, Moment.MOVING)), rng.randint(0, rng.choice(_DELAYS_US))
+        moment, at_us = (
+            rng.choice((*SplitPhase, SplitPhase.MOVING)),
+            rng.randint(0, rng.choice(_DELAYS_US)),
+        )
         nth = rng.choice((1, rng.randint(1, len(named))))
-        fault = draw_fault(rng, stage, rng.choice(_ON_NODES))
+        fault = draw_fault(rng, stage, rng.choice(_NODE_FAULT_KINDS))
         hits_that_node = rng.random() < _SHARE_AT_THAT_NODE
         faults: list[f.ServerFault] = [fault]
         match rng.randrange(8):
             case 0:  # all new nodes, or all nodes
                 victims = rng.choice((named, range(stage.nodes)))
-                faults, hits_that_node = [against(fault, one) for one in victims], False
+                faults, hits_that_node = [with_victim(fault, one) for one in victims], False
             case 1:  # a learner sleeps through the entry, while the others want snapshots
-                away_us = rng.randint(1, 3 * stage.patience_us)
+                away_us = rng.randint(1, 3 * stage.election_timeout_us)
                 away = rng.choice((f.Crash, f.Pause))(rng.choice(named), away_us)
                 snapshot = f.PlannedServerFault(away_us * 3 // 4, f.TakeSnapshotNow(f.LEADER))
-                yield Cue(moment=Moment.WRITTEN, faults=(f.PlannedServerFault(0, away), snapshot))
+                yield PhaseFaults(
+                    moment=SplitPhase.WRITTEN, faults=(f.PlannedServerFault(0, away), snapshot)
+                )
                 continue
             case 2 if may_meddle:
-                order = rng.choice(_ORDERS).format(f"id{rng.choice(named) + 1}")
+                order = rng.choice(_ADMIN_COMMANDS).format(f"id{rng.choice(named) + 1}")
                 faults = [f.TypeCommand(tuple(order.split()))]
             case 3:
-                faults = [draw_fault(rng, stage, rng.choice(_KINDS))]
+                faults = [draw_fault(rng, stage, rng.choice(_FAULT_KINDS))]
             case _:
                 pass
         planned = tuple(f.PlannedServerFault(at_us, one) for one in faults)
-        yield Cue(moment=moment, nth=nth, hits_that_node=hits_that_node, faults=planned)
+        yield PhaseFaults(moment=moment, nth=nth, hits_that_node=hits_that_node, faults=planned)
 
 
-def against(fault: f.ServerFault, victim: f.Victim) -> f.ServerFault:
-    return changed(fault, {"victim": victim})
+def with_victim(fault: f.ServerFault, victim: f.Victim) -> f.ServerFault:
+    return evolve_nested(fault, {"victim": victim})

@@ -9,21 +9,28 @@ from hypothesis import strategies as st
 
 from leto.kv import KeyValueMachine
 from leto.kv.rdb import (
-    Input,
+    ChunkedCollection,
     Key,
     Library,
-    Malformed,
-    Parts,
-    Strings,
-    Untaken,
+    MalformedRdb,
+    RdbInput,
+    StringBatch,
+    Unsupported,
     read_dump,
     write_dump,
 )
 from leto.kv.rdb.checksum import _DEGREE, _SHIFTS, crc64
 from leto.kv.rdb.input import decompress
 from leto.kv.rdb.output import encode_string
-from leto.kv.rdb.packed import Damaged, intset, listpack, make_listpack, ziplist, zipmap
-from leto.kv.storage.databases import LIBRARIES, Databases
+from leto.kv.rdb.packed import (
+    CorruptEncoding,
+    decode_intset,
+    decode_listpack,
+    decode_ziplist,
+    decode_zipmap,
+    encode_listpack,
+)
+from leto.kv.storage.databases import LIBRARIES_DB, Databases
 from leto.kv.types.streams.value import Delivery
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"
@@ -58,21 +65,23 @@ def loaded(source):
     databases = Databases()
     for item in read_dump(source):
         if isinstance(item, Library):
-            databases[LIBRARIES].put(b"lib", item.code)
+            databases[LIBRARIES_DB].put(b"lib", item.code)
             continue
-        if isinstance(item, Strings):
-            for name, value in zip(item.words[::2], item.words[1::2], strict=True):
+        if isinstance(item, StringBatch):
+            for name, value in zip(
+                item.keys_and_values[::2], item.keys_and_values[1::2], strict=True
+            ):
                 databases[item.database].put(name, value)
             continue
         assert isinstance(item, Key)
         value = item.value
-        if isinstance(value, Parts):
+        if isinstance(value, ChunkedCollection):
             value = item.value.kind()
-            for piece in item.value.pieces:
+            for piece in item.value.chunks:
                 value.load(piece)
         databases[item.database].put(item.name, value)
-        if item.due_ms is not None:
-            databases[item.database].expire_at(item.name, item.due_ms)
+        if item.expires_at_ms is not None:
+            databases[item.database].expire_at(item.name, item.expires_at_ms)
     return databases
 
 
@@ -85,7 +94,7 @@ def test_what_was_written_is_read_however_it_is_cut():
     pieces = list(write_dump(databases.freeze(), 10_000))
     dump = b"".join(pieces)
 
-    again = loaded(Input(dump[at : at + 7] for at in range(0, len(dump), 7)))
+    again = loaded(RdbInput(dump[at : at + 7] for at in range(0, len(dump), 7)))
 
     assert max(map(len, pieces)) < 20_000
     assert dump[30:-8] == dump_of(again)[30:-8]  # but for the time and the checksum
@@ -98,10 +107,10 @@ def test_a_dump_that_is_cut_short_or_changed_is_refused():
     changed = bytearray(dump)
     changed[5_000] ^= 1
 
-    with pytest.raises(Malformed, match="ends too early, at byte 9000"):
-        loaded(Input([dump[:9_000]]))
-    with pytest.raises(Malformed, match=f"checksum .* before byte {len(dump)}"):
-        loaded(Input([bytes(changed)]))
+    with pytest.raises(MalformedRdb, match="ends too early, at byte 9000"):
+        loaded(RdbInput([dump[:9_000]]))
+    with pytest.raises(MalformedRdb, match=f"checksum .* before byte {len(dump)}"):
+        loaded(RdbInput([bytes(changed)]))
 
 
 @given(st.integers(0, 1 << 20), st.binary(min_size=1, max_size=12), st.integers(0, 1 << 20))
@@ -109,11 +118,13 @@ def test_no_damage_makes_anything_but_an_error(place, noise, end):
     dump = SMALL_DUMP
     place, end = place % len(dump), end % len(dump) + 1
 
-    with suppress(Malformed):
-        for item in read_dump(Input([(dump[:place] + noise + dump[place + len(noise) :])[:end]])):
-            if isinstance(item, Key) and isinstance(item.value, Parts):
-                for piece in item.value.pieces:
-                    item.value.kind.accepts(piece)
+    with suppress(MalformedRdb):
+        for item in read_dump(
+            RdbInput([(dump[:place] + noise + dump[place + len(noise) :])[:end]])
+        ):
+            if isinstance(item, Key) and isinstance(item.value, ChunkedCollection):
+                for piece in item.value.chunks:
+                    item.value.kind.is_valid_dump(piece)
 
 
 SMALL_DUMP = dump_of(filled()).replace(b"x" * 20_000, b"").replace(b"v" * 70_000, b"")
@@ -121,7 +132,7 @@ SMALL_DUMP = dump_of(filled()).replace(b"x" * 20_000, b"").replace(b"v" * 70_000
 
 @given(st.binary(max_size=60))
 def test_what_is_no_packed_value_is_refused(noise):
-    for unpack in (listpack, ziplist, zipmap, intset):
+    for unpack in (decode_listpack, decode_ziplist, decode_zipmap, decode_intset):
         for header in (b"", (len(noise) + 7).to_bytes(4, "little") + b"\xff\xff"):
             with suppress(ValueError):
                 list(unpack(header + noise + b"\xff"))
@@ -131,30 +142,30 @@ def test_what_is_no_packed_value_is_refused(noise):
 def test_a_listpack_has_what_was_put_in(elements):
     texts = [element if isinstance(element, bytes) else b"%d" % element for element in elements]
 
-    assert texts == list(chain.from_iterable(listpack(make_listpack(elements))))
+    assert texts == list(chain.from_iterable(decode_listpack(encode_listpack(elements))))
 
 
 def test_a_listpack_longer_than_those_of_redis_has_what_was_put_in():
     elements = [*range(140)] * 300 + [b"text"] + [7] * 5_000
     texts = [element if isinstance(element, bytes) else b"%d" % element for element in elements]
 
-    assert texts == list(chain.from_iterable(listpack(make_listpack(elements))))
+    assert texts == list(chain.from_iterable(decode_listpack(encode_listpack(elements))))
 
 
 @pytest.mark.parametrize("size", [(1 << 14) - 1, (1 << 21) - 1])
 def test_what_leto_wrote_before_level_4_is_read(size):
     """Then, one byte less stood behind elements whose sizes are at a limit."""
     element = b"x" * (size - 5)  # which has five bytes before it
-    right = make_listpack([element, 7])
+    right = encode_listpack([element, 7])
     behind = right.rindex(b"x") + 1
     old = right[4:behind] + right[behind + 1 :].replace(b"\xff", b"\x7f", 1)
     old = (4 + len(old)).to_bytes(4, "little") + old
 
-    assert [[element, b"7"]] == list(listpack(right))
-    assert [[element, b"7"]] == list(listpack(old))
-    assert [[element, b"7"]] == list(listpack(old, as_before_level_4=True))
-    with pytest.raises(Damaged):
-        list(listpack(right, as_before_level_4=True))
+    assert [[element, b"7"]] == list(decode_listpack(right))
+    assert [[element, b"7"]] == list(decode_listpack(old))
+    assert [[element, b"7"]] == list(decode_listpack(old, is_below_level_4=True))
+    with pytest.raises(CorruptEncoding):
+        list(decode_listpack(right, is_below_level_4=True))
 
 
 def test_what_repeats_itself_is_decompressed():
@@ -187,7 +198,7 @@ def test_a_long_message_has_the_checksum_of_its_parts(size):
 
 def test_a_stream_of_redis_8_keeps_what_was_released_pending():
     """Two entries, of which the first was given back by XNACK."""
-    entries = make_listpack([2, 0, 1, b"f", 0, 2, 0, 0, 1, 4, 2, 1, 0, 2, 4])
+    entries = encode_listpack([2, 0, 1, b"f", 0, 2, 0, 0, 1, 4, 2, 1, 0, 2, 4])
     first, second = ((1).to_bytes(8, "big") + n.to_bytes(8, "big") for n in (1, 2))
     time = (5).to_bytes(8, "little")
     stream = b"".join(
@@ -200,10 +211,10 @@ def test_a_stream_of_redis_8_keeps_what_was_released_pending():
     )
     dump = b"REDIS0014\xfe\0\x1b\1s" + stream + b"\0\1k\1v\xff" + bytes(8)
 
-    databases = loaded(Input([dump]))
+    databases = loaded(RdbInput([dump]))
 
     (group,) = databases.first.get(b"s").groups.values()
-    assert [True, False] == [Delivery.read(one).is_released for one in group.pending]
+    assert [True, False] == [Delivery.decode(one).is_released for one in group.pending]
     assert b"v" == databases.first.get(b"k")
 
 
@@ -211,16 +222,18 @@ def test_an_array_is_named_and_what_follows_is_read():
     array = b"\x1c\1a\3\1\7\0\3\4text\1\1" + bytes(8) + b"\2\2" + bytes(8)
     dump = b"REDIS0014" + array + b"\0\1k\1v\xff" + bytes(8)
 
-    items = list(read_dump(Input([dump])))
+    items = list(read_dump(RdbInput([dump])))
 
-    assert [Untaken(b"a", "Leto has no arrays", 0), Strings(0, [b"k", b"v"])] == items
+    assert [Unsupported(b"a", "Leto has no arrays", 0), StringBatch(0, [b"k", b"v"])] == items
 
 
 def test_a_dump_of_valkey_9_is_read_and_an_unknown_type_names_its_key():
-    items = read_dump(Input([b"VALKEY080\xfe\1\0\1k\1v\x7f\7strange\0\xff" + bytes(8)]))
+    items = read_dump(RdbInput([b"VALKEY080\xfe\1\0\1k\1v\x7f\7strange\0\xff" + bytes(8)]))
 
-    assert Strings(1, [b"k", b"v"]) == next(items)
-    with pytest.raises(Malformed, match=r"values of type 127.*in the key 'strange' of database 1"):
+    assert StringBatch(1, [b"k", b"v"]) == next(items)
+    with pytest.raises(
+        MalformedRdb, match=r"values of type 127.*in the key 'strange' of database 1"
+    ):
         next(items)
 
 
@@ -234,8 +247,8 @@ def test_what_a_module_has_written_is_named():
     value = number + b"\2\1\5\4json\3\0\0\0\0\4" + bytes(8) + b"\0"
     dump = b"REDIS0009\xf7" + number + b"\2\2\0" + b"\7\3doc" + value + b"\0\1k\1v\xff" + bytes(8)
 
-    items = list(read_dump(Input([dump])))
+    items = list(read_dump(RdbInput([dump])))
 
-    assert Untaken(b"ReJSON-RL", "Leto has no modules", None) == items[0]
-    assert Untaken(b"doc", "it is of the module type ReJSON-RL", 0) == items[1]
-    assert Strings(0, [b"k", b"v"]) == items[2]
+    assert Unsupported(b"ReJSON-RL", "Leto has no modules", None) == items[0]
+    assert Unsupported(b"doc", "it is of the module type ReJSON-RL", 0) == items[1]
+    assert StringBatch(0, [b"k", b"v"]) == items[2]

@@ -14,7 +14,7 @@ _SUBCOMMANDS = ("TRANSFER", "PRIORITY", "ROLE", "LEASE", "RECOVER", "HELP")
 
 
 def test_help_names_every_subcommand(world):
-    reply = world.client(world.founded()).ask("RAFT HELP")
+    reply = world.client(world.founded()).execute("RAFT HELP")
 
     assert isinstance(reply, tuple)
     lines = [line.text for line in reply if isinstance(line, Simple)]
@@ -48,7 +48,7 @@ def test_help_names_every_subcommand(world):
     ],
 )
 def test_what_makes_no_sense_is_said_in_a_line(world, command, error):
-    assert ErrorReply(error) == world.client(world.founded()).ask(command)
+    assert ErrorReply(error) == world.client(world.founded()).execute(command)
 
 
 def leader_of(world, machines):
@@ -58,15 +58,15 @@ def leader_of(world, machines):
 def test_leadership_goes_to_the_member_that_is_named(world):
     machines = world.cluster()
 
-    assert OK == world.client(machines[0]).ask("RAFT TRANSFER id3")
+    assert OK == world.client(machines[0]).execute("RAFT TRANSFER id3")
 
     world.run(200)
     assert "id3" == leader_of(world, machines)
-    assert ErrorReply("not leader 127.0.0.1:3379") == world.client(machines[0]).ask(
+    assert ErrorReply("not leader 127.0.0.1:3379") == world.client(machines[0]).execute(
         "RAFT TRANSFER id1"
     )
-    assert OK == world.client(machines[2]).ask("RAFT TRANSFER id3")
-    assert OK == world.client(machines[2]).ask("RAFT TRANSFER")
+    assert OK == world.client(machines[2]).execute("RAFT TRANSFER id3")
+    assert OK == world.client(machines[2]).execute("RAFT TRANSFER")
     world.run(200)
     assert "id3" != leader_of(world, machines)
 
@@ -75,12 +75,12 @@ def test_a_member_of_priority_0_is_given_no_leadership(world):
     machines = world.cluster()
     client = world.client(machines[0])
 
-    assert OK == client.ask("RAFT PRIORITY id3 0")
+    assert OK == client.execute("RAFT PRIORITY id3 0")
 
     assert 0 == machines[0].members["id3"].priority
     assert ErrorReply(
         "ERR 'id3' cannot lead: it is not a voter, has priority 0, or lacks too much"
-    ) == client.ask("RAFT TRANSFER id3")
+    ) == client.execute("RAFT TRANSFER id3")
 
 
 def role_of(machine, name):
@@ -93,12 +93,12 @@ def test_a_voter_becomes_a_learner_and_a_voter_again(world):
     machines = world.cluster()
     client = world.client(machines[0])
 
-    assert OK == client.ask("RAFT ROLE id3 learner")
+    assert OK == client.execute("RAFT ROLE id3 learner")
 
     assert MemberRole.LEARNER is role_of(machines[0], "id3")
-    assert OK == client.ask("RAFT ROLE id3 voter")
+    assert OK == client.execute("RAFT ROLE id3 voter")
     world.run_until(lambda: role_of(machines[0], "id3") is MemberRole.VOTER)
-    assert OK == client.ask("RAFT ROLE id3 voter")
+    assert OK == client.execute("RAFT ROLE id3 voter")
     assert MemberRole.VOTER is role_of(machines[0], "id3")
 
 
@@ -117,8 +117,8 @@ def test_changes_that_come_together_are_made_one_after_the_other(world):
 def test_a_lease_lets_the_leader_answer_alone(world):
     machines = world.cluster(reads=ReadMode.LEASE)
     client = world.client(machines[0])
-    assert OK == client.ask("RAFT LEASE 150")
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("RAFT LEASE 150")
+    assert OK == client.execute("SET a b")
     world.run(100)
     for follower in machines[1:]:
         follower.is_frozen = True
@@ -126,25 +126,25 @@ def test_a_lease_lets_the_leader_answer_alone(world):
     client.send("GET a")
 
     assert [b"b"] == client.received()
-    info = client.ask("INFO raft")
+    info = client.execute("INFO raft")
     assert isinstance(info, bytes)
     assert b"lease_ms:150\r\nreads:lease\r\n" in info
 
 
 def test_a_survivor_goes_on_alone_when_it_is_told_to(world):
     machines = world.cluster()
-    assert OK == world.client(machines[0]).ask("SET a b")
+    assert OK == world.client(machines[0]).execute("SET a b")
     world.run(100)
     machines[0].kill()
     machines[1].kill()
     world.run(2_000)
     client = world.client(machines[2])
-    lost_itself = client.ask("RAFT RECOVER LOST id3")
+    lost_itself = client.execute("RAFT RECOVER LOST id3")
 
-    assert OK == client.ask("RAFT RECOVER LOST id1 id2")
+    assert OK == client.execute("RAFT RECOVER LOST id1 id2")
 
-    assert b"b" == client.ask("GET a")
-    assert OK == client.ask("SET a c")
+    assert b"b" == client.execute("GET a")
+    assert OK == client.execute("SET a c")
     assert isinstance(lost_itself, ErrorReply)
     assert lost_itself.message.startswith("ERR this node is itself among the lost")
     assert machines[2].raft.configuration.is_forced
@@ -156,7 +156,7 @@ def test_a_survivor_that_was_being_removed_goes_on_too(world):
     """Its own removal is in its log, and was never committed."""
     machines = world.cluster()
     survivor = machines[2]
-    assert OK == world.client(machines[0]).ask("SET a b")
+    assert OK == world.client(machines[0]).execute("SET a b")
     machines[1].holds_disk = True
     world.client(machines[0]).send("LEAVE id3")
     world.run_until(lambda: survivor.raft.configuration.named("id3") is None)
@@ -165,16 +165,16 @@ def test_a_survivor_that_was_being_removed_goes_on_too(world):
     machines[1].kill()
     world.run(2_000)
 
-    assert OK == world.client(survivor).ask("RAFT RECOVER LOST id1 id2")
+    assert OK == world.client(survivor).execute("RAFT RECOVER LOST id1 id2")
 
-    assert b"b" == world.client(survivor).ask("GET a")
+    assert b"b" == world.client(survivor).execute("GET a")
     assert {"id3"} == survivor.members.keys()
 
 
 def test_a_member_that_left_long_ago_is_no_survivor_to_wait_for(world):
     """After a restart its removal, the latest change, is not known to be committed."""
     machines = world.cluster(4)
-    assert OK == world.client(machines[0]).ask("LEAVE id4")
+    assert OK == world.client(machines[0]).execute("LEAVE id4")
     world.run(500)
     for machine in machines[:3]:
         machine.kill()
@@ -183,7 +183,7 @@ def test_a_member_that_left_long_ago_is_no_survivor_to_wait_for(world):
     world.run(2_000)
     assert "id4" in {member.name for member in survivor.raft.possible_members.values()}
 
-    assert OK == world.client(survivor).ask("RAFT RECOVER LOST id1 id2")
+    assert OK == world.client(survivor).execute("RAFT RECOVER LOST id1 id2")
 
     assert {"id3"} == survivor.members.keys()
 

@@ -6,13 +6,13 @@ import pytest
 
 from leto.kv import KeyValueMachine
 from leto.resp import ErrorReply, encode_request
-from leto.server.admin.backups import IDLE_US_MAX
+from leto.server.admin.backups import IDLE_TIMEOUT_US
 from leto.server.world import ClockTicked
 
 
 def fetch(client):
     pieces = []
-    while (piece := client.ask("RAFT BACKUP NEXT")) is not None:
+    while (piece := client.execute("RAFT BACKUP NEXT")) is not None:
         assert isinstance(piece, bytes), piece
         pieces.append(piece)
     return pieces
@@ -31,10 +31,10 @@ def test_a_follower_gives_what_was_acknowledged_before_and_nothing_later(world):
     leader, follower, _ = world.cluster()
     writer, client = world.client(leader), world.client(follower)
     for number in range(3):
-        writer.ask(f"SET key{number} {'x' * 100_000}")
+        writer.execute(f"SET key{number} {'x' * 100_000}")
 
-    told = client.ask("RAFT BACKUP BEGIN")
-    writer.ask("SET key0 later")
+    told = client.execute("RAFT BACKUP BEGIN")
+    writer.execute("SET key0 later")
     pieces = fetch(client)
 
     assert follower.raft.last_applied - 1 == dict(zip(told[::2], told[1::2], strict=True))[b"index"]
@@ -44,14 +44,14 @@ def test_a_follower_gives_what_was_acknowledged_before_and_nothing_later(world):
 
 def test_without_a_leader_it_takes_what_it_has_if_that_is_said(world):
     leader, *others = world.cluster()
-    world.client(leader).ask("SET a b")
+    world.client(leader).execute("SET a b")
     for other in others:
         other.kill()
     world.run(1_000)
     client = world.client(leader)
 
-    refused = client.ask("RAFT BACKUP BEGIN")
-    client.ask("RAFT BACKUP BEGIN LOCAL")
+    refused = client.execute("RAFT BACKUP BEGIN")
+    client.execute("RAFT BACKUP BEGIN LOCAL")
 
     assert isinstance(refused, ErrorReply)
     assert refused.message.startswith("CLUSTERDOWN no leader has confirmed")
@@ -60,13 +60,13 @@ def test_without_a_leader_it_takes_what_it_has_if_that_is_said(world):
 
 def test_pieces_come_one_at_a_time_and_are_not_kept_for_ever(world, connection):
     client = world.client(world.machines[0])
-    client.ask("RAFT BACKUP BEGIN")
+    client.execute("RAFT BACKUP BEGIN")
     client.send("RAFT BACKUP NEXT", "RAFT BACKUP NEXT")
     world.run(100)
     piece, refused = client.received()
-    world.run(2 * IDLE_US_MAX // 1000)
+    world.run(2 * IDLE_TIMEOUT_US // 1000)
 
-    gone = client.ask("RAFT BACKUP NEXT")
+    gone = client.execute("RAFT BACKUP NEXT")
 
     assert isinstance(piece, bytes)
     assert ErrorReply("ERR the last piece has not been sent yet") == refused
@@ -79,7 +79,7 @@ def test_a_write_that_takes_several_turns_is_in_it_as_a_whole(world, connection)
     writer, client = world.client(machine), world.client(machine)
     pairs = [b"%d" % number for number in range(20_000)]
     writer.end.other.receive(encode_request([b"MSET", *pairs]))
-    while not machine.node.status.applier.is_amid_entry:
+    while not machine.node.status.applier.is_mid_entry:
         machine.handle(world.queue.popleft()[-1] if world.queue else ClockTicked())
 
     client.send("RAFT BACKUP BEGIN LOCAL")
@@ -100,7 +100,7 @@ def raw_client(world, machine):
 def test_a_command_after_sync_is_answered_after_the_whole_dump(world, connection, command, reply):
     (machine,) = world.machines
     for number in range(3):
-        world.client(machine).ask(f"SET key{number} {'x' * 100_000}")
+        world.client(machine).execute(f"SET key{number} {'x' * 100_000}")
     client, received = raw_client(world, machine)
 
     client.send("SYNC", command)

@@ -8,14 +8,14 @@ from leto.resp import OK
 
 
 def fields(client, sections=""):
-    reply = client.ask(f"INFO {sections}".strip())
+    reply = client.execute(f"INFO {sections}".strip())
     assert isinstance(reply, bytes)
     lines = (line for line in reply.decode().split("\r\n") if line and not line.startswith("#"))
     return dict(line.split(":", 1) for line in lines)
 
 
 def headings(client, sections):
-    reply = client.ask(f"INFO {sections}".strip())
+    reply = client.execute(f"INFO {sections}".strip())
     assert isinstance(reply, bytes)
     return [line[2:] for line in reply.decode().split("\r\n") if line.startswith("#")]
 
@@ -37,7 +37,7 @@ def test_sections_come_as_asked_for(world):
     assert {*everything, "Commandstats", "Latencystats"} == set(headings(client, "everything"))
     client.send("SET a text", "INCR a", "INCR")
     client.received()
-    stats = client.ask("INFO commandstats errorstats")
+    stats = client.execute("INFO commandstats errorstats")
     assert (
         b"cmdstat_incr:calls=1,usec=0,usec_per_call=0.00,rejected_calls=1,failed_calls=1" in stats
     )
@@ -48,7 +48,7 @@ def test_sections_come_as_asked_for(world):
 
 @pytest.mark.parametrize("number", [0, 1])
 def test_no_field_hides_another(world, number):
-    reply = world.client(world.cluster()[number]).ask("INFO")
+    reply = world.client(world.cluster()[number]).execute("INFO")
     assert isinstance(reply, bytes)
 
     names = re.findall(rb"^(\w+):", reply, re.MULTILINE)
@@ -69,12 +69,12 @@ def test_a_leader_shows_its_replicas(world):
     assert {"id1", "id2", "id3"} == {
         seen[f"member{n}"].split(",")[0].removeprefix("name=") for n in range(3)
     }
-    role = client.ask("ROLE")
+    role = client.execute("ROLE")
     assert isinstance(role, tuple)
     assert b"master" == role[0]
     assert isinstance(role[2], tuple)
     assert 2 == len(role[2])
-    assert 1 == client.ask("WAIT 2 100")
+    assert 1 == client.execute("WAIT 2 100")
 
 
 def test_a_follower_shows_its_leader(world):
@@ -86,7 +86,7 @@ def test_a_follower_shows_its_leader(world):
     assert "slave" == seen["role"]
     assert ("127.0.0.1", "1379") == (seen["master_host"], seen["master_port"])
     assert "up" == seen["master_link_status"]
-    role = client.ask("ROLE")
+    role = client.execute("ROLE")
     assert isinstance(role, tuple)
     assert (b"slave", b"127.0.0.1", 1379, b"connected") == role[:4]
 
@@ -101,7 +101,7 @@ def test_a_node_without_a_leader_says_so(world):
     seen = fields(client, "replication")
 
     assert ("down", "") == (seen["master_link_status"], seen["master_host"])
-    role = client.ask("ROLE")
+    role = client.execute("ROLE")
     assert isinstance(role, tuple)
     assert (b"slave", b"", 0, b"connect") == role[:4]
 
@@ -114,13 +114,13 @@ def test_a_booting_node_says_that_it_is_loading(world):
     seen = fields(client)
 
     assert ("1", "slave", f"{0:016x}") == (seen["loading"], seen["role"], seen["cluster_id"])
-    assert (b"slave", b"", 0, b"connect", 0) == client.ask("ROLE")
+    assert (b"slave", b"", 0, b"connect", 0) == client.execute("ROLE")
 
 
 def test_keys_and_commands_are_counted(world):
     client = world.client(world.founded())
-    assert OK == client.ask("SET a b EX 100")
-    assert OK == client.ask("SET c d")
+    assert OK == client.execute("SET a b EX 100")
+    assert OK == client.execute("SET c d")
     client.send("SELECT 15", "SET a b PX 1")
     assert [OK, OK] == client.received()
     world.run(1_000)
@@ -135,7 +135,7 @@ def test_keys_and_commands_are_counted(world):
     assert int(seen["instantaneous_ops_per_sec"]) > 0
     assert int(seen["used_memory"]) > int(seen["used_memory_dataset"]) > 0
 
-    assert OK == client.ask("CONFIG RESETSTAT")
+    assert OK == client.execute("CONFIG RESETSTAT")
     assert ("1", "0") == tuple(
         fields(client)[name] for name in ("total_commands_processed", "expired_keys")
     )

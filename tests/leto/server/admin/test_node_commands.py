@@ -17,7 +17,7 @@ def test_a_booting_node_is_loading(world, command):
     machine = world.machine()
     machine.start_with_held_disk()
 
-    assert errors.LOADING == world.client(machine).ask(command)
+    assert errors.LOADING == world.client(machine).execute(command)
 
 
 @pytest.mark.parametrize("command", [*ORDERS, "GET a", "SET a b"])
@@ -40,7 +40,7 @@ def test_a_stopping_node_says_so(world, command):
         (SnapshotDone(EntryId(1, 1)), OK),
         (Refused(Refusal.NOTHING_APPLIED), ErrorReply("ERR nothing new to snapshot")),
         (Refused(Refusal.SNAPSHOT_PENDING), ErrorReply("ERR another snapshot is in progress")),
-        (Unknown(), errors.SNAPSHOT_GOES_ON),
+        (Unknown(), errors.SNAPSHOT_IN_PROGRESS),
     ],
 )
 def test_snapshot_outcomes(outcome, reply):
@@ -51,8 +51,8 @@ def test_a_node_tells_its_clock_and_its_settings(world):
     client = world.client(world.founded())
     now_ms = world.unix_ms
 
-    assert (b"%d" % (now_ms // 1000), b"%d" % (now_ms % 1000 * 1000)) == client.ask("TIME")
-    assert (b"appendonly", b"yes") == client.ask("CONFIG GET appendonly")
+    assert (b"%d" % (now_ms // 1000), b"%d" % (now_ms % 1000 * 1000)) == client.execute("TIME")
+    assert (b"appendonly", b"yes") == client.execute("CONFIG GET appendonly")
 
 
 def test_a_node_that_reads_locally_answers_every_read_from_here(world):
@@ -63,7 +63,7 @@ def test_a_node_that_reads_locally_answers_every_read_from_here(world):
     client.send("GET a")
 
     assert [None] == client.received()
-    assert b"replica" in client.ask("HELLO")
+    assert b"replica" in client.execute("HELLO")
 
 
 @pytest.mark.parametrize(
@@ -79,21 +79,21 @@ def test_a_node_that_reads_locally_answers_every_read_from_here(world):
 )
 def test_monitoring_tools_get_their_answers(world, command, reply):
     client = world.client(world.founded())
-    client.ask("SET a b")
+    client.execute("SET a b")
 
-    assert reply == client.ask(command)
+    assert reply == client.execute(command)
 
 
 def test_clients_of_every_node_hear_what_happens_to_keys_there(world):
     leader, follower, _ = world.cluster()
     hearer = world.client(follower)
     client = world.client(leader)
-    assert OK == client.ask("CONFIG SET notify-keyspace-events KA")
+    assert OK == client.execute("CONFIG SET notify-keyspace-events KA")
     world.run(100)
     hearer.send("SUBSCRIBE __keyspace@0__:a")
     hearer.received()
 
-    client.ask("SET a b")
+    client.execute("SET a b")
     world.run(100)
 
     assert [(b"message", b"__keyspace@0__:a", b"set")] == hearer.received()
@@ -122,8 +122,8 @@ def test_slow_commands_are_told_with_the_time_that_their_clients_have_waited(wor
 
 def test_the_commands_of_a_transaction_are_told_and_refused_ones_are_not(world):
     client = world.client(world.founded())
-    client.ask("MSET a 1 b 2")
-    client.ask("CONFIG SET slowlog-log-slower-than 0")
+    client.execute("MSET a 1 b 2")
+    client.execute("CONFIG SET slowlog-log-slower-than 0")
 
     client.send("MULTI", "GET a", "KEYS *", "EXEC", "GTE x", "SET a", "MULTI", "INCR a", "EXEC")
     client.received()
@@ -140,14 +140,14 @@ def test_latencies_are_counted_by_command_once_asked_for(world):
     world.run(1_600)
     client.received()
 
-    histogram = client.ask("LATENCY HISTOGRAM set blpop config")
+    histogram = client.execute("LATENCY HISTOGRAM set blpop config")
 
     counts = [(name, told[1]) for name, told in zip(histogram[::2], histogram[1::2], strict=True)]
     assert [(b"config|resetstat", 1), (b"set", 1), (b"blpop", 1)] == counts
-    ((event, _, latest_ms, longest_ms),) = client.ask("LATENCY LATEST")
+    ((event, _, latest_ms, longest_ms),) = client.execute("LATENCY LATEST")
     assert (b"command", 1_500, 1_500) == (event, latest_ms, longest_ms)
-    assert 1 == client.ask("LATENCY RESET")
-    assert () == client.ask("LATENCY HISTORY command")
+    assert 1 == client.execute("LATENCY RESET")
+    assert () == client.execute("LATENCY HISTORY command")
 
 
 def test_large_values_are_freed_though_nothing_else_happens(world):
@@ -157,6 +157,6 @@ def test_large_values_are_freed_though_nothing_else_happens(world):
     client.received()
     world.run(100)
 
-    told = client.ask("INFO memory")
+    told = client.execute("INFO memory")
     assert b"lazyfree_pending_objects:0" in told
     assert b"lazyfreed_objects:1" in told

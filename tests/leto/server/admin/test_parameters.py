@@ -17,7 +17,7 @@ def failed(name, reason):
 
 
 def test_parameters_come_by_their_patterns(client):
-    reply = client.ask("CONFIG get APPEND* appendonly Port nonsense")
+    reply = client.execute("CONFIG get APPEND* appendonly Port nonsense")
 
     assert (b"appendfsync", b"always", b"appendonly", b"yes", b"Port", b"1379") == reply
 
@@ -70,14 +70,14 @@ def test_parameters_come_by_their_patterns(client):
     ],
 )
 def test_what_config_does_not_do_is_said_in_redis_words(words, reply, client):
-    assert reply == client.ask(f"CONFIG {words}")
+    assert reply == client.execute(f"CONFIG {words}")
 
 
 EVENTS = "notify-keyspace-events"
 
 
 def told(machine, *names):
-    reply = machine.world.client(machine).ask(f"CONFIG GET {' '.join(names)}")
+    reply = machine.world.client(machine).execute(f"CONFIG GET {' '.join(names)}")
     return [value.decode() for value in reply[1::2]]
 
 
@@ -85,13 +85,13 @@ def test_what_concerns_keys_is_set_for_all_nodes_and_lasts(world):
     machines = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(machines[1])
 
-    assert OK == client.ask(f"CONFIG SET {EVENTS} KEA maxmemory 100mb min-replicas-to-write 1")
+    assert OK == client.execute(f"CONFIG SET {EVENTS} KEA maxmemory 100mb min-replicas-to-write 1")
     world.run(100)
 
     expected = ["AKE", "104857600", "1"]
     names = (EVENTS, "maxmemory", "min-replicas-to-write")
     assert [expected] * 3 == [told(machine, *names) for machine in machines]
-    assert OK == world.client(machines[2]).ask("SNAPSHOT")
+    assert OK == world.client(machines[2]).execute("SNAPSHOT")
     for machine in machines:
         machine.kill()
     for machine in machines:
@@ -101,7 +101,7 @@ def test_what_concerns_keys_is_set_for_all_nodes_and_lasts(world):
     hearer = world.client(machines[0])
     hearer.send("SUBSCRIBE __keyevent@0__:set")
     hearer.received()
-    assert OK == world.client(machines[2]).ask("SET k v")
+    assert OK == world.client(machines[2]).execute("SET k v")
     world.run(100)
     assert [(b"message", b"__keyevent@0__:set", b"k")] == [tuple(hearer.received()[0])]
 
@@ -110,32 +110,32 @@ def test_what_concerns_keys_is_set_for_all_nodes_and_lasts(world):
 def test_a_full_cluster_is_given_more_room_through_any_node(world, writes):
     leader, follower, other = world.cluster(writes=writes)
     client = world.client(follower)
-    assert OK == world.client(leader).ask("SET a " + "x" * 1_000)
-    assert OK == client.ask("CONFIG SET maxmemory 1kb")
-    assert OUT_OF_MEMORY == world.client(leader).ask("SET b 1")
+    assert OK == world.client(leader).execute("SET a " + "x" * 1_000)
+    assert OK == client.execute("CONFIG SET maxmemory 1kb")
+    assert OUT_OF_MEMORY == world.client(leader).execute("SET b 1")
 
-    assert OK == client.ask("CONFIG SET maxmemory 1mb")
+    assert OK == client.execute("CONFIG SET maxmemory 1mb")
 
-    assert OK == world.client(leader).ask("SET b 1")
+    assert OK == world.client(leader).execute("SET b 1")
     world.run(100)
-    assert (b"maxmemory", b"1048576") == world.client(other).ask("CONFIG GET maxmemory")
+    assert (b"maxmemory", b"1048576") == world.client(other).execute("CONFIG GET maxmemory")
 
 
 def test_parameters_have_their_old_names_too(client):
     expected = (b"replica-read-only", b"yes", b"slave-read-only", b"yes")
 
-    assert expected == client.ask("CONFIG GET replica-read-only slave-read-only")
-    assert OK == client.ask("CONFIG SET min-slaves-to-write 0")
-    assert (b"min-replicas-to-write", b"0") == client.ask("CONFIG GET min-replicas-to-write")
+    assert expected == client.execute("CONFIG GET replica-read-only slave-read-only")
+    assert OK == client.execute("CONFIG SET min-slaves-to-write 0")
+    assert (b"min-replicas-to-write", b"0") == client.execute("CONFIG GET min-replicas-to-write")
 
 
 @pytest.mark.parametrize("level", [2, 3])
 def test_at_each_command_level_a_setting_lasts_or_is_refused(world, level):
     machine = world.founded()
-    assert OK == world.client(machine).ask("SET a b")
-    machine.node.status.machine._reach_level(level)
+    assert OK == world.client(machine).execute("SET a b")
+    machine.node.status.machine._set_command_level(level)
 
-    reply = world.client(machine).ask("CONFIG SET maxmemory 100mb")
+    reply = world.client(machine).execute("CONFIG SET maxmemory 100mb")
     machine.kill()
     machine.start()
     world.run(1_000)

@@ -17,33 +17,33 @@ def fields(described):
 def test_every_node_names_the_leader_and_the_others(world):
     for machine in world.cluster():
         client = world.client(machine)
-        (master,) = client.ask("SENTINEL MASTERS")
-        replicas = [fields(one)[b"port"] for one in client.ask("SENTINEL REPLICAS x")]
-        sentinels = [fields(one)[b"port"] for one in client.ask("SENTINEL SENTINELS x")]
+        (master,) = client.execute("SENTINEL MASTERS")
+        replicas = [fields(one)[b"port"] for one in client.execute("SENTINEL REPLICAS x")]
+        sentinels = [fields(one)[b"port"] for one in client.execute("SENTINEL SENTINELS x")]
 
-        assert (b"127.0.0.1", b"1379") == client.ask(WHO)
+        assert (b"127.0.0.1", b"1379") == client.execute(WHO)
         assert (b"mymaster", b"1379") == (fields(master)[b"name"], fields(master)[b"port"])
-        assert b"x" == fields(client.ask("SENTINEL MASTER x"))[b"name"]
+        assert b"x" == fields(client.execute("SENTINEL MASTER x"))[b"name"]
         assert [b"2379", b"3379"] == sorted(replicas)
         own = b"%d" % machine.settings.listen_address.port
         assert sorted({b"1379", b"2379", b"3379"} - {own}) == sorted(sentinels)
 
 
 def masters(client):
-    return [fields(one)[b"name"] for one in client.ask("SENTINEL MASTERS")]
+    return [fields(one)[b"name"] for one in client.execute("SENTINEL MASTERS")]
 
 
 def test_the_master_has_the_name_that_the_operator_gave_it_and_those_that_clients_use(world):
     leader, _, _ = world.cluster(master_name="jobs")
     asker, watcher = world.client(leader), world.client(leader)
     assert [b"jobs"] == masters(asker)
-    watcher.ask("SUBSCRIBE +switch-master")
+    watcher.execute("SUBSCRIBE +switch-master")
 
-    asker.ask("SENTINEL GET-MASTER-ADDR-BY-NAME cache")
-    asker.ask("SENTINEL REPLICAS jobs")
+    asker.execute("SENTINEL GET-MASTER-ADDR-BY-NAME cache")
+    asker.execute("SENTINEL REPLICAS jobs")
 
     assert [b"jobs", b"cache"] == masters(asker)
-    world.client(leader).ask("RAFT TRANSFER id2")
+    world.client(leader).execute("RAFT TRANSFER id2")
     world.run(100)
     addresses = b" 127.0.0.1 1379 127.0.0.1 2379"
     told = [text for _, _, text in watcher.received()]
@@ -54,8 +54,8 @@ def test_only_so_many_names_of_the_master_are_remembered_the_latest(world):
     client = world.client(world.founded())
 
     for number in range(100):
-        client.ask(f"SENTINEL MASTER m{number}")
-    client.ask(f"SENTINEL MASTER {'x' * 1_000}")
+        client.execute(f"SENTINEL MASTER m{number}")
+    client.execute(f"SENTINEL MASTER {'x' * 1_000}")
     client.send_raw(encode_request([b"SENTINEL", b"MASTER", b"a b"]))
     client.received()
 
@@ -68,12 +68,12 @@ def test_only_so_many_names_of_the_master_are_remembered_the_latest(world):
 def test_without_a_quorum_there_is_no_master(world):
     leader, follower, last = world.cluster()
     client = world.client(follower)
-    assert client.ask("SENTINEL CKQUORUM x").text.startswith("OK 3 usable")
+    assert client.execute("SENTINEL CKQUORUM x").text.startswith("OK 3 usable")
     leader.kill()
     last.kill()
 
-    assert client.ask(WHO) is None
-    assert client.ask("SENTINEL CKQUORUM x").message.startswith("NOQUORUM")
+    assert client.execute(WHO) is None
+    assert client.execute("SENTINEL CKQUORUM x").message.startswith("NOQUORUM")
 
 
 @pytest.mark.parametrize("is_said_by_operator", [True, False])
@@ -82,22 +82,22 @@ def test_a_leader_that_steps_down_parts_with_clients_of_sentinels(world, is_said
     leader, follower, _ = world.cluster(writes=writes)
     client, plain, watcher = (world.client(leader) for _ in range(3))
     if not is_said_by_operator:
-        client.ask("SENTINEL MASTERS")
-    watcher.ask("SUBSCRIBE +switch-master")
-    assert OK == client.ask("SET a 1")
+        client.execute("SENTINEL MASTERS")
+    watcher.execute("SUBSCRIBE +switch-master")
+    assert OK == client.execute("SET a 1")
 
-    assert OK == plain.ask("RAFT TRANSFER id2")
+    assert OK == plain.execute("RAFT TRANSFER id2")
     world.run(100)
 
     assert client.is_closed
     assert is_said_by_operator == plain.is_closed
     told = (b"message", b"+switch-master", b"mymaster 127.0.0.1 1379 127.0.0.1 2379")
     assert [told] == watcher.received()
-    assert b"2379" == world.client(leader).ask(WHO)[1]
+    assert b"2379" == world.client(leader).execute(WHO)[1]
     late = world.client(leader)
-    late.ask(WHO)
-    assert READ_ONLY == late.ask("SET a 1")
-    assert OK == world.client(follower).ask("SET a 1")
+    late.execute(WHO)
+    assert READ_ONLY == late.execute("SET a 1")
+    assert OK == world.client(follower).execute("SET a 1")
 
 
 def test_what_has_come_is_answered_before_a_connection_is_closed(world):
@@ -118,29 +118,29 @@ def test_followers_are_listed_by_the_old_name_too(world):
     _, follower, _ = world.cluster()
     client = world.client(follower)
 
-    assert client.ask("SENTINEL SLAVES any") == client.ask("SENTINEL REPLICAS any") != ()
-    runids = [fields(one)[b"runid"] for one in client.ask("SENTINEL SLAVES any")]
-    assert client.ask("SENTINEL MYID") in runids
+    assert client.execute("SENTINEL SLAVES any") == client.execute("SENTINEL REPLICAS any") != ()
+    runids = [fields(one)[b"runid"] for one in client.execute("SENTINEL SLAVES any")]
+    assert client.execute("SENTINEL MYID") in runids
 
 
 def test_a_read_only_node_does_what_a_replica_of_redis_does(world):
     leader, follower, other = world.cluster(writes=WriteMode.READONLY)
     client, hearer, writer = world.client(follower), world.client(other), world.client(leader)
-    writer.ask("SET a 1")
-    writer.ask("XADD stream 1-1 field 1")
-    hearer.ask("SUBSCRIBE news")
+    writer.execute("SET a 1")
+    writer.execute("XADD stream 1-1 field 1")
+    hearer.execute("SUBSCRIBE news")
     get, change = "return(redis.call('GET',KEYS[1]))", "return(redis.call('INCR',KEYS[1]))"
 
-    assert b"1" == client.ask(f"EVAL {get} 1 a")
-    assert READ_ONLY == client.ask(f"EVAL {change} 1 a") == client.ask("BLPOP list 1")
-    assert (1, READ_ONLY) == client.ask("EVAL return{1,redis.pcall('INCR',KEYS[1])} 1 a")
+    assert b"1" == client.execute(f"EVAL {get} 1 a")
+    assert READ_ONLY == client.execute(f"EVAL {change} 1 a") == client.execute("BLPOP list 1")
+    assert (1, READ_ONLY) == client.execute("EVAL return{1,redis.pcall('INCR',KEYS[1])} 1 a")
     ticket = f"{follower.raft.current_term}.2.3"
-    assert b"1" == client.ask(f"FORWARDED {ticket} EVAL {get} 1 a")
-    assert 0 == client.ask("PUBLISH news hello")
+    assert b"1" == client.execute(f"FORWARDED {ticket} EVAL {get} 1 a")
+    assert 0 == client.execute("PUBLISH news hello")
     world.run(100)
     assert [(b"message", b"news", b"hello")] == hearer.received()
     client.send("XREAD BLOCK 0 STREAMS stream $")
-    writer.ask("XADD stream 2-1 field 2")
+    writer.execute("XADD stream 2-1 field 2")
     world.run(100)
     ((_, ((entry_id, _),)),) = client.received()[0]
     assert b"2-1" == entry_id

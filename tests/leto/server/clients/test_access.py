@@ -20,7 +20,7 @@ def all_bytes(machine):
 
 def user(world, machine, name="bob"):
     client = world.client(machine)
-    assert OK == client.ask(f"AUTH {name} secret")
+    assert OK == client.execute(f"AUTH {name} secret")
     return client
 
 
@@ -28,25 +28,25 @@ def test_a_password_holds_at_every_node_and_after_a_restart(world):
     machines = world.cluster()
     before = world.client(machines[1])
 
-    assert OK == world.client(machines[0]).ask("CONFIG SET requirepass secret")
+    assert OK == world.client(machines[0]).execute("CONFIG SET requirepass secret")
     world.run(100)
     machines[2].kill()
     machines[2].start()
     world.run(500)
 
-    assert Simple("PONG") == before.ask("PING")  # as in Redis: it was there before
+    assert Simple("PONG") == before.execute("PING")  # as in Redis: it was there before
     for machine in machines:
         client = world.client(machine)
-        assert NO_AUTH == client.ask("GET k")
-        assert OK == client.ask("AUTH secret")
-        assert client.ask("GET k") is None
+        assert NO_AUTH == client.execute("GET k")
+        assert OK == client.execute("AUTH secret")
+        assert client.execute("GET k") is None
 
 
 def test_a_password_is_told_to_nobody(world):
     machine = world.founded()
     client, monitor = world.client(machine), world.client(machine)
-    monitor.ask("MONITOR")
-    client.ask("CONFIG SET slowlog-log-slower-than 0")
+    monitor.execute("MONITOR")
+    client.execute("CONFIG SET slowlog-log-slower-than 0")
 
     for command in [
         *["ACL SETUSER bob on >secret ~* +@all", "AUTH bob secret", "HELLO 3 AUTH bob secret"],
@@ -56,11 +56,11 @@ def test_a_password_is_told_to_nobody(world):
             "CONFIG SET requirepass secret",
         ],
     ]:
-        client.ask(command)
-    client.ask("SNAPSHOT")
+        client.execute(command)
+    client.execute("SNAPSHOT")
 
     told = [
-        client.ask(one)
+        client.execute(one)
         for one in ["CONFIG GET *", "CLIENT LIST", "ACL LIST", "INFO", "ACL LOG", "SLOWLOG GET -1"]
     ]
     assert b"secret" not in all_bytes(machine) + repr([*told, *monitor.received()]).encode()
@@ -69,17 +69,17 @@ def test_a_password_is_told_to_nobody(world):
 def test_users_change_at_every_node_and_take_their_connections_along(world):
     machines = world.cluster()
     admin = world.client(machines[0])
-    admin.ask("ACL SETUSER bob on >secret ~* &* +@all")
-    admin.ask("ACL SETUSER eve on >secret ~* &* +@all")
+    admin.execute("ACL SETUSER bob on >secret ~* &* +@all")
+    admin.execute("ACL SETUSER eve on >secret ~* &* +@all")
     world.run(100)
     bob, hearer, eve = [user(world, machines[1], name) for name in ("bob", "bob", "eve")]
     hearer.send("SUBSCRIBE news")
 
-    admin.ask("ACL SETUSER bob -get resetchannels")
-    admin.ask("ACL DELUSER eve")
+    admin.execute("ACL SETUSER bob -get resetchannels")
+    admin.execute("ACL DELUSER eve")
     world.run(100)
 
-    assert "'get' command" in bob.ask("GET k").message
+    assert "'get' command" in bob.execute("GET k").message
     assert [True, True] == [hearer.is_closed, eve.is_closed]
 
 
@@ -87,13 +87,13 @@ def test_a_subcommand_that_is_unknown_is_called_so(world):
     """redis-py tries one on each connection, and goes on if it is unknown."""
     machine = world.founded()
     admin = world.client(machine)
-    admin.ask("ACL SETUSER bob on >secret ~* +get +memory|doctor")
+    admin.execute("ACL SETUSER bob on >secret ~* +get +memory|doctor")
     bob = user(world, machine)
 
-    assert "unknown subcommand 'nonsense'" in bob.ask("CLIENT nonsense ON").message
-    assert "no permissions" in bob.ask("CLIENT LIST").message
-    assert b"in order" in bob.ask("MEMORY DOCTOR")
-    (refused,) = admin.ask("ACL LOG")
+    assert "unknown subcommand 'nonsense'" in bob.execute("CLIENT nonsense ON").message
+    assert "no permissions" in bob.execute("CLIENT LIST").message
+    assert b"in order" in bob.execute("MEMORY DOCTOR")
+    (refused,) = admin.execute("ACL LOG")
     log = dict(zip(refused[::2], refused[1::2], strict=True))
     assert (b"client|list", 0) == (log[b"object"], log[b"entry-id"])
     assert log[b"timestamp-created"] == log[b"timestamp-last-updated"] > 0
@@ -102,38 +102,38 @@ def test_a_subcommand_that_is_unknown_is_called_so(world):
 def test_a_transaction_does_only_what_is_still_allowed(world):
     machine = world.founded()
     admin = world.client(machine)
-    admin.ask("ACL SETUSER bob on >secret ~* +@all")
+    admin.execute("ACL SETUSER bob on >secret ~* +@all")
     bob = user(world, machine)
     for command in ["MULTI", "SET a 1", "INCR b"]:
-        bob.ask(command)
+        bob.execute(command)
 
-    admin.ask("ACL SETUSER bob -set")
+    admin.execute("ACL SETUSER bob -set")
 
-    assert (NO_COMMAND, 1) == bob.ask("EXEC")
-    assert admin.ask("GET a") is None
+    assert (NO_COMMAND, 1) == bob.execute("EXEC")
+    assert admin.execute("GET a") is None
 
 
 @pytest.mark.parametrize("script", ["EVAL {} 0", "SESSION PERFORM 1 1 1 EVAL {} 0"])
 def test_a_script_may_do_what_its_user_may(world, script):
     machine = world.founded()
     admin = world.client(machine)
-    admin.ask("ACL SETUSER bob on >secret ~* +@all -set")
-    user(world, machine).ask("SESSION REGISTER")
+    admin.execute("ACL SETUSER bob on >secret ~* +@all -set")
+    user(world, machine).execute("SESSION REGISTER")
 
-    reply = user(world, machine).ask(script.format("return(redis.call('set','a','b'))"))
+    reply = user(world, machine).execute(script.format("return(redis.call('set','a','b'))"))
 
     assert "can't run this command" in reply.message
-    assert admin.ask("GET a") is None
+    assert admin.execute("GET a") is None
 
 
 def test_a_node_that_did_not_know_of_a_password_yet_lets_nobody_stay_without_it(world):
     machines = world.cluster()
     machines[2].cut_off()
     world.run(50)
-    assert OK == world.client(machines[0]).ask("CONFIG SET requirepass secret")
+    assert OK == world.client(machines[0]).execute("CONFIG SET requirepass secret")
     world.run(50)
     stranger = world.client(machines[2])
-    assert Simple("PONG") == stranger.ask("PING")
+    assert Simple("PONG") == stranger.execute("PING")
 
     stranger.send("GET k")
     machines[2].unreachable = False
@@ -146,7 +146,7 @@ def test_a_cluster_has_the_password_that_it_was_founded_with(world):
     first = world.machine(1, requirepass="secret")
     first.start()
     stranger = world.client(first)
-    assert NO_AUTH == stranger.ask("SET k v")
+    assert NO_AUTH == stranger.execute("SET k v")
     world.run(1_000)
 
     first.settings.__init__(name="id1", listen=":1379", peer_bind=":15379", requirepass="other")
@@ -154,7 +154,7 @@ def test_a_cluster_has_the_password_that_it_was_founded_with(world):
     first.start()
     world.run(1_000)
 
-    assert OK == world.client(first).ask("AUTH secret")
+    assert OK == world.client(first).execute("AUTH secret")
     assert first.messages("-requirepass is not the password of this cluster, which counts")
 
 
@@ -168,13 +168,13 @@ def from_elsewhere(world, machine):
 def test_protected_mode_refuses_other_machines_until_there_is_a_password(world):
     machine = world.founded(protected_mode=True)
     stranger = from_elsewhere(world, machine)
-    assert stranger.ask("GET k").message.startswith("DENIED")
+    assert stranger.execute("GET k").message.startswith("DENIED")
 
-    assert OK == world.client(machine).ask("CONFIG SET requirepass secret")
+    assert OK == world.client(machine).execute("CONFIG SET requirepass secret")
 
-    assert NO_AUTH == stranger.ask("GET k")
-    assert OK == stranger.ask("AUTH secret")
-    assert stranger.ask("GET k") is None
+    assert NO_AUTH == stranger.execute("GET k")
+    assert OK == stranger.execute("AUTH secret")
+    assert stranger.execute("GET k") is None
 
 
 @pytest.mark.parametrize(
@@ -202,9 +202,9 @@ def test_little_is_held_for_those_who_have_not_said_a_password(world):
 def test_a_rule_may_name_a_command_of_redis_that_nobody_can_run(world):
     client = world.client(world.founded())
 
-    assert OK == client.ask("ACL SETUSER eve on nopass ~* +@all -shutdown -cluster|failover")
+    assert OK == client.execute("ACL SETUSER eve on nopass ~* +@all -shutdown -cluster|failover")
 
-    assert b"+@all" in client.ask("ACL GETUSER eve")
+    assert b"+@all" in client.execute("ACL GETUSER eve")
 
 
 def test_every_node_knows_users_and_settings_as_soon_as_they_were_acknowledged(world):
@@ -214,27 +214,27 @@ def test_every_node_knows_users_and_settings_as_soon_as_they_were_acknowledged(w
     def change(command):
         """Have it acknowledged before the follower hears of it."""
         follower.loses_all = True
-        reply = admin.ask(command)
+        reply = admin.execute(command)
         follower.loses_all = False
         assert OK == reply
 
     change("ACL SETUSER bob on >secret ~* +get")
-    assert OK == bob.ask("AUTH bob secret")
+    assert OK == bob.execute("AUTH bob secret")
     change("ACL SETUSER bob >new +mget")
-    assert (None,) == bob.ask("MGET a")
+    assert (None,) == bob.execute("MGET a")
     change("CONFIG SET maxmemory 12345678")
-    assert [b"maxmemory", b"12345678"] == [*client.ask("CONFIG GET maxmemory")]
+    assert [b"maxmemory", b"12345678"] == [*client.execute("CONFIG GET maxmemory")]
     change("ACL SETUSER eve")
-    assert b"eve" in client.ask("ACL USERS")
+    assert b"eve" in client.execute("ACL USERS")
     change("ACL SETUSER bob >newest")
-    assert OK == client.ask("AUTH bob newest")
+    assert OK == client.execute("AUTH bob newest")
 
 
 def test_what_is_refused_is_refused_once_and_what_stands_behind_it_is_done(world):
     leader, follower, _ = world.cluster()
-    assert OK == world.client(leader).ask("ACL SETUSER bob on >secret ~* +get +ping +monitor")
+    assert OK == world.client(leader).execute("ACL SETUSER bob on >secret ~* +get +ping +monitor")
     bob, monitor = user(world, follower), world.client(follower)
-    monitor.ask("MONITOR")
+    monitor.execute("MONITOR")
 
     bob.send("PING", "SET a 1", "GET a", "AUTH bob wrong", "PING")
     world.run(100)
@@ -248,7 +248,7 @@ def test_the_wait_for_newer_rules_counts_towards_the_time_of_the_answer(world):
     leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(follower)
     follower.holds_disk = True
-    assert OK == world.client(leader).ask("SET a b")
+    assert OK == world.client(leader).execute("SET a b")
 
     client.send("AUTH bob wrong", "GET a")
     world.run(4_100)
@@ -274,13 +274,13 @@ def test_without_a_leader_a_node_refuses_by_the_rules_that_it_has(world):
 def test_a_read_shows_nothing_that_was_written_after_its_user_lost_the_right(behind, world):
     leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
     admin = world.client(leader)
-    assert OK == admin.ask("ACL SETUSER bob on >secret ~* +@all")
-    assert OK == admin.ask("SET a old")
+    assert OK == admin.execute("ACL SETUSER bob on >secret ~* +@all")
+    assert OK == admin.execute("SET a old")
     bob = user(world, follower)
     follower.loses_all = True
 
-    assert OK == admin.ask("ACL SETUSER bob -get")
-    assert OK == admin.ask("SET a secret")
+    assert OK == admin.execute("ACL SETUSER bob -get")
+    assert OK == admin.execute("SET a secret")
     bob.send("GET a", *behind)
     follower.loses_all = False
     world.run(3_000)
@@ -292,16 +292,16 @@ def test_a_read_shows_nothing_that_was_written_after_its_user_lost_the_right(beh
 def test_a_client_that_waits_is_told_that_it_may_not_any_more(world):
     leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
     admin = world.client(leader)
-    assert OK == admin.ask("ACL SETUSER bob on >secret ~* +@all")
+    assert OK == admin.execute("ACL SETUSER bob on >secret ~* +@all")
     bob = user(world, follower)
     bob.send("BLPOP jobs 0")
 
-    assert OK == admin.ask("ACL SETUSER bob -blpop")
-    assert 1 == admin.ask("RPUSH jobs a")
+    assert OK == admin.execute("ACL SETUSER bob -blpop")
+    assert 1 == admin.execute("RPUSH jobs a")
     world.run(100)
 
     assert "'blpop' command" in bob.received()[0].message
-    assert 1 == admin.ask("LLEN jobs")
+    assert 1 == admin.execute("LLEN jobs")
 
 
 @pytest.mark.parametrize(
@@ -315,12 +315,12 @@ def test_a_client_that_waits_is_told_that_it_may_not_any_more(world):
 )
 def test_the_log_names_the_client_that_has_deleted_all_keys(commands, told, world):
     machines = world.cluster(writes=WriteMode.FORWARD)
-    assert OK == world.client(machines[1]).ask("ACL SETUSER bob on >secret ~* &* +@all")
+    assert OK == world.client(machines[1]).execute("ACL SETUSER bob on >secret ~* &* +@all")
     client = user(world, machines[1])
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("SET a b")
 
     for command in commands:
-        client.ask(command)
+        client.execute(command)
     world.run(100)
 
     (fields,) = machines[1].messages(f"{told} has deleted all keys")

@@ -4,7 +4,7 @@ import attrs
 
 from leto.kv.errors import PATTERN_TOO_LONG
 from leto.resp import OK, PONG, ErrorReply, Push
-from leto.server.clients.channels import Channels
+from leto.server.clients.channels import PubSub
 
 REFUSED = ErrorReply(
     "ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed"
@@ -94,7 +94,7 @@ def test_a_client_that_is_gone_is_forgotten(world):
     leaver.send("SUBSCRIBE a", "PSUBSCRIBE *")
     heard(leaver)
 
-    leaver.hang_up()
+    leaver.disconnect()
     client.send("PUBLISH a x", "PUBSUB CHANNELS", "PUBSUB NUMPAT", "SET k v")
 
     assert [0, (), 0, OK] == heard(client)
@@ -107,7 +107,7 @@ def test_who_may_have_missed_a_message_is_closed(world):
     hearer.send("SUBSCRIBE a")
     follower.is_frozen = True
     for number in range(6):
-        world.client(leader).ask(f"PUBLISH a {number}")
+        world.client(leader).execute(f"PUBLISH a {number}")
 
     follower.is_frozen = False
     world.run_until(lambda: hearer.is_closed)
@@ -117,12 +117,12 @@ def test_who_may_have_missed_a_message_is_closed(world):
 
 
 def test_who_has_missed_a_message_hears_no_later_one(connection):
-    channels = Channels()
-    channels.commands["subscribe"](connection, (b"SUBSCRIBE", b"a"))
-    channels.commands["psubscribe"](connection, (b"PSUBSCRIBE", b"*"))
+    channels = PubSub()
+    channels.handlers["subscribe"](connection, (b"SUBSCRIBE", b"a"))
+    channels.handlers["psubscribe"](connection, (b"PSUBSCRIBE", b"*"))
     assert 2 == channels.publish(b"a", b"x", False)  # noqa: FBT003 - `Publish`
 
-    channels.part_with_all()
+    channels.close_all_subscribers()
 
     assert 0 == channels.publish(b"a", b"y", False)  # noqa: FBT003 - `Publish`
 

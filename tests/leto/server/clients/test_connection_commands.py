@@ -87,7 +87,7 @@ def other(world, client):
     ],
 )  # fmt: skip
 def test_replies_are_those_of_redis(client, command, reply):
-    assert reply == client.ask(command)
+    assert reply == client.execute(command)
 
 
 def test_clients_are_listed_with_what_they_say_of_themselves(world, client):
@@ -96,7 +96,7 @@ def test_clients_are_listed_with_what_they_say_of_themselves(world, client):
     world.run(2_000)
     other = world.client(world.machines[0])
 
-    listed = other.ask("CLIENT LIST")
+    listed = other.execute("CLIENT LIST")
 
     assert isinstance(listed, bytes)
     first, second = listed.decode().splitlines()
@@ -104,7 +104,9 @@ def test_clients_are_listed_with_what_they_say_of_themselves(world, client):
     assert " name=worker age=2 idle=2 flags=r db=0 sub=0 psub=0 ssub=0 multi=-1 watch=0 " in first
     assert " resp=2 lib-name=redis-py lib-ver=" in first
     assert " name= age=0 idle=0 flags=N db=0 " in second
-    assert f"{second}\n".replace("client|list", "client|info").encode() == other.ask("CLIENT INFO")
+    assert f"{second}\n".replace("client|list", "client|info").encode() == other.execute(
+        "CLIENT INFO"
+    )
 
 
 def test_clients_are_chosen_by_all_filters_together(world, client):
@@ -112,40 +114,40 @@ def test_clients_are_chosen_by_all_filters_together(world, client):
     client.received()
     world.run(5_000)
     other = world.client(world.machines[0])
-    other.ask("CLIENT SETNAME new")
+    other.execute("CLIENT SETNAME new")
 
     def names(filters):
-        return re.findall(rb" name=(\w+) ", other.ask(f"CLIENT LIST {filters}"))
+        return re.findall(rb" name=(\w+) ", other.execute(f"CLIENT LIST {filters}"))
 
     assert (
         [b"old"] == names("MAXAGE 5") == names("DB 3") == names("NOT-NAME new") == names("IDLE 4")
     )
     assert [b"new"] == names("NOT-DB 3") == names("NAME new FLAGS N")
     assert [] == names("DB 3 NAME new") == names("SKIPME yes NAME new")
-    assert 1 == other.ask("CLIENT KILL MAXAGE 5")
+    assert 1 == other.execute("CLIENT KILL MAXAGE 5")
     assert [b"new"] == names("SKIPME no")
 
 
 def test_a_client_keeps_its_name_until_it_is_reset(client):
-    assert OK == client.ask("CLIENT SETNAME worker")
-    assert b"worker" == client.ask("CLIENT GETNAME")
+    assert OK == client.execute("CLIENT SETNAME worker")
+    assert b"worker" == client.execute("CLIENT GETNAME")
 
-    client.ask("RESET")
+    client.execute("RESET")
 
-    assert client.ask("CLIENT GETNAME") is None
+    assert client.execute("CLIENT GETNAME") is None
 
 
 def test_hello_answers_in_the_protocol_that_it_chooses(client):
-    flat = client.ask("HELLO")
+    flat = client.execute("HELLO")
     assert isinstance(flat, tuple)
     assert (b"server", b"redis") == flat[:2]
 
-    reply = client.ask("HELLO 3 SETNAME x AUTH default any SETNAME worker")
+    reply = client.execute("HELLO 3 SETNAME x AUTH default any SETNAME worker")
 
     assert isinstance(reply, MapReply)
     assert 3 == dict(reply.pairs)[b"proto"]
     assert b"master" == dict(reply.pairs)[b"role"]
-    assert b"worker" == client.ask("CLIENT GETNAME")
+    assert b"worker" == client.execute("CLIENT GETNAME")
 
 
 def test_replies_in_a_pipeline_are_in_the_protocol_of_their_time(client):
@@ -170,20 +172,20 @@ def test_quit_is_answered_behind_everything_before_it_and_closes(world, client):
 
 
 def test_clients_are_listed_and_killed_by_what_they_are(client, other):
-    other.ask("SUBSCRIBE news")
-    (hearer,) = client.ask("CLIENT LIST TYPE pubsub").splitlines()
+    other.execute("SUBSCRIBE news")
+    (hearer,) = client.execute("CLIENT LIST TYPE pubsub").splitlines()
 
-    assert hearer == client.ask(f"CLIENT LIST ID {other.connection} 99").strip()
-    assert 1 == client.ask("CLIENT KILL TYPE pubsub SKIPME no")
+    assert hearer == client.execute(f"CLIENT LIST ID {other.connection} 99").strip()
+    assert 1 == client.execute("CLIENT KILL TYPE pubsub SKIPME no")
     assert other.is_closed
-    assert 1 == client.ask(f"CLIENT KILL ID {client.connection} SKIPME no")
+    assert 1 == client.execute(f"CLIENT KILL ID {client.connection} SKIPME no")
     assert client.is_closed
 
 
 def test_a_client_that_wants_no_replies_gets_messages_alone(client, other):
     client.send("SET a 1", "CLIENT REPLY SKIP", "INCR a", "INCR a", "CLIENT REPLY OFF", "INCR a")
     client.send("HELLO 3", "SUBSCRIBE news", "CLIENT REPLY SKIP", "GET a")
-    other.ask("PUBLISH news hello")
+    other.execute("PUBLISH news hello")
     client.send("CLIENT REPLY ON", "GET a")
 
     ok, three, subscribed, message, on, four = client.received()
@@ -195,7 +197,7 @@ def test_a_client_that_wants_no_replies_gets_messages_alone(client, other):
 
 def test_a_pause_of_writes_lets_scripts_pass_that_say_they_only_read(world, client, other):
     read, write = "#!lua flags=no-writes\nreturn 1", "return 1"
-    client.ask("CLIENT PAUSE 1000 WRITE")
+    client.execute("CLIENT PAUSE 1000 WRITE")
 
     other.send_raw(encode_request((b"EVAL", read.encode(), b"0")))
     other.send_raw(encode_request((b"SCRIPT", b"LOAD", read.encode())))
@@ -214,7 +216,7 @@ def test_a_pause_lets_writes_wait_or_everything(world, client, other):
     assert [OK, None] == client.received()
     assert 4 == len(other.received())
 
-    assert OK == other.ask("CLIENT UNPAUSE")
+    assert OK == other.execute("CLIENT UNPAUSE")
     assert [OK, b"1"] == client.received()
 
     other.send("CLIENT PAUSE 1000")
@@ -226,7 +228,7 @@ def test_a_pause_lets_writes_wait_or_everything(world, client, other):
 
 
 def test_a_monitor_is_shown_what_all_clients_send(client, other):
-    assert OK == client.ask("MONITOR")
+    assert OK == client.execute("MONITOR")
 
     other.send('SET a \x00"\n', "AUTH default secret")
     other.send("EVAL redis.call('GET','k') 0")

@@ -83,7 +83,7 @@ def test_a_browser_is_told_and_closed_before_it_can_do_harm(world):
     told = client.received()
     assert ErrorReply("ERR Protocol error: that is HTTP") == told[-1]
     assert client.is_closed
-    assert world.client(machine).ask("GET a") is None
+    assert world.client(machine).execute("GET a") is None
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_a_client_that_does_not_read_replies_is_not_read(world):
 def test_a_pipeline_of_large_values_is_read_as_it_leaves(world):
     machine = world.founded(limits=Limits(output_soft_bytes=1_000, output_hard_bytes=3_000))
     client = world.client(machine)
-    assert OK == client.ask("SET a " + "x" * 900)
+    assert OK == client.execute("SET a " + "x" * 900)
     before = len(machine.orders)
 
     client.send(*["GET a"] * 20)
@@ -258,7 +258,7 @@ def test_of_large_requests_that_end_together_one_is_taken_in_each_turn(world):
 
     orders = machine.server.handle_all(ends, world.now_us, world.unix_ms)
     connected = machine.node.status.clients.connected
-    taken = [connected[client.connection].unanswered for client in clients]
+    taken = [connected[client.connection].pending_count for client in clients]
     for order in orders:
         machine._perform(order)
     world.run(10)
@@ -270,7 +270,7 @@ def test_of_large_requests_that_end_together_one_is_taken_in_each_turn(world):
 def owing_reads(world, machine):
     """A client that has not read two large values, and has asked for more."""
     client = world.client(machine)
-    assert OK == client.ask("SET a " + "x" * 900)
+    assert OK == client.execute("SET a " + "x" * 900)
     client.send(*["GET a"] * 2)
     assert [b"x" * 900] * 2 == client.received()
     machine.tell(OutputBacklog(client.connection, 1_800))
@@ -308,7 +308,7 @@ def test_a_read_that_waits_is_done_before_a_later_write(world):
 def test_reads_before_a_write_that_has_come_are_all_done_before_it(world):
     machine = world.founded(limits=Limits(output_soft_bytes=1_000))
     client = world.client(machine)
-    assert OK == client.ask("SET a " + "x" * 900)
+    assert OK == client.execute("SET a " + "x" * 900)
 
     client.send(*["GET a"] * 20, "SET a y", "GET a")
     world.settle()
@@ -324,7 +324,7 @@ def test_a_read_that_waits_for_too_long_is_refused(world):
 
     world.run(5_000)
 
-    assert [b"x" * 900, errors.NO_READ, errors.NO_READ] == client.received()
+    assert [b"x" * 900, errors.READ_TIMED_OUT, errors.READ_TIMED_OUT] == client.received()
 
 
 def test_a_client_that_hangs_up_while_reads_wait_is_forgotten(world):
@@ -332,7 +332,7 @@ def test_a_client_that_hangs_up_while_reads_wait_is_forgotten(world):
     client = owing_reads(world, machine)
     client.send(*["GET a"] * 5)
 
-    client.hang_up()
+    client.disconnect()
     world.run(5_000)
 
     assert 0 == len(machine.node.status.clients)
@@ -359,21 +359,21 @@ def test_a_client_that_hangs_up_loses_its_replies_but_not_its_write(world):
     machine.holds_disk = True
     client.send("SET a b", "GET a", "ECHO x")
 
-    client.hang_up()
+    client.disconnect()
     machine.release_disk()
 
     assert [] == client.received()
-    assert b"b" == world.client(machine).ask("GET a")
+    assert b"b" == world.client(machine).execute("GET a")
 
 
 def test_a_client_that_hangs_up_before_its_reads_go_on_is_forgotten(world):
     machine = world.founded(limits=Limits(output_soft_bytes=1_000))
     client = world.client(machine)
-    assert OK == client.ask("SET a " + "x" * 900)
+    assert OK == client.execute("SET a " + "x" * 900)
     get = encode_request((b"GET", b"a"))
 
     machine.tell(BytesReceived(client.connection, get * 20))
-    client.hang_up()
+    client.disconnect()
 
     assert 0 == len(machine.node.status.clients)
 
@@ -404,34 +404,34 @@ def test_a_client_that_sends_nothing_more_gets_every_reply(world):
 
     assert [1, 2, 3] == client.received()
     assert client.is_closed
-    assert 1 == world.client(machine).ask("RPUSH q a")
-    assert (b"a",) == world.client(machine).ask("LRANGE q 0 -1")
+    assert 1 == world.client(machine).execute("RPUSH q a")
+    assert (b"a",) == world.client(machine).execute("LRANGE q 0 -1")
 
 
 def test_surplus_clients_are_told_and_the_operator_once(world):
     machine = world.founded()
     first = world.client(machine)
-    assert OK == first.ask("CONFIG SET maxclients 2")
+    assert OK == first.execute("CONFIG SET maxclients 2")
     clients = [world.client(machine) for _ in range(4)]
 
     assert [False, True, True, True] == [client.is_closed for client in clients]
     assert [ErrorReply("ERR max number of clients reached")] == clients[-1].received()
-    assert OK == first.ask("SET a b")
-    assert b"rejected_connections:3\r\n" in first.ask("INFO stats")
+    assert OK == first.execute("SET a b")
+    assert b"rejected_connections:3\r\n" in first.execute("INFO stats")
     assert 1 == len(machine.messages("clients are refused"))
-    clients[0].hang_up()
-    assert b"b" == world.client(machine).ask("GET a")
+    clients[0].disconnect()
+    assert b"b" == world.client(machine).execute("GET a")
 
 
 def test_idle_clients_are_closed_if_the_operator_wants_that(world):
     machine = world.founded()
     idle, waiting, busy = (world.client(machine) for _ in range(3))
     waiting.send("BLPOP q 0")
-    assert OK == busy.ask("CONFIG SET timeout 3")
+    assert OK == busy.execute("CONFIG SET timeout 3")
 
     for _ in range(5):
         world.run(1_000)
-        assert PONG == busy.ask("PING")
+        assert PONG == busy.execute("PING")
 
     assert [True, False, False] == [client.is_closed for client in (idle, waiting, busy)]
 
@@ -446,9 +446,11 @@ def test_of_many_large_requests_the_newest_are_refused_and_the_others_done(world
             if not client.is_closed:
                 client.send_raw(request[piece : piece + 100_000])
 
-    assert [[OK], [OK], *[[errors.CLIENTS_TOO_LARGE]] * 2] == [one.received() for one in clients]
+    assert [[OK], [OK], *[[errors.CLIENT_MEMORY_EXCEEDED]] * 2] == [
+        one.received() for one in clients
+    ]
     assert [False, False, True, True] == [client.is_closed for client in clients]
-    told = clients[0].ask("INFO")
+    told = clients[0].execute("INFO")
     assert b"mem_clients_normal:0\r\n" in told
     assert b"evicted_clients:2\r\n" in told
 
@@ -456,11 +458,11 @@ def test_of_many_large_requests_the_newest_are_refused_and_the_others_done(world
 def test_large_reads_are_refused_while_others_replies_are_unread(world):
     machine = world.founded(limits=Limits(client_memory_max_bytes=1_000_000))
     slow, other = world.client(machine), world.client(machine)
-    assert OK == slow.ask("SET a " + "x" * 600_000)
+    assert OK == slow.execute("SET a " + "x" * 600_000)
     machine.tell(OutputBacklog(slow.connection, 600_000))
     world.settle()
 
-    assert errors.CLIENTS_TOO_LARGE == other.ask("GET a")
-    assert 600_000 == other.ask("STRLEN a")
+    assert errors.CLIENT_MEMORY_EXCEEDED == other.execute("GET a")
+    assert 600_000 == other.execute("STRLEN a")
     machine.tell(OutputBacklog(slow.connection, 0))
-    assert 600_000 == len(other.ask("GET a"))
+    assert 600_000 == len(other.execute("GET a"))

@@ -26,11 +26,11 @@ class Cluster:
     def new_leader(self):
         return self.world.leader(self.new)
 
-    def ask(self, machine, command):
-        return self.world.client(machine).ask(command)
+    def execute(self, machine, command):
+        return self.world.client(machine).execute(command)
 
     def info(self, machine, section="groups"):
-        reply = self.ask(machine, f"INFO {section}")
+        reply = self.execute(machine, f"INFO {section}")
         text = (reply.text if isinstance(reply, Verbatim) else reply).decode()
         return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
@@ -48,7 +48,7 @@ class Cluster:
         return operator
 
     def divide(self):
-        assert OK == self.ask(self.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+        assert OK == self.execute(self.leader, "RAFT DIVIDE 8192 id4 id5 id6")
         self.settle()
 
     def settle(self):
@@ -78,8 +78,8 @@ def with_learners(world):
         cluster = Cluster(world, machines[:3], machines[3:])
         operator = world.client(machines[0])
         for machine in cluster.new:
-            assert OK == operator.ask(f"RAFT ROLE {machine.name} LEARNER")
-        assert OK == operator.ask("MSET a moves b stays")
+            assert OK == operator.execute(f"RAFT ROLE {machine.name} LEARNER")
+        assert OK == operator.execute("MSET a moves b stays")
         world.run(100)
         return cluster
 

@@ -5,9 +5,9 @@ import pytest
 from leto.kv.groups.table import CROSS_SLOT
 from leto.resp import OK, Double, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
-from leto.server.groups.neighbours import tell_request
+from leto.server.groups.neighbours import gossip_request
 from leto.server.log import errors
-from leto.server.world import DiskRoomMeasured, Port
+from leto.server.world import DiskSpaceMeasured, Port
 
 QUEUED = Simple("QUEUED")
 
@@ -40,64 +40,64 @@ def test_the_other_group_knows_the_database_and_the_protocol(divided, client, wo
     ask(world, client, "GET a", "SELECT 3", "HELLO 3")
 
     assert [1, Double(1.5), None] == ask(world, client, "ZADD d 1.5 x", "ZSCORE d x", "GET a")
-    assert 0 == divided.ask(divided.new_leader, "EXISTS d")
+    assert 0 == divided.execute(divided.new_leader, "EXISTS d")
 
 
 def test_a_script_may_do_only_what_its_user_may(divided, client, world):
     for leader in (divided.leader, divided.new_leader):
-        assert OK == divided.ask(leader, "ACL SETUSER eve on >pw ~* +eval +get")
-    assert OK == client.ask("AUTH eve pw")
+        assert OK == divided.execute(leader, "ACL SETUSER eve on >pw ~* +eval +get")
+    assert OK == client.execute("AUTH eve pw")
 
-    assert b"moves" == client.ask("GET a")
-    assert isinstance(client.ask("EVAL return(redis.call('DEL',KEYS[1])) 1 a"), ErrorReply)
-    assert b"moves" == client.ask("GET a")
+    assert b"moves" == client.execute("GET a")
+    assert isinstance(client.execute("EVAL return(redis.call('DEL',KEYS[1])) 1 a"), ErrorReply)
+    assert b"moves" == client.execute("GET a")
 
 
 def test_a_script_that_was_loaded_here_runs_there(client, world):
-    digest = client.ask("SCRIPT LOAD return(redis.call('GET',KEYS[1]))").decode()
-    other = client.ask("SCRIPT LOAD return(7)").decode()
+    digest = client.execute("SCRIPT LOAD return(redis.call('GET',KEYS[1]))").decode()
+    other = client.execute("SCRIPT LOAD return(7)").decode()
 
-    assert b"moves" == client.ask(f"EVALSHA {digest} 1 a")
+    assert b"moves" == client.execute(f"EVALSHA {digest} 1 a")
     assert (7,) == ask(world, client, "MULTI", f"EVALSHA {other} 1 a", "EXEC")[-1]
-    assert client.ask(f"EVALSHA {'0' * 40} 1 a").message.startswith("NOSCRIPT")
+    assert client.execute(f"EVALSHA {'0' * 40} 1 a").message.startswith("NOSCRIPT")
 
 
 def test_a_transaction_depends_on_the_keys_that_it_watches_there(divided, client, world):
     assert [OK, OK, QUEUED, (OK,)] == ask(world, client, "WATCH a", "MULTI", "SET a 1", "EXEC")
 
-    assert OK == client.ask("WATCH a")
-    assert OK == divided.ask(divided.new_leader, "SET a other")
+    assert OK == client.execute("WATCH a")
+    assert OK == divided.execute(divided.new_leader, "SET a other")
 
     assert [OK, QUEUED, None, b"other"] == ask(world, client, "MULTI", "SET a 2", "EXEC", "GET a")
 
 
 def test_keys_that_are_not_watched_any_more_do_not_matter(divided, client, world):
     assert [OK, OK] == ask(world, client, "WATCH a", "UNWATCH")
-    assert OK == divided.ask(divided.new_leader, "SET a other")
+    assert OK == divided.execute(divided.new_leader, "SET a other")
 
     assert (OK,) == ask(world, client, "MULTI", "SET a 2", "EXEC")[-1]
 
 
 def test_a_transaction_fails_if_its_keys_were_watched_before_the_division(undivided, world):
     client = world.client(undivided.leader)
-    assert OK == client.ask("WATCH a")
+    assert OK == client.execute("WATCH a")
     undivided.divide()
-    assert OK == undivided.ask(undivided.new_leader, "SET a other")
+    assert OK == undivided.execute(undivided.new_leader, "SET a other")
 
     assert None is ask(world, client, "MULTI", "SET a 2", "EXEC")[-1]
 
 
 def test_a_transaction_fails_if_the_node_that_watches_its_keys_has_died(divided, client, world):
-    assert OK == client.ask("WATCH a")
+    assert OK == client.execute("WATCH a")
     divided.new_leader.kill()
-    assert OK == divided.ask(divided.new_leader, "SET a other")
+    assert OK == divided.execute(divided.new_leader, "SET a other")
 
     assert None is ask(world, client, "MULTI", "SET a 2", "EXEC")[-1]
 
 
 def test_a_client_that_was_blocked_before_the_division_gets_its_element(undivided, world):
     client = world.client(undivided.old[1])
-    assert OK == client.ask("SELECT 2")
+    assert OK == client.execute("SELECT 2")
     client.send("BLPOP d 0", "PING")
     undivided.divide()
     world.run(10_000)
@@ -112,11 +112,11 @@ def test_a_blocked_client_that_leaves_takes_no_element(divided, client, world):
     client.send("BLPOP d 0")
     world.run(100)
 
-    client.hang_up()
-    assert 1 == divided.ask(divided.new_leader, "RPUSH d job")
+    client.disconnect()
+    assert 1 == divided.execute(divided.new_leader, "RPUSH d job")
     world.run(100)
 
-    assert 1 == divided.ask(divided.new_leader, "LLEN d")
+    assert 1 == divided.execute(divided.new_leader, "LLEN d")
 
 
 def test_an_element_that_was_taken_for_a_client_that_left_reaches_the_new_group(undivided, world):
@@ -124,25 +124,25 @@ def test_an_element_that_was_taken_for_a_client_that_left_reaches_the_new_group(
     client = world.client(follower)
     client.send("BLPOP d 0")
     world.client(undivided.leader).end.other.receive(b"RPUSH d job\r\n")
-    world.step_until(lambda: follower.log.batches.has_sent)
+    world.step_until(lambda: follower.log.batches.has_in_flight)
     follower.holds_disk = True  # its attempt is committed without it, and so is the division
     world.run(30)
-    client.hang_up()
-    assert OK == undivided.ask(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    client.disconnect()
+    assert OK == undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
     world.run(50)
-    assert 0 == undivided.ask(undivided.new_leader, "LLEN d")
+    assert 0 == undivided.execute(undivided.new_leader, "LLEN d")
 
     follower.release_disk()
     world.run(1_000)
 
-    assert (b"job",) == undivided.ask(undivided.new_leader, "LRANGE d 0 -1")
+    assert (b"job",) == undivided.execute(undivided.new_leader, "LRANGE d 0 -1")
 
 
 def test_requests_that_are_under_way_at_the_division_are_passed_on(undivided, world):
     follower = next(machine for machine in undivided.old if machine is not undivided.leader)
     clients = [world.client(follower) for _ in range(4)]
     follower.holds_disk = True  # so that it does not apply the division yet
-    assert OK == undivided.ask(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    assert OK == undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
 
     clients[0].send("INCR d", "INCR c", "GET d", "INCR d")
     clients[1].send("GET a", "GET b")
@@ -156,15 +156,15 @@ def test_requests_that_are_under_way_at_the_division_are_passed_on(undivided, wo
 
 
 def test_a_write_waits_for_the_next_leader_of_the_other_group(divided, client):
-    assert 1 == client.ask("INCR d")
+    assert 1 == client.execute("INCR d")
 
     divided.new_leader.kill()
 
-    assert 2 == client.ask("INCR d")
+    assert 2 == client.execute("INCR d")
 
 
 def test_a_write_that_may_have_been_done_is_not_sent_again(divided, client, world):
-    assert 1 == client.ask("INCR d")
+    assert 1 == client.execute("INCR d")
     leader = divided.new_leader
     leader.holds_disk = True
     client.send("INCR d")
@@ -174,19 +174,19 @@ def test_a_write_that_may_have_been_done_is_not_sent_again(divided, client, worl
     world.run(2_000)
 
     assert [errors.UNKNOWN] == client.received()
-    assert b"2" == client.ask("GET d")
+    assert b"2" == client.execute("GET d")
 
 
 def test_a_write_for_a_group_that_is_down_is_certainly_not_applied(divided, client):
     for machine in divided.new:
         machine.kill()
 
-    refusal = client.ask("SET a 1")
+    refusal = client.execute("SET a 1")
 
     assert refusal.message.startswith(
         "CLUSTERDOWN the group of slot 15495 does not answer, not applied"
     )
-    assert b"stays" == client.ask("GET b")
+    assert b"stays" == client.execute("GET b")
 
 
 def test_clients_of_redis_cluster_and_clients_with_a_cache_are_sent_there(divided, world):
@@ -194,7 +194,7 @@ def test_clients_of_redis_cluster_and_clients_with_a_cache_are_sent_there(divide
         client = world.client(divided.leader)
         ask(world, client, "HELLO 3", first)
 
-        assert divided.moved_to(divided.new_leader, 15495) == client.ask("GET a")
+        assert divided.moved_to(divided.new_leader, 15495) == client.execute("GET a")
 
 
 def test_a_node_that_stops_answers_the_clients_that_wait_at_another_group(divided, client, world):
@@ -241,18 +241,18 @@ def test_a_client_does_not_wait_for_ever_on_a_connection_that_is_lost_in_silence
 def test_a_node_with_a_full_disk_does_not_return_the_moved_of_its_leader(undivided, world):
     leader = undivided.leader
     full = next(machine for machine in undivided.old if machine is not leader)
-    full.tell(DiskRoomMeasured(0))
+    full.tell(DiskSpaceMeasured(0))
     world.run(100)
     undivided.order()
-    world.step_until(lambda: leader.node.status.machine.groups is not None)
+    world.step_until(lambda: leader.node.status.machine.shard_map is not None)
     for machine in undivided.new:
         machine.server = None
     for machine in undivided.new:
         machine.kill()
     world.run(2_000)
 
-    assert b"stays" == undivided.ask(full, "GET b")
-    assert undivided.ask(full, "GET a").message.startswith("CLUSTERDOWN")
+    assert b"stays" == undivided.execute(full, "GET b")
+    assert undivided.execute(full, "GET a").message.startswith("CLUSTERDOWN")
 
 
 def test_a_waiting_client_is_passed_on_if_the_news_comes_before_the_entry(with_learners, world):
@@ -262,12 +262,12 @@ def test_a_waiting_client_is_passed_on_if_the_news_comes_before_the_entry(with_l
     waiting = world.client(slow)
     waiting.send("BLPOP d 0")
     slow.holds_disk = True
-    assert OK == cluster.ask(leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    assert OK == cluster.execute(leader, "RAFT DIVIDE 8192 id4 id5 id6")
     world.run(100)
-    table = leader.node.status.machine.groups
+    table = leader.node.status.machine.shard_map
 
-    world.client(slow).send_raw(encode_request(tell_request(table.us, table.rows)))
-    assert 1 == cluster.ask(cluster.new_leader, "RPUSH d job")
+    world.client(slow).send_raw(encode_request(gossip_request(table.own_shard_id, table.rows)))
+    assert 1 == cluster.execute(cluster.new_leader, "RPUSH d job")
     world.run(200)
 
     assert [(b"d", b"job")] == waiting.received()
@@ -275,29 +275,29 @@ def test_a_waiting_client_is_passed_on_if_the_news_comes_before_the_entry(with_l
 
 @pytest.mark.parametrize("rules", ["~a +@all", "~* &* +@all"])
 def test_a_session_keeps_its_owner_in_the_other_group(undivided, world, rules):
-    assert OK == undivided.ask(undivided.leader, f"ACL SETUSER bank on >pw {rules}")
+    assert OK == undivided.execute(undivided.leader, f"ACL SETUSER bank on >pw {rules}")
     bank, other = world.client(undivided.old[1]), world.client(undivided.old[1])
-    assert OK == bank.ask("AUTH bank pw")
-    before = bank.ask("SESSION REGISTER")
+    assert OK == bank.execute("AUTH bank pw")
+    before = bank.execute("SESSION REGISTER")
     undivided.divide()
-    after = bank.ask("SESSION REGISTER FOR a")
+    after = bank.execute("SESSION REGISTER FOR a")
     direct = world.client(undivided.new_leader)
-    assert OK == direct.ask("AUTH bank pw")
+    assert OK == direct.execute("AUTH bank pw")
 
     for session in before, after:
         command = f"SESSION PERFORM {session} 1 1 SET a 1"
-        assert other.ask(command).message.startswith("NOSESSION")
-        assert OK == bank.ask(command)
-        assert OK == direct.ask(f"SESSION CLOSE {session}")
+        assert other.execute(command).message.startswith("NOSESSION")
+        assert OK == bank.execute(command)
+        assert OK == direct.execute(f"SESSION CLOSE {session}")
 
 
 def test_without_a_secret_only_the_default_users_sessions_are_passed_on(with_learners, world):
     cluster = with_learners(WriteMode.FORWARD)
-    assert OK == cluster.ask(cluster.leader, "ACL SETUSER admin on >pw ~* &* +@all")
+    assert OK == cluster.execute(cluster.leader, "ACL SETUSER admin on >pw ~* &* +@all")
     cluster.divide()
     admin = world.client(cluster.leader)
-    assert OK == admin.ask("AUTH admin pw")
+    assert OK == admin.execute("AUTH admin pw")
 
-    assert admin.ask("SESSION REGISTER FOR a").message.startswith("MOVED 15495 ")
-    assert b"moves" == admin.ask("GET a")
-    assert isinstance(cluster.ask(cluster.leader, "SESSION REGISTER FOR a"), int)
+    assert admin.execute("SESSION REGISTER FOR a").message.startswith("MOVED 15495 ")
+    assert b"moves" == admin.execute("GET a")
+    assert isinstance(cluster.execute(cluster.leader, "SESSION REGISTER FOR a"), int)

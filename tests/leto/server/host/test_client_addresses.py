@@ -23,16 +23,16 @@ def hello(client_address):
 
 
 def test_a_peer_that_has_said_nothing_is_not_found():
-    assert None is ClientAddresses().of(PEER)
+    assert None is ClientAddresses().public_address(PEER)
 
 
 def test_a_peer_that_forgets_its_host_is_found_where_it_was():
     addresses = ClientAddresses()
-    addresses.told(hello("there:5379"))
+    addresses.on_hello(hello("there:5379"))
 
-    addresses.told(hello(":5379"))
+    addresses.on_hello(hello(":5379"))
 
-    assert "there:5379" == addresses.of(PEER)
+    assert "there:5379" == addresses.public_address(PEER)
 
 
 @pytest.mark.parametrize(
@@ -47,9 +47,11 @@ def test_a_peer_that_forgets_its_host_is_found_where_it_was():
 def test_a_peer_without_a_host_is_found_on_that_of_the_configuration(address, says, found):
     """A newcomer that has restarted says its name before its log tells it where it is."""
     addresses = ClientAddresses()
-    addresses.told(hello(says))
-    assert None is addresses.of(PEER)
+    addresses.on_hello(hello(says))
+    assert None is addresses.public_address(PEER)
 
-    addresses.follow(Configuration(members=(Member(node_id=PEER, name="id2", address=address),)))
+    addresses.set_configuration(
+        Configuration(members=(Member(node_id=PEER, name="id2", address=address),))
+    )
 
-    assert found == addresses.of(PEER)
+    assert found == addresses.public_address(PEER)

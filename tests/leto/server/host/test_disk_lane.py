@@ -3,7 +3,7 @@
 import pytest
 
 from leto.raft.errors import EventOutOfOrder
-from leto.server.host.disk_lane import DiskLane
+from leto.server.host.disk_lane import DiskQueue
 from leto.server.host.turn import Turn
 
 
@@ -13,13 +13,13 @@ def turn():
 
 
 def test_after_a_failure_nothing_is_ordered_any_more(turn):
-    lane = DiskLane(turn)
-    lane.perform((), lambda _: None)
-    turn.take()
+    lane = DiskQueue(turn)
+    lane.submit((), lambda _: None)
+    turn.take_orders()
 
-    lane.fail()
-    lane.perform((), lambda _: None)
+    lane.on_job_failed()
+    lane.submit((), lambda _: None)
 
-    assert [] == turn.take()
+    assert [] == turn.take_orders()
     with pytest.raises(EventOutOfOrder):
-        lane.done(1, ())
+        lane.on_job_done(1, ())

@@ -4,11 +4,11 @@ import pytest
 
 from leto.raft.types import NodeId
 from leto.server import Settings
-from leto.server.host.identity import Identity
+from leto.server.host.identity import NodeIdentity
 
 
 def identity(settings):
-    return Identity(settings, NodeId(7), incarnation=3)
+    return NodeIdentity(settings, NodeId(7), incarnation=3)
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ def test_advertised_addresses(settings, seen, peer, client):
         node.learn_host(seen)
 
     assert peer == str(node.peer_address)
-    assert client == str(node.client_address) == str(node.announced)
+    assert client == str(node.client_address) == str(node.announced_address)
 
 
 def test_where_others_find_us_counts_more_than_what_was_seen_first():

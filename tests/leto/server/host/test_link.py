@@ -20,14 +20,14 @@ class LinkOwner:
         self.words = []
         self.ends = []
 
-    def take_in(self, link, word):
+    def on_message(self, link, word):
         self.words.append(word)
-        link.is_over = isinstance(word, Goodbye)
+        link.is_closed = isinstance(word, Goodbye)
 
     def drop(self, link, reason):
         self.ends.append(f"dropped: {reason}")
 
-    def hung_up(self, link, reason):
+    def on_link_closed(self, link, reason):
         self.ends.append(f"hung up: {reason}")
 
 
@@ -38,19 +38,19 @@ def owner():
 
 @pytest.fixture
 def link(owner):
-    return Link(owner, ConnectionId(1), "there", dialled=True)
+    return Link(owner, ConnectionId(1), "there", is_outbound=True)
 
 
 def test_nothing_is_taken_in_behind_the_word_that_ends_it(owner, link):
     goodbye = Goodbye(GoodbyeCode.STOPPING, "enough")
 
-    link.received(encode(goodbye) + PING)
+    link.on_data(encode(goodbye) + PING)
 
     assert [goodbye] == owner.words
 
 
 def test_a_word_of_a_later_version_is_passed_over(owner, link):
-    link.received(encode_frame(UNKNOWN_TYPE, [b"?"]) + PING)
+    link.on_data(encode_frame(UNKNOWN_TYPE, [b"?"]) + PING)
 
     assert [Ping()] == owner.words
 
@@ -58,7 +58,7 @@ def test_a_word_of_a_later_version_is_passed_over(owner, link):
 def test_a_word_that_makes_no_sense_ends_it(owner, link):
     (frame,) = FrameReader().feed(encode(Goodbye(GoodbyeCode.STOPPING, "enough")))
 
-    link.received(encode_frame(frame.type, [b""]) + PING)
+    link.on_data(encode_frame(frame.type, [b""]) + PING)
 
     (end,) = owner.ends
     assert end.startswith("dropped: ")
@@ -66,15 +66,15 @@ def test_a_word_that_makes_no_sense_ends_it(owner, link):
 
 
 def test_bytes_that_are_no_frames_end_it(owner, link):
-    link.received(b"GET / HTTP/1.1\r\n\r\n" * 3)
+    link.on_data(b"GET / HTTP/1.1\r\n\r\n" * 3)
 
     (end,) = owner.ends
     assert end.startswith("dropped: ")
 
 
 def test_its_keeper_is_told_that_the_other_side_hung_up(owner, link):
-    link.backlog(7)
-    link.closed("reset")
+    link.on_backlog(7)
+    link.on_closed("reset")
 
     assert 7 == link.unsent_bytes
     assert ["hung up: reset"] == owner.ends

@@ -52,7 +52,7 @@ class Stranger:
 
 def hello_of(machine):
     """The greeting of a member that is in no configuration."""
-    ours = machine.consensus.identity.hello(blank=False)
+    ours = machine.consensus.identity.build_hello(blank=False)
     return attrs.evolve(ours, node_id=NodeId(77), name="id7")
 
 
@@ -78,7 +78,7 @@ def test_a_lost_link_is_dialled_again(world):
     links = machines[1].consensus.links
     others = [m for m in machines if m is not machines[1]]
     assert all(links.is_up(m.raft.node_id) for m in others)
-    assert OK == world.client(world.leader()).ask("SET a b")
+    assert OK == world.client(world.leader()).execute("SET a b")
 
 
 def test_a_dead_leader_is_replaced_without_waiting_for_a_timeout(world):
@@ -180,7 +180,7 @@ def test_a_stranger_with_a_long_name_is_sent_away_like_any_other(world, length):
     stranger.say(attrs.evolve(hello_of(machine), cluster_id=ClusterId(5), name=long))
 
     assert stranger.client.is_closed
-    assert OK == world.client(machine).ask("SET a b")
+    assert OK == world.client(machine).execute("SET a b")
 
 
 def test_a_peer_that_starts_anew_replaces_every_link_of_its_former_life(world):
@@ -214,21 +214,21 @@ def test_of_two_links_the_older_one_serves_when_the_newer_is_gone(world):
     links = founder.consensus.links
     (theirs,) = [end for end in other.ends.values() if end.other and end.other.machine]
     stranger = Stranger(world, founder)
-    ours = other.consensus.identity.hello(blank=False)
+    ours = other.consensus.identity.build_hello(blank=False)
     stranger.say(ours)
     assert theirs.connection in other.ends
 
-    stranger.client.hang_up()
+    stranger.client.disconnect()
 
     assert links.is_up(other.raft.node_id)
-    assert OK == world.client(founder).ask("SET a b")
+    assert OK == world.client(founder).execute("SET a b")
 
 
 def test_an_introduction_that_fails_is_told_with_its_reason(world):
     machine = world.founded()
     other = world.founded(2)
     reasons = []
-    introduce = machine.consensus.links.introduce
+    introduce = machine.consensus.links.handshake_with
 
     introduce("127.0.0.1:999", reasons.append)
     introduce("127.0.0.1:25379", reasons.append)
@@ -245,7 +245,7 @@ def test_a_member_whose_address_changes_is_dialled_there(world):
     moved = world.machine(2, peer_bind=":26379")
     moved.files = other.files
     moved.start()
-    assert OK == world.client(founder).ask("JOIN 127.0.0.1:26379 id2")
+    assert OK == world.client(founder).execute("JOIN 127.0.0.1:26379 id2")
     moved.kill()
     before = len(founder.orders)
 
@@ -259,7 +259,7 @@ def test_a_peer_too_far_behind_is_still_told_what_is_small(world):
     machines = world.cluster()
     links, peer = machines[0].consensus.links, machines[2].consensus.identity.node_id
     links._limits = attrs.evolve(links._limits, link_backlog_bytes_max=10)
-    link = links._newest[peer]
+    link = links._newest_links[peer]
     link.unsent_bytes = 11
     chunk = InstallSnapshot(
         term=1, transfer=1, snapshot=SnapshotMark(configuration=Configuration()), offset=0, data=b""
@@ -275,7 +275,7 @@ def test_a_member_that_leaves_while_its_link_is_up_is_told(world):
     machines = world.cluster(raft=attrs.evolve(world.quick, heartbeat_interval_us=100_000))
     leader, removed = machines[0], machines[2]
     removed.is_frozen = True  # it hears of it only when it moves again
-    assert OK == world.client(leader).ask("LEAVE id3")
+    assert OK == world.client(leader).execute("LEAVE id3")
     world.run(1_500)
 
     removed.is_frozen = False
@@ -331,7 +331,7 @@ def test_a_peer_that_only_resets_dials_is_not_taken_for_dead(world):
 def test_a_node_that_meets_itself_is_introduced_and_keeps_no_link(world):
     machine = world.founded()
 
-    reply = world.client(machine).ask("JOIN 127.0.0.1:15379 id1")
+    reply = world.client(machine).execute("JOIN 127.0.0.1:15379 id1")
 
     assert OK == reply
     assert not machine.consensus.links.is_up(machine.raft.node_id)

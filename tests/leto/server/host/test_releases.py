@@ -6,7 +6,7 @@ import pytest
 from leto.log_words import COMMAND_LEVEL
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
-from leto.server.host.identity import Identity
+from leto.server.host.identity import NodeIdentity
 from tests.support.newest_commands import BEFORE, COMMANDS, OPTIONS
 
 LOADING = ErrorReply("LOADING Leto is loading the dataset in memory")
@@ -22,13 +22,13 @@ class Names(set):
 def old(monkeypatch):
     """Nodes speak the first command level, or another older one, as long as their names are in here."""
     names = Names(["id2"])
-    hello = Identity.hello
+    hello = NodeIdentity.build_hello
 
     def hello_of_its_version(self, *, blank):
         level = names.level if self.settings.name in names else COMMAND_LEVEL
         return attrs.evolve(hello(self, blank=blank), command_level=level)
 
-    monkeypatch.setattr(Identity, "hello", hello_of_its_version)
+    monkeypatch.setattr(NodeIdentity, "build_hello", hello_of_its_version)
     return names
 
 
@@ -40,11 +40,11 @@ def needs(command):
 def test_a_newer_command_is_taken_once_every_member_knows_it(world, old):
     first, second, third = world.cluster()
     client = world.client(first)
-    session = client.ask("SESSION REGISTER")
-    assert needs("hset") == client.ask("HSET h f 1")
-    assert needs("session") == client.ask(f"SESSION PERFORM {session} 1 1 HSET h f 1")
-    assert needs("set") == client.ask("SET a 1 IFEQ 1")
-    assert 1 == client.ask(f"SESSION PERFORM {session} 1 1 INCR a")
+    session = client.execute("SESSION REGISTER")
+    assert needs("hset") == client.execute("HSET h f 1")
+    assert needs("session") == client.execute(f"SESSION PERFORM {session} 1 1 HSET h f 1")
+    assert needs("set") == client.execute("SET a 1 IFEQ 1")
+    assert 1 == client.execute(f"SESSION PERFORM {session} 1 1 INCR a")
     client.send("SELECT 1", "SET a 1", "SELECT 0", "SET a 1", "MULTI", "SET a 2", "EXEC", "GET a")
     world.run(100)
     done = [OK, needs("select"), OK, OK, OK, Simple("QUEUED"), needs("exec"), b"1"]
@@ -55,21 +55,21 @@ def test_a_newer_command_is_taken_once_every_member_knows_it(world, old):
     second.start()
     world.run(1_000)
 
-    assert 1 == client.ask("HSET h f 1")
-    assert OK == client.ask("SNAPSHOT")
+    assert 1 == client.execute("HSET h f 1")
+    assert OK == client.execute("SNAPSHOT")
     for machine in (second, first, third):  # the log itself says from now on what it needs
         machine.kill()
     first.start()
     third.start()
-    assert 1 == world.client(world.leader((first, third))).ask("HSET h g 1")
+    assert 1 == world.client(world.leader((first, third))).execute("HSET h g 1")
     old.add("id2")  # whoever goes back to the old version is left alone
     second.start()
     world.run(20_000)  # meanwhile it asks to join, too
     assert "its Leto is too old for this log" in first.messages("peer refused")[-1]["reason"]
     assert "refused_for=its Leto is too old for this log" in str(
-        world.client(first).ask("INFO raft")
+        world.client(first).execute("INFO raft")
     )
-    assert 1 == world.client(world.leader((first, third))).ask("HSET h i 1")
+    assert 1 == world.client(world.leader((first, third))).execute("HSET h i 1")
     world.run(5_000)
     assert second.raft.last_applied < first.raft.last_applied
 
@@ -77,16 +77,16 @@ def test_a_newer_command_is_taken_once_every_member_knows_it(world, old):
 @pytest.mark.plain
 def test_a_read_only_follower_passes_a_message_on_once_every_member_knows_publish(world, old):
     first, second, third = world.cluster(writes=WriteMode.READONLY)
-    assert OK == world.client(first).ask("SET a 1")
+    assert OK == world.client(first).execute("SET a 1")
     client = world.client(third)
-    assert needs("publish") == client.ask("PUBLISH news hello")
+    assert needs("publish") == client.execute("PUBLISH news hello")
 
     old.clear()
     second.kill()
     second.start()
     world.run(1_000)
 
-    assert 0 == client.ask("PUBLISH news hello")
+    assert 0 == client.execute("PUBLISH news hello")
     assert 2 == first.node.status.machine.command_level
 
 
@@ -94,23 +94,23 @@ def test_a_read_only_follower_passes_a_message_on_once_every_member_knows_publis
 def test_a_node_forgets_why_it_has_refused_a_member_that_has_left(world, old):
     old.clear()
     first, second, _ = world.cluster()
-    assert 1 == world.client(first).ask("HSET h f 1")
+    assert 1 == world.client(first).execute("HSET h f 1")
     old.add("id2")
     second.kill()
     second.start()
     world.run(2_000)
-    links = first.node.status.consensus.links
-    assert 1 == len(links.refused_for)
+    links = first.node.status.cluster_view.links
+    assert 1 == len(links.rejection_reasons)
 
-    assert OK == world.client(first).ask("LEAVE id2")
+    assert OK == world.client(first).execute("LEAVE id2")
 
-    assert {} == links.refused_for
+    assert {} == links.rejection_reasons
 
 
 @pytest.mark.plain
 def test_an_old_node_is_not_admitted_where_the_log_has_newer_commands(world, old):
     client = world.client(world.founded())
-    assert 1 == client.ask("HSET h f 1")
+    assert 1 == client.execute("HSET h f 1")
     joiner = world.machine(2, join=1)
 
     joiner.start()
@@ -123,7 +123,7 @@ def test_an_old_node_is_not_admitted_where_the_log_has_newer_commands(world, old
 def test_a_new_cluster_begins_with_the_newest_commands(world, command):
     machine = world.founded()
 
-    assert not isinstance(world.client(machine).ask(command), ErrorReply)
+    assert not isinstance(world.client(machine).execute(command), ErrorReply)
 
     assert COMMAND_LEVEL == machine.node.status.machine.command_level
 
@@ -148,7 +148,7 @@ def test_so_does_one_whose_founder_was_restarted_before(world):
 @pytest.mark.plain
 def test_a_member_that_has_not_been_heard_is_not_said_to_be_old(world, old):
     first, second, third = world.cluster()
-    assert OK == world.client(first).ask("SET a 1")
+    assert OK == world.client(first).execute("SET a 1")
     old.clear()
     for machine in (second, first, third):
         machine.kill()
@@ -157,26 +157,26 @@ def test_a_member_that_has_not_been_heard_is_not_said_to_be_old(world, old):
     client = world.client(world.leader((first, third)))
 
     unheard = "CLUSTERDOWN id2 has not said yet which commands to expect, not applied"
-    assert ErrorReply(unheard) == client.ask("HSET h f 1")
+    assert ErrorReply(unheard) == client.execute("HSET h f 1")
 
     second.start()
     world.run(1_000)
-    assert 1 == client.ask("HSET h f 1")
+    assert 1 == client.execute("HSET h f 1")
 
 
 def test_a_node_that_starts_again_blames_no_other_for_what_it_has_not_read_yet(world):
     founder, _, follower = world.cluster(writes=WriteMode.FORWARD)
-    assert 1 == world.client(founder).ask("RPUSH l 1")
+    assert 1 == world.client(founder).execute("RPUSH l 1")
     follower.kill()
     follower.start()
     world.run_until(lambda: follower.raft is not None)
     client = world.client(follower)
 
-    early = client.ask("RPUSH l 2")
+    early = client.execute("RPUSH l 2")
     world.run(1_000)
 
     assert LOADING == early
-    assert 2 == client.ask("RPUSH l 2")
+    assert 2 == client.execute("RPUSH l 2")
 
 
 @pytest.mark.plain
@@ -185,25 +185,25 @@ def test_nothing_new_enters_the_log_before_every_member_knows_it(world, old):
     leader, second, _ = world.cluster()
     client = world.client(leader)
     for line in BEFORE:
-        assert not isinstance(client.ask(line), ErrorReply)
+        assert not isinstance(client.execute(line), ErrorReply)
     index = leader.raft.last_applied
 
     for line in [*OPTIONS, *COMMANDS]:
         name = line.split()[0].lower()
         refusal = f"ERR '{name}' needs every node to speak command level 4: upgrade id2"
-        assert ErrorReply(refusal) == client.ask(line)
+        assert ErrorReply(refusal) == client.execute(line)
     assert index == leader.raft.last_applied
 
     old.clear()
     second.kill()
     second.start()
     world.run(1_000)
-    assert "send RAFT UPGRADE first" in client.ask("INCREX number").message
-    assert OK == client.ask("RAFT UPGRADE")
+    assert "send RAFT UPGRADE first" in client.execute("INCREX number").message
+    assert OK == client.execute("RAFT UPGRADE")
     for line in [*OPTIONS, *COMMANDS]:
-        assert not isinstance(client.ask(line), ErrorReply)
+        assert not isinstance(client.execute(line), ErrorReply)
     world.run(1_000)
-    assert "Equal: 3 of 3 nodes" in client.ask("RAFT COMPARE").text
+    assert "Equal: 3 of 3 nodes" in client.execute("RAFT COMPARE").text
 
 
 @pytest.mark.plain
@@ -216,13 +216,13 @@ def test_a_follower_that_is_behind_does_not_ask_for_an_upgrade_that_is_done(
     old.level = level
     leader, second, follower = world.cluster(writes=WriteMode.FORWARD)
     operator, client = world.client(leader), world.client(follower)
-    assert OK == operator.ask("SET a 1")
+    assert OK == operator.execute("SET a 1")
     old.clear()
     second.kill()
     second.start()
     world.run(1_000)
     follower.holds_disk = True  # so it applies no more entries
-    assert OK == operator.ask("RAFT UPGRADE")
+    assert OK == operator.execute("RAFT UPGRADE")
 
     client.send(line)
     world.run(100)
@@ -237,10 +237,10 @@ def test_a_follower_that_is_behind_resets_its_statistics_at_once_before_an_upgra
     old.level = 2
     leader, _, follower = world.cluster()
     operator, client = world.client(leader), world.client(follower)
-    assert OK == operator.ask("SET a 1")
+    assert OK == operator.execute("SET a 1")
     world.run(100)
     follower.holds_disk = True  # so it applies no more entries
-    assert OK == operator.ask("SET a 2")
+    assert OK == operator.execute("SET a 2")
 
     client.send("CONFIG RESETSTAT")
     world.run(100)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from leto.server.host.room import DiskRoom
+from leto.server.host.room import DiskSpace
 from leto.server.host.turn import Turn
-from leto.server.world import Log, LogLevel
+from leto.server.world import LogLevel, LogLine
 
 
 @pytest.mark.parametrize(
@@ -19,29 +19,29 @@ from leto.server.world import Log, LogLevel
     ],
 )
 def test_room_is_judged_by_the_reserve(measured, has_room):
-    room = DiskRoom(Turn(), reserve_bytes=100)
+    room = DiskSpace(Turn(), reserve_bytes=100)
 
     for free_bytes in measured:
-        room.measured(free_bytes, snapshot_bytes=0)
+        room.update(free_bytes, snapshot_bytes=0)
 
-    assert (has_room, measured[-1]) == (room.has_room, room.free_bytes)
+    assert (has_room, measured[-1]) == (room.has_space, room.free_bytes)
 
 
 def test_the_operator_is_told_of_each_change_once():
     turn = Turn()
-    room = DiskRoom(turn, reserve_bytes=100)
+    room = DiskSpace(turn, reserve_bytes=100)
 
-    changes = [room.measured(free_bytes, 0) for free_bytes in (500, 99, 50, 200, 300)]
+    changes = [room.update(free_bytes, 0) for free_bytes in (500, 99, 50, 200, 300)]
 
     assert [False, True, False, True, False] == changes
     assert [
-        Log(
+        LogLine(
             LogLevel.ERROR,
             "disk full: writes are refused",
             (("free_bytes", 99), ("needed_bytes", 100)),
         ),
-        Log(LogLevel.INFO, "disk has room again: writes are taken", (("free_bytes", 200),)),
-    ] == turn.take()
+        LogLine(LogLevel.INFO, "disk has room again: writes are taken", (("free_bytes", 200),)),
+    ] == turn.take_orders()
 
 
 MIB = 1 << 20
@@ -59,8 +59,8 @@ MIB = 1 << 20
 def test_a_full_disk_wants_a_snapshot_as_soon_as_that_frees_room(free, needed, freed, wants):
     turn = Turn()
     turn.begin(10_000_000, 0)
-    room = DiskRoom(turn, reserve_bytes=64 * MIB)
-    room.measured(free * MIB, needed * MIB)
+    room = DiskSpace(turn, reserve_bytes=64 * MIB)
+    room.update(free * MIB, needed * MIB)
 
     assert wants is room.wants_snapshot(freed * MIB)
     assert not room.wants_snapshot(freed * MIB)  # not at once again

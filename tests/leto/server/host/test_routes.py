@@ -6,11 +6,11 @@ import pytest
 
 from leto.raft.configuration import Member
 from leto.raft.types import NodeId
-from leto.server.host.routes import Routes
+from leto.server.host.routes import PeerDialer
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.settings import Limits
-from leto.server.world import DialFailed, DialId, Log
+from leto.server.world import DialFailed, DialId, LogLine
 
 LIMITS = Limits()
 US = NodeId(2)
@@ -28,7 +28,7 @@ class Bench:
         self.up = set[NodeId]()
         self.timers = Timers(self.turn)
         self.dialled = []
-        self.routes = Routes(
+        self.routes = PeerDialer(
             self.turn, self.timers, LIMITS, Random(1), self.up.__contains__, self.dialled.append
         )
 
@@ -41,17 +41,19 @@ class Bench:
         return [route.name for route in self.dialled]
 
     def complaints(self):
-        logged = [dict(order.fields) for order in self.turn.take() if isinstance(order, Log)]
+        logged = [
+            dict(order.fields) for order in self.turn.take_orders() if isinstance(order, LogLine)
+        ]
         return [str(fields["reason"]) for fields in logged]
 
     def to_above(self):
-        self.routes.follow([ABOVE], US)
+        self.routes.set_members([ABOVE], US)
         self.timers.run()
         (route,) = self.dialled
         return route
 
     def fail(self, route, *, refused=False, reason="timed out"):
-        return self.routes.dial_failed(route, DialFailed(DialId(1), reason, refused))
+        return self.routes.on_dial_failed(route, DialFailed(DialId(1), reason, refused))
 
 
 @pytest.fixture
@@ -60,7 +62,7 @@ def bench():
 
 
 def test_the_node_with_the_smaller_id_dials_at_once_and_the_other_one_later(bench):
-    bench.routes.follow([ABOVE, BELOW], US)
+    bench.routes.set_members([ABOVE, BELOW], US)
 
     assert ["id3"] == bench.due()
     bench.pass_time(LIMITS.dial_backoff_max_us // 2)
@@ -71,17 +73,17 @@ def test_a_node_dials_neither_itself_nor_a_member_without_an_address(bench):
     nowhere = Member(node_id=NodeId(4), name="id4", address="")
     ourselves = Member(node_id=US, name="id2", address="10.0.0.2:15379")
 
-    bench.routes.follow([nowhere, ourselves], US)
+    bench.routes.set_members([nowhere, ourselves], US)
 
     assert bench.timers.deadline is None
 
 
 def test_a_member_is_dialled_once_at_a_time_and_not_while_its_link_is_up(bench):
-    bench.routes.follow([ABOVE], US)
+    bench.routes.set_members([ABOVE], US)
 
     assert ["id3"] == bench.due()
     assert [] == bench.due()
-    bench.fail(bench.routes.to(ABOVE.node_id) or pytest.fail("no route"))
+    bench.fail(bench.routes.route_to(ABOVE.node_id) or pytest.fail("no route"))
     bench.up.add(ABOVE.node_id)
     bench.pass_time(LIMITS.dial_backoff_max_us)
     assert [] == bench.due()
@@ -107,28 +109,30 @@ def test_each_attempt_comes_a_little_later_and_repeats_no_complaint(bench):
 def test_a_member_that_was_reached_has_a_clean_slate(bench):
     route = bench.to_above()
     bench.fail(route)
-    bench.routes.suspect(route)
+    bench.routes.mark_suspect(route)
 
-    bench.routes.reached(ABOVE.node_id)
+    bench.routes.on_connected(ABOVE.node_id)
 
-    assert ("", None, False) == (route.complaint, route.suspect_until, route.is_dialled)
+    assert ("", None, False) == (route.logged_error, route.suspect_until, route.is_dialing)
     assert LIMITS.dial_backoff_min_us == route.backoff_us
 
 
 def test_of_two_lives_of_a_node_the_later_one_is_met(bench):
     bench.to_above()
 
-    met = [bench.routes.meet(ABOVE.node_id, incarnation) for incarnation in (2, 2, 3, 2)]
+    met = [
+        bench.routes.accept_incarnation(ABOVE.node_id, incarnation) for incarnation in (2, 2, 3, 2)
+    ]
 
     assert [True, True, True, False] == met
-    assert bench.routes.meet(BELOW.node_id, 1)  # no member, so far as we know
+    assert bench.routes.accept_incarnation(BELOW.node_id, 1)  # no member, so far as we know
 
 
 def test_a_node_that_was_turned_away_asks_seldom(bench):
     route = bench.to_above()
 
-    bench.routes.turned_away(ABOVE.node_id)
-    bench.routes.turned_away(BELOW.node_id)  # no member: it is not dialled anyway
+    bench.routes.on_rejected(ABOVE.node_id)
+    bench.routes.on_rejected(BELOW.node_id)  # no member: it is not dialled anyway
     bench.fail(route)
 
     assert route.retry_at >= bench.turn.now + LIMITS.dial_backoff_max_us // 2
@@ -136,7 +140,7 @@ def test_a_node_that_was_turned_away_asks_seldom(bench):
 
 def test_a_peer_that_hung_up_is_dialled_at_once_and_dead_if_that_is_refused(bench):
     route = bench.to_above()
-    bench.routes.suspect(route)
+    bench.routes.mark_suspect(route)
 
     assert not bench.fail(route, reason="reset")
     assert bench.turn.now < route.retry_at <= bench.turn.now + 5_000
@@ -146,7 +150,7 @@ def test_a_peer_that_hung_up_is_dialled_at_once_and_dead_if_that_is_refused(benc
 @pytest.mark.parametrize("is_back", [True, False])
 def test_a_peer_that_is_back_or_was_suspected_long_ago_is_not_dead(bench, *, is_back):
     route = bench.to_above()
-    bench.routes.suspect(route)
+    bench.routes.mark_suspect(route)
 
     if is_back:
         bench.up.add(ABOVE.node_id)

@@ -6,7 +6,7 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import Settings, WriteMode
-from leto.server.host.randomness import Secrets
+from leto.server.host.randomness import SecureRandom
 from leto.server.host.secret import ClusterSecret
 from leto.server.world import FilesRead, Port
 from leto.wire import Hello, Ping, Proof, encode
@@ -24,24 +24,24 @@ def test_nodes_with_passwords_join_and_forward_by_their_secret(world):
     machines = world.cluster(secret="s", requirepass="p", writes=WriteMode.FORWARD)
     follower = machines[1]
     client, stranger = world.client(follower), world.client(follower)
-    assert OK == client.ask("AUTH p")
+    assert OK == client.execute("AUTH p")
 
-    assert OK == client.ask("SET k v")
-    assert stranger.ask("SET k w").message.startswith("NOAUTH")
+    assert OK == client.execute("SET k v")
+    assert stranger.execute("SET k w").message.startswith("NOAUTH")
 
-    assert b"v" == client.ask("GET k")
+    assert b"v" == client.execute("GET k")
 
 
 def test_a_forwarded_command_is_that_of_its_user(world):
     machines = world.cluster(secret="s", writes=WriteMode.FORWARD)
     leader, follower = world.client(machines[0]), world.client(machines[1])
-    leader.ask("ACL SETUSER bob on >b ~b* +@all -del")
+    leader.execute("ACL SETUSER bob on >b ~b* +@all -del")
     world.run(100)
-    follower.ask("AUTH bob b")
+    follower.execute("AUTH bob b")
 
-    assert OK == follower.ask("SET b1 v")
+    assert OK == follower.execute("SET b1 v")
     assert [True, True] == [
-        follower.ask(command).message.startswith("NOPERM") for command in ("SET a v", "DEL b1")
+        follower.execute(command).message.startswith("NOPERM") for command in ("SET a v", "DEL b1")
     ]
 
 
@@ -70,7 +70,7 @@ def test_a_secret_is_changed_while_the_cluster_serves(world):
             machine.cut_off()  # so that links are made anew, between nodes that differ by a step
             machine.unreachable = False
             world.run(5_000)
-            assert OK == world.client(machines[0]).ask("SET k v")
+            assert OK == world.client(machines[0]).execute("SET k v")
 
     assert [[], [], []] == [reasons(machine) for machine in machines]
     stranger.start()
@@ -94,7 +94,7 @@ def test_a_cluster_turns_its_secret_on_node_by_node(world):
             )
             machine.start()
             world.run(1_000)
-            assert OK == world.client(world.leader()).ask("SET k v")
+            assert OK == world.client(world.leader()).execute("SET k v")
 
     assert [[], [], []] == [reasons(machine) for machine in machines]
 
@@ -104,7 +104,7 @@ def test_what_a_node_has_proved_proves_nothing_when_it_is_sent_back(world):
     caller = world.client(member, to=Port.PEER)
     said = []
     caller.parser = type("Reader", (), {"feed": lambda _, data: said.append(data)})()
-    hello = member.consensus.identity.hello(blank=False)
+    hello = member.consensus.identity.build_hello(blank=False)
     stranger = Hello(
         cluster_id=hello.cluster_id,
         node_id=hello.node_id + 1,
@@ -132,18 +132,18 @@ def test_a_client_cannot_pass_for_a_node(world):
     member = world.founded(secret="s", requirepass="p")
     client = world.client(member)
 
-    number, proof = client.ask(b"RAFT PROVE " + b"0" * 16)
+    number, proof = client.execute(b"RAFT PROVE " + b"0" * 16)
 
     assert 16 == len(number)
     for command in [b"RAFT PROVE " + b"0" * 16 + b" " + b"x" * 32, b"RAFT AS default", b"INFO"]:
-        assert isinstance(client.ask(command), ErrorReply)
+        assert isinstance(client.execute(command), ErrorReply)
         assert proof != b""
 
 
 @pytest.mark.parametrize("is_optional", [False, True])
 def test_a_node_that_proves_nothing_is_not_believed_whatever_it_says(*, is_optional):
     settings = Settings(name="id1", secret="s", secret_optional=is_optional)
-    introduction = ClusterSecret(settings, Secrets(Random(1))).introduce()
+    introduction = ClusterSecret(settings, SecureRandom(Random(1))).auth_exchange()
     next(introduction)
 
     with pytest.raises(StopIteration) as end:

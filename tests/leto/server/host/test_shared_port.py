@@ -1,6 +1,6 @@
 import pytest
 
-from leto.server.host.shared_port import accept_both
+from leto.server.host.shared_port import shared_port_acceptor
 from leto.server.world import ConnectionAccepted, ConnectionId, Port
 
 ACCEPTED = ConnectionAccepted(ConnectionId(1), Port.PEER, "127.0.0.1:1", "127.0.0.1:2")
@@ -16,13 +16,13 @@ class Endpoints:
         assert ACCEPTED == fact
         return self
 
-    def received(self, data):
+    def on_data(self, data):
         self.heard.append(data)
 
-    def backlog(self, unsent_bytes):
+    def on_backlog(self, unsent_bytes):
         self.heard.append(unsent_bytes)
 
-    def closed(self, reason):
+    def on_closed(self, reason):
         self.heard.append(reason)
 
 
@@ -39,12 +39,12 @@ class Endpoints:
 )
 def test_the_first_bytes_tell_a_node_from_a_client(pieces, nodes, clients):
     for_nodes, for_clients = Endpoints(), Endpoints()
-    connection = accept_both(for_nodes.accept, for_clients.accept)(ACCEPTED)
+    connection = shared_port_acceptor(for_nodes.accept, for_clients.accept)(ACCEPTED)
 
     for piece in pieces:
-        connection.received(piece)
-    connection.backlog(7)
-    connection.closed("gone")
+        connection.on_data(piece)
+    connection.on_backlog(7)
+    connection.on_closed("gone")
 
     assert nodes == for_nodes.heard
     assert clients == for_clients.heard

@@ -11,10 +11,10 @@ from leto.server import WriteMode
 def cluster(world):
     machines = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(machines[0])
-    client.ask("SET a 1")
-    client.ask("HSET h f 1 g 2")
-    client.ask("ZADD z 1 x 2 y")
-    client.ask("EVAL return(redis.call('INCR','a')) 0")
+    client.execute("SET a 1")
+    client.execute("HSET h f 1 g 2")
+    client.execute("ZADD z 1 x 2 y")
+    client.execute("EVAL return(redis.call('INCR','a')) 0")
     world.run(100)
     return machines
 
@@ -29,7 +29,7 @@ def followers(cluster):
 
 def test_nodes_that_hold_the_same_say_so_whichever_is_asked(world, cluster):
     for machine in cluster:
-        assert Simple("Equal: 3 of 3 nodes") == world.client(machine).ask("RAFT COMPARE")
+        assert Simple("Equal: 3 of 3 nodes") == world.client(machine).execute("RAFT COMPARE")
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
@@ -37,14 +37,14 @@ def test_a_node_that_differs_is_named_and_holds_what_the_others_do_again(world, 
     odd = cluster[number]
     content_of(odd).keyspace(0).put(b"a", b"changed")
 
-    answer = world.client(cluster[0]).ask("RAFT COMPARE")
+    answer = world.client(cluster[0]).execute("RAFT COMPARE")
     assert ErrorReply(f"ERR {odd.name} differs: keys 0:a") == answer
     world.run_until(lambda: content_of(odd).keyspace(0).get(b"a") == b"2")
     world.run(3_000)
 
     assert len({content_of(machine).digest() for machine in cluster}) == 1
-    assert Simple("Equal: 3 of 3 nodes") == world.client(odd).ask("RAFT COMPARE")
-    assert b"2" == world.client(odd).ask("GET a")
+    assert Simple("Equal: 3 of 3 nodes") == world.client(odd).execute("RAFT COMPARE")
+    assert b"2" == world.client(odd).execute("GET a")
     odd.kill()
     odd.start()
     world.run(2_000)
@@ -53,55 +53,55 @@ def test_a_node_that_differs_is_named_and_holds_what_the_others_do_again(world, 
 
 def test_two_nodes_that_differ_do_not_copy_from_each_other(world):
     machines = sorted(world.cluster(5), key=lambda one: one.raft.node_id)
-    world.client(world.leader()).ask("SET a right")
-    world.client(world.leader()).ask(f"RAFT TRANSFER {machines[0].name}")
+    world.client(world.leader()).execute("SET a right")
+    world.client(world.leader()).execute(f"RAFT TRANSFER {machines[0].name}")
     world.run(1_000)
     for odd in machines[:2]:  # each hands over to the other: they have the lowest ids
         content_of(odd).keyspace(0).put(b"a", b"wrong")
 
-    world.client(machines[0]).ask("RAFT COMPARE")
+    world.client(machines[0]).execute("RAFT COMPARE")
     world.run(15_000)
 
     assert [b"right"] * 5 == [content_of(one).keyspace(0).get(b"a") for one in machines]
-    assert Simple("Equal: 5 of 5 nodes") == world.client(world.leader()).ask("RAFT COMPARE")
+    assert Simple("Equal: 5 of 5 nodes") == world.client(world.leader()).execute("RAFT COMPARE")
 
 
 def test_a_node_that_differs_serves_nobody_meanwhile(world, cluster):
     odd = followers(cluster)[0]
     content_of(odd).keyspace(0).put(b"a", b"changed")
-    world.client(cluster[0]).ask("RAFT COMPARE")
+    world.client(cluster[0]).execute("RAFT COMPARE")
 
-    world.run_until(lambda: not odd.log.objections.holds_what_others_do)
+    world.run_until(lambda: not odd.log.admission.is_state_usable)
 
     for command in ("GET a", "INCR a"):
-        assert world.client(odd).ask(command).message.startswith("LOADING")
+        assert world.client(odd).execute(command).message.startswith("LOADING")
 
 
 def test_one_against_one_is_told_and_nothing_is_changed(world):
     machines = world.cluster(2)
-    world.client(machines[0]).ask("SET a 1")
+    world.client(machines[0]).execute("SET a 1")
     world.run(100)
     content_of(machines[1]).keyspace(0).put(b"a", b"2")
 
-    answer = world.client(world.leader()).ask("RAFT COMPARE")
+    answer = world.client(world.leader()).execute("RAFT COMPARE")
     world.run(5_000)
 
     assert ErrorReply("ERR nodes differ: keys 0:a") == answer
     for _ in range(4):  # however often they are asked, and whichever leads
         leader = world.leader()
-        world.client(leader).ask("RAFT TRANSFER")
+        world.client(leader).execute("RAFT TRANSFER")
         world.run(5_000)
         assert world.leader() is not leader
-        assert answer == world.client(world.leader()).ask("RAFT COMPARE")
+        assert answer == world.client(world.leader()).execute("RAFT COMPARE")
         world.run(5_000)
     assert [b"1", b"2"] == [content_of(machine).keyspace(0).get(b"a") for machine in machines]
 
 
 def test_what_belongs_to_no_key_is_compared_too(world, cluster):
     odd = followers(cluster)[0]
-    content_of(odd).keyspace(0).chance.state += 1
+    content_of(odd).keyspace(0).prng.state += 1
 
-    answer = world.client(cluster[0]).ask("RAFT COMPARE")
+    answer = world.client(cluster[0]).execute("RAFT COMPARE")
 
     assert ErrorReply(f"ERR {odd.name} differs: what belongs to no key") == answer
 
@@ -109,12 +109,12 @@ def test_what_belongs_to_no_key_is_compared_too(world, cluster):
 @pytest.mark.plain
 def test_a_node_takes_over_from_another_one_if_the_leader_does_not_answer(world, cluster):
     leader, (odd, _) = world.leader(), followers(cluster)
-    leader.door._comparison._tell_content = lambda *_: None
+    leader.door._consistency_check._send_state_chunk = lambda *_: None
     for number in range(30):  # several pieces
-        world.client(leader).ask(f"SET key{number} {'x' * 50_000}")
+        world.client(leader).execute(f"SET key{number} {'x' * 50_000}")
     content_of(odd).keyspace(0).put(b"a", b"changed")
 
-    world.client(leader).ask("RAFT COMPARE")
+    world.client(leader).execute("RAFT COMPARE")
     world.run_until(lambda: content_of(odd).keyspace(0).get(b"a") == b"2")
     world.run(3_000)
 
@@ -125,10 +125,10 @@ def test_a_node_takes_over_from_another_one_if_the_leader_does_not_answer(world,
 def test_a_node_that_gets_no_content_ends_to_be_started_again(world, cluster):
     odd, _ = followers(cluster)
     for machine in cluster:
-        machine.door._comparison._tell_content = lambda *_: None
+        machine.door._consistency_check._send_state_chunk = lambda *_: None
     content_of(odd).keyspace(0).put(b"a", b"changed")
 
-    world.client(cluster[0]).ask("RAFT COMPARE")
+    world.client(cluster[0]).execute("RAFT COMPARE")
     world.run_until(lambda: odd.has_ended, within_ms=100_000)
 
     assert odd.exit_code == 1
@@ -138,15 +138,15 @@ def test_damage_to_one_key_does_not_spoil_transactions_on_others(world, cluster)
     odd, leader = followers(cluster)[0], cluster[0]
     client = world.client(odd)
     for command in ("RPUSH damaged 1 2 3", "RPUSH mine 0", "SADD members 1 2 3 4 5 6 7 8"):
-        client.ask(command)
+        client.execute(command)
     content_of(odd).apply((b"SADD", b"damaged-set", b"wrong"), content_of(odd).stamp_ms)
     content_of(odd).apply((b"RPUSH", b"damaged", b"wrong"), content_of(odd).stamp_ms)
 
     for number in range(5):
-        client.ask(f"RPUSH mine plain{number}")
-        client.ask("SPOP damaged-set 2")
-        client.ask("SPOP members")
-        client.ask("WATCH mine members")
+        client.execute(f"RPUSH mine plain{number}")
+        client.execute("SPOP damaged-set 2")
+        client.execute("SPOP members")
+        client.execute("WATCH mine members")
         client.send("MULTI", f"RPUSH mine watched{number}", "EXEC")
         world.run(100)
         assert (2 * number + 3,) == client.received()[-1]

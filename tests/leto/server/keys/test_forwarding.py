@@ -5,7 +5,7 @@ import pytest
 
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
-from leto.server.host.identity import Identity
+from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
 from leto.server.log import errors
 from leto.server.world import InputEnded
@@ -48,7 +48,7 @@ def test_any_node_takes_any_command_in_order(world, cluster, commands, replies):
     for machine in cluster:
         client = world.client(machine)
         assert replies == replies_to(client, *commands)
-        assert OK == client.ask("FLUSHALL")
+        assert OK == client.execute("FLUSHALL")
 
 
 def test_an_operator_may_ask_any_node(world, cluster):
@@ -56,12 +56,12 @@ def test_an_operator_may_ask_any_node(world, cluster):
 
     assert [OK, 0, OK] == replies_to(operator, "ACL SETUSER a", "ACL DELUSER b", "LEAVE id3")
     assert [OK, b"1"] == replies_to(operator, "RAFT TRANSFER id2", "ECHO 1")
-    assert "member2" not in operator.ask("INFO raft").decode()
+    assert "member2" not in operator.execute("INFO raft").decode()
 
 
 def test_replies_come_in_the_clients_protocol(world, cluster):
     client = world.client(cluster[1])
-    client.ask("HELLO 3")
+    client.execute("HELLO 3")
 
     client.send("ZADD z 1 a", "ZPOPMIN z")
     world.run(100)
@@ -78,19 +78,19 @@ def test_a_batch_that_is_sent_again_names_the_users_by_whose_rules_it_was_taken(
     monkeypatch.setattr(Links, "send", lambda _links, _to, word: said.append(word))
 
     world.client(follower).send("SET a 1")
-    monkeypatch.setattr(follower.log.objections, "fingerprint_of_users", lambda: 7)
+    monkeypatch.setattr(follower.log.admission, "users_fingerprint", lambda: 7)
     forwarder = follower.node_at_work._forwarder
-    forwarder._sent_on = None  # as on a new link
+    forwarder._sent_on_connection = None  # as on a new link
     forwarder.run()
 
     first, again = (word for word in said if isinstance(word, ForwardedBatch))
-    assert first.users == again.users
+    assert first.acl_fingerprint == again.acl_fingerprint
 
 
 def test_a_command_is_held_until_there_is_a_leader(world, cluster):
     leader, follower, last = cluster
     client, heir = (world.client(machine) for machine in (follower, last))  # or the other way round
-    assert 1 == client.ask("INCR a")
+    assert 1 == client.execute("INCR a")
     leader.kill()
 
     client.send("INCR a", "GET a")
@@ -118,7 +118,7 @@ def test_a_leaders_death_is_not_noticed_and_everything_is_done_once(
 ):
     leader, follower, _ = cluster
     client = world.client(follower)
-    assert 1 == client.ask("INCR a")
+    assert 1 == client.execute("INCR a")
 
     client.send(*commands)
     world.run(after_ms)
@@ -126,40 +126,40 @@ def test_a_leaders_death_is_not_noticed_and_everything_is_done_once(
     world.run(2_000)
 
     assert replies == client.received()
-    assert b"%d" % (1 + str(commands).count("INCR")) == client.ask("GET a")
+    assert b"%d" % (1 + str(commands).count("INCR")) == client.execute("GET a")
 
 
 def test_a_frozen_leader_does_nothing_behind_the_next_ones_back(world, cluster):
     leader, follower, _ = cluster
     client = world.client(follower)
-    assert 1 == client.ask("INCR a")
+    assert 1 == client.execute("INCR a")
 
     leader.is_frozen = True
     assert [2] == replies_to(client, "INCR a")
     leader.is_frozen = False
     world.run(1_000)
 
-    assert b"2" == client.ask("GET a")
+    assert b"2" == client.execute("GET a")
 
 
 def test_no_second_leader_is_sent_a_script_that_the_first_one_was_lost_with(world, cluster):
     leader, follower, _ = cluster
     client, other = world.client(follower), world.client(follower)
-    assert 1 == client.ask("INCR a")
+    assert 1 == client.execute("INCR a")
 
     leader.is_frozen = True  # as by a script that takes long
     client.send("EVAL return(redis.call('INCR','a')) 0")
     other.send("INCR a")
     world.run(1_000)
 
-    assert [errors.LOST_WITH_LEADER] == client.received()
+    assert [errors.SCRIPT_LOST_WITH_LEADER] == client.received()
     assert [2] == other.received()
 
 
 def test_a_command_whose_fate_is_unknown_is_not_sent_again(world, cluster):
     leader, follower, other = cluster
     client = world.client(follower)
-    assert 1 == client.ask("INCR a")
+    assert 1 == client.execute("INCR a")
     leader.is_frozen = other.is_frozen = True
 
     client.send("INCR a")
@@ -178,15 +178,15 @@ def test_a_leader_takes_what_was_passed_on_in_its_term(world, cluster):
     *_, refused = replies_to(node, f"FORWARDED {now}.3 INCR a", f"FORWARDED {late}.4 INCR a")
     assert "leaders have changed" in refused.message
     assert [3] == replies_to(node, f"forwarded {now}.5 incr a")
-    assert "wrong number" in node.ask(f"FORWARDED {now}.6").message
+    assert "wrong number" in node.execute(f"FORWARDED {now}.6").message
     assert [b"3"] == replies_to(world.client(follower), "GET a")
 
 
 def test_what_was_forwarded_is_not_forwarded_again(world, cluster):
     client = world.client(cluster[1])
-    client.ask("CLIENT SETINFO LIB-NAME leto-forward")
+    client.execute("CLIENT SETINFO LIB-NAME leto-forward")
 
-    assert ErrorReply("not leader 127.0.0.1:1379") == client.ask("SET a 1")
+    assert ErrorReply("not leader 127.0.0.1:1379") == client.execute("SET a 1")
 
 
 @pytest.mark.parametrize("is_heir_behind", [False, True])
@@ -195,7 +195,7 @@ def test_a_command_that_came_while_the_leader_handed_over_is_done_by_the_next_on
 ):
     leader, *followers = cluster
     client, other = world.client(leader), world.client(leader)
-    assert OK == client.ask("SELECT 3")
+    assert OK == client.execute("SELECT 3")
     leader.holds_disk = True  # so the third write waits for the first two
     for machine in followers:
         machine.holds_disk = is_heir_behind
@@ -215,13 +215,13 @@ def test_clients_are_told_what_is_announced_while_nodes_use_the_address_behind_i
     cluster = world.cluster(writes=WriteMode.FORWARD, announce="outside:99")  # no open port
     client, plain = (world.client(cluster[1]) for _ in range(2))
 
-    assert OK == client.ask("SET a 1")
-    assert (b"outside", b"99") == client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME any")
-    assert "outside:99" in client.ask("CLUSTER NODES").decode()
-    assert ErrorReply("MOVED 15495 outside:99") == client.ask("SET a 1")
-    plain.ask("CLIENT SETINFO LIB-NAME leto-forward")
-    assert ErrorReply("not leader outside:99") == plain.ask("SET a 1")
-    assert [b"outside", 99] == list(plain.ask("ROLE")[1:3])
+    assert OK == client.execute("SET a 1")
+    assert (b"outside", b"99") == client.execute("SENTINEL GET-MASTER-ADDR-BY-NAME any")
+    assert "outside:99" in client.execute("CLUSTER NODES").decode()
+    assert ErrorReply("MOVED 15495 outside:99") == client.execute("SET a 1")
+    plain.execute("CLIENT SETINFO LIB-NAME leto-forward")
+    assert ErrorReply("not leader outside:99") == plain.execute("SET a 1")
+    assert [b"outside", 99] == list(plain.execute("ROLE")[1:3])
 
 
 def test_a_client_that_waits_or_leaves_does_not_disturb_the_others(world, cluster):
@@ -233,14 +233,14 @@ def test_a_client_that_waits_or_leaves_does_not_disturb_the_others(world, cluste
     leaving.send("INCR a", "INCR a")
     staying.send("INCR a")
     world.run(10)
-    leaving.hang_up()
+    leaving.disconnect()
     world.run(10)
     leader.release_disk()
     other.release_disk()
     world.run(100)
 
     assert [3] == staying.received()
-    assert 1 == staying.ask("RPUSH list x")
+    assert 1 == staying.execute("RPUSH list x")
     assert [(b"list", b"x")] == waiting.received()
 
 
@@ -251,7 +251,9 @@ def test_a_group_is_read_through_any_node(world, cluster):
     )
     assert [OK, None, b"1-1"] == replies
 
-    assert ((b"s", ((b"1-1", (b"a", b"1")),)),) == client.ask("XREADGROUP GROUP g c STREAMS s >")
+    assert ((b"s", ((b"1-1", (b"a", b"1")),)),) == client.execute(
+        "XREADGROUP GROUP g c STREAMS s >"
+    )
 
 
 @pytest.mark.parametrize(
@@ -265,17 +267,17 @@ def test_nothing_is_taken_for_a_client_that_has_left(command, world, cluster):
         "XR": ("XADD q 1-1 a 1", "XLEN q"),
     }[command[:2]]
     if command.startswith("X"):
-        worker.ask("XGROUP CREATE q g 0 MKSTREAM")
+        worker.execute("XGROUP CREATE q g 0 MKSTREAM")
     client.send(command)
     world.run(100)
 
     cluster[1].tell(InputEnded(client.connection))
     world.run(100)
-    worker.ask(add)
+    worker.execute(add)
 
-    assert 1 == worker.ask(left)
+    assert 1 == worker.execute(left)
     if command.startswith("X"):
-        assert 0 == worker.ask("XPENDING q g")[0]
+        assert 0 == worker.execute("XPENDING q g")[0]
 
 
 @pytest.mark.parametrize(
@@ -295,15 +297,15 @@ def test_passing_on_gets_past_no_rule(command, world, cluster):
     operator, client = world.client(cluster[0]), world.client(cluster[0])
     rules = ["ACL SETUSER bob on nopass ~bob:* +@all", "SET secret 1", "SESSION REGISTER"]
     assert [OK, OK, 1] == replies_to(operator, *rules)
-    assert OK == client.ask("AUTH bob x")
+    assert OK == client.execute("AUTH bob x")
     term = cluster[0].raft.current_term
 
     for prefix in ("", f"FORWARDED {term}.a.1 "):
-        assert isinstance(client.ask(prefix + command), ErrorReply)
+        assert isinstance(client.execute(prefix + command), ErrorReply)
         client.send("MULTI", prefix + command, "EXEC")
         world.run(100)
         assert isinstance(client.received()[-1], ErrorReply | tuple)
-    assert b"1" == operator.ask("GET secret")
+    assert b"1" == operator.execute("GET secret")
     assert all(machine.server is not None for machine in cluster)
 
 
@@ -311,9 +313,9 @@ def test_what_is_watched_may_change_anywhere(world, cluster):
     client, other = world.client(cluster[1]), world.client(cluster[2])
 
     assert [OK, None] == replies_to(client, "WATCH a", "GET a")
-    assert OK == other.ask("SET a 1")
+    assert OK == other.execute("SET a 1")
     assert [OK, QUEUED, None] == replies_to(client, "MULTI", "SET a 2", "EXEC")
-    assert b"1" == client.ask("GET a")
+    assert b"1" == client.execute("GET a")
 
 
 def test_a_transaction_survives_the_leader_that_led_at_its_beginning(world, cluster):
@@ -339,13 +341,13 @@ def test_writes_keep_their_order_when_the_leader_is_lost(world, cluster):
     world.run(2_000)
 
     assert [[OK], [OK]] == [client.received(), other.received()]
-    assert b"2" == client.ask("GET a")
+    assert b"2" == client.execute("GET a")
 
 
 def test_a_batch_that_is_sent_again_on_a_new_link_is_done_once(world, cluster):
     leader, follower, other = cluster
     client = world.client(follower)
-    assert 1 == client.ask("INCR a")
+    assert 1 == client.execute("INCR a")
     leader.holds_disk = other.holds_disk = True
 
     client.send("INCR a")
@@ -358,7 +360,7 @@ def test_a_batch_that_is_sent_again_on_a_new_link_is_done_once(world, cluster):
     world.run(2_000)
 
     assert [2] == client.received()
-    assert b"2" == client.ask("GET a")
+    assert b"2" == client.execute("GET a")
 
 
 def test_a_deposed_leader_knows_its_clients_writes_again(world, cluster):
@@ -387,20 +389,20 @@ def test_what_a_snapshot_has_skipped_has_an_unknown_fate(world, cluster):
     world.run(5)
     follower.cut_off()
     for _ in range(5):
-        busy.ask("SET big " + "x" * 1000)
+        busy.execute("SET big " + "x" * 1000)
     for machine in (leader, other):
-        assert OK == world.client(machine).ask("SNAPSHOT")
+        assert OK == world.client(machine).execute("SNAPSHOT")
     for _ in range(5):
-        busy.ask("SET big " + "x" * 1000)
+        busy.execute("SET big " + "x" * 1000)
         for machine in (leader, other):
-            assert OK == world.client(machine).ask("SNAPSHOT")
+            assert OK == world.client(machine).execute("SNAPSHOT")
 
     follower.unreachable = False
     follower.release_disk()
     world.run(3_000)
 
     assert {OK, 1, UNKNOWN} >= set(client.received())
-    assert b"1" == client.ask("GET a")
+    assert b"1" == client.execute("GET a")
 
 
 def test_workers_at_several_nodes_share_what_comes(world, cluster):
@@ -409,7 +411,7 @@ def test_workers_at_several_nodes_share_what_comes(world, cluster):
         worker.send("BLPOP q 0")
     done = []
     for number in range(12):
-        assert 1 == world.client(cluster[0]).ask(f"RPUSH q {number}")
+        assert 1 == world.client(cluster[0]).execute(f"RPUSH q {number}")
         world.run(100)
         for worker in workers:
             done.append(len(worker.received()))
@@ -425,13 +427,13 @@ def test_what_is_there_is_given_at_once_though_others_came_too_late_before(world
     worker, other = world.client(cluster[0]), world.client(cluster[1])
     worker.send("BLPOP q 0")
     other.send("BLPOP q 1")
-    world.client(cluster[2]).ask("RPUSH q 1")
+    world.client(cluster[2]).execute("RPUSH q 1")
     world.run(1_500)
     assert [[(b"q", b"1")], [None]] == [worker.received(), other.received()]
 
-    assert 1 == worker.ask("RPUSH q 2")
+    assert 1 == worker.execute("RPUSH q 2")
 
-    assert (b"q", b"2") == worker.ask("BLPOP q 0.01")
+    assert (b"q", b"2") == worker.execute("BLPOP q 0.01")
 
 
 def test_clients_wait_for_elements_through_the_death_of_the_leader(world, cluster):
@@ -460,7 +462,7 @@ def test_an_element_is_given_once_though_the_leader_dies_meanwhile(world, cluste
     world.run(3_000)
 
     assert [[(b"q", b"a")], [1]] == [client.received(), worker.received()]
-    assert 0 == worker.ask("LLEN q")
+    assert 0 == worker.execute("LLEN q")
 
 
 def test_users_that_were_just_made_are_known_to_who_made_them(world, cluster):
@@ -469,17 +471,17 @@ def test_users_that_were_just_made_are_known_to_who_made_them(world, cluster):
     client.send("ACL SETUSER ann on nopass ~* +@all", "AUTH ann x", "ACL WHOAMI")
     world.run(100)
     assert [OK, OK, b"ann"] == client.received()
-    assert 1 == client.ask("ACL DELUSER ann") or client.is_closed
+    assert 1 == client.execute("ACL DELUSER ann") or client.is_closed
 
 
 def test_a_write_is_judged_by_the_users_that_the_leader_knows(world, cluster):
     leader, follower, _ = cluster
     operator, client = world.client(leader), world.client(follower)
-    assert OK == operator.ask("ACL SETUSER bob on nopass ~* +@all -flushall")
+    assert OK == operator.execute("ACL SETUSER bob on nopass ~* +@all -flushall")
     world.run(100)
-    assert OK == client.ask("AUTH bob x")
+    assert OK == client.execute("AUTH bob x")
     follower.holds_disk = True  # so it hears no more of users
-    assert OK == operator.ask("ACL SETUSER bob resetkeys ~b*")
+    assert OK == operator.execute("ACL SETUSER bob resetkeys ~b*")
 
     client.send("SET a 1")
     world.run(100)
@@ -488,7 +490,7 @@ def test_a_write_is_judged_by_the_users_that_the_leader_knows(world, cluster):
 
     (refused,) = client.received()
     assert refused.message.startswith("NOPERM")
-    assert None is operator.ask("GET a")
+    assert None is operator.execute("GET a")
 
 
 @pytest.mark.parametrize(
@@ -502,11 +504,11 @@ def test_a_write_is_judged_by_the_users_that_the_leader_knows(world, cluster):
 @pytest.mark.parametrize("user", ["default", "bob"])
 def test_what_a_transaction_or_script_reads_is_tracked(commands, user, world, cluster):
     client, other = world.client(cluster[1]), world.client(cluster[2])
-    assert OK == client.ask("ACL SETUSER bob on nopass ~a ~b +@all")
-    client.ask(f"HELLO 3 AUTH {user} x")
+    assert OK == client.execute("ACL SETUSER bob on nopass ~a ~b +@all")
+    client.execute(f"HELLO 3 AUTH {user} x")
     replies_to(client, "CLIENT TRACKING ON", *commands)
 
-    assert OK == other.ask("SET a 1")
+    assert OK == other.execute("SET a 1")
     world.run(100)
 
     assert "invalidate" in repr(client.received())
@@ -516,13 +518,13 @@ def test_what_a_transaction_or_script_reads_is_tracked(commands, user, world, cl
 def of_release_0_2(monkeypatch):
     """The names of nodes that take no writes from others."""
     names = set()
-    hello = Identity.hello
+    hello = NodeIdentity.build_hello
 
     def hello_of_its_version(self, *, blank):
         minor = 0 if self.settings.name in names else 1
         return attrs.evolve(hello(self, blank=blank), minor=minor)
 
-    monkeypatch.setattr(Identity, "hello", hello_of_its_version)
+    monkeypatch.setattr(NodeIdentity, "build_hello", hello_of_its_version)
     return names
 
 
@@ -532,7 +534,7 @@ def test_a_node_leads_in_the_place_of_one_that_takes_no_writes_from_others(world
     leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(follower)
 
-    assert 1 == client.ask("INCR a")
+    assert 1 == client.execute("INCR a")
 
     assert follower.raft.is_ready
-    assert 2 == world.client(leader).ask("INCR a")
+    assert 2 == world.client(leader).execute("INCR a")

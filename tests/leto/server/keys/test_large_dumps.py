@@ -5,12 +5,12 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.kv.errors import STRING_TOO_BIG
 from leto.kv.rdb.checksum import crc64
-from leto.kv.rdb.input import decompressing
+from leto.kv.rdb.input import decompress_in_steps
 from leto.log_words import COMMAND_LEVEL
 from leto.resp import OK, Simple, encode_request
 from leto.server.log import errors
 from leto.server.settings import Limits
-from leto.steps import Long
+from leto.steps import Incremental
 
 MIB = 1 << 20
 
@@ -58,7 +58,7 @@ def machine(world):
 @pytest.mark.parametrize("dump", [list_of(10), string_of(120_000)], ids=["list", "string"])
 def test_a_value_larger_than_maxmemory_does_not_enter_the_log(world, machine, dump):
     client = world.client(machine)
-    assert OK == client.ask("SET other 1")
+    assert OK == client.execute("SET other 1")
     before = log_index(machine)
 
     assert errors.OUT_OF_MEMORY == restore(client, dump)
@@ -110,13 +110,13 @@ def test_a_dump_in_the_log_is_unpacked_in_steps_and_only_to_a_limit():
     too_long = string_of(512 * MIB // 264 + 1)
 
     reply = machine.begin((b"RESTORE", b"list", b"0", list_of(1)), 0)
-    assert isinstance(reply, Long)
+    assert isinstance(reply, Incremental)
     assert 100 < sum(1 for _ in reply.steps)
     assert 132_001 == machine.read((b"LLEN", b"list"), 0)
     assert STRING_TOO_BIG == machine.apply((b"RESTORE", b"string", b"0", too_long), 0)
 
 
 def test_compressed_data_that_is_longer_than_it_says_is_refused_early():
-    steps = decompressing(b"\0a" + b"\xe0\xff\0" * 1_000_000, 300)
+    steps = decompress_in_steps(b"\0a" + b"\xe0\xff\0" * 1_000_000, 300)
 
     assert [] == list(steps)  # at the first look

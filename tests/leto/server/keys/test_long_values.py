@@ -39,9 +39,9 @@ def test_long_values_are_the_same_on_every_node_and_after_a_restart(world, asked
     world.leader()
     for machine in machines:
         reader = world.client(machine)
-        assert LONG + b"x" == reader.ask("GET a")
+        assert LONG + b"x" == reader.execute("GET a")
         assert [LONG[1:], b"short", *(LONG[at:] for at in (2, 3, 4))] == list(
-            reader.ask("MGET b c d e f")
+            reader.execute("MGET b c d e f")
         )
 
 
@@ -55,14 +55,14 @@ def test_a_long_value_is_written_once_though_its_leader_dies(world):
     world.run(3_000)
 
     assert [len(LONG)] == client.received()
-    assert LONG == client.ask("GET a")
+    assert LONG == client.execute("GET a")
 
 
 @pytest.mark.parametrize("hello", ["HELLO 2", "HELLO 3"])
 def test_long_replies_are_whole_and_in_order(world, hello):
     (machine,) = world.cluster(1)
     client = world.client(machine)
-    client.ask(hello)
+    client.execute(hello)
     send(client, b"SET", b"a", LONG)
     send(client, b"RPUSH", b"l", *[LONG[at:][:100_000] for at in range(60)])
     client.send("GET a", "GETRANGE a 0 1", "LRANGE l 0 -1", "MGET a b a", "GET b")

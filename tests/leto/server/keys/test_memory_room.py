@@ -2,32 +2,32 @@
 
 from leto.resp import OK
 from leto.server import Limits
-from leto.server.world import DiskRoomMeasured, ProcessUse
+from leto.server.world import DiskSpaceMeasured, ProcessUsage
 
 MIB = 1 << 20
 
 
 def measure(machine, resident_bytes, memory_max_bytes=256 * MIB):
     """Let the node see how much memory its process takes."""
-    use = ProcessUse(
+    use = ProcessUsage(
         process_id=1,
         resident_bytes=resident_bytes,
         user_us=0,
         system_us=0,
         memory_max_bytes=memory_max_bytes,
     )
-    machine.server.status.process_use = lambda: use
-    machine.tell(DiskRoomMeasured(1 << 40))
+    machine.server.status.process_usage = lambda: use
+    machine.tell(DiskSpaceMeasured(1 << 40))
     machine.world.settle()
 
 
 def limit(client):
-    return int(client.ask("CONFIG GET maxmemory")[1])
+    return int(client.execute("CONFIG GET maxmemory")[1])
 
 
 def fill(client, count=80):
     for number in range(count):
-        assert OK == client.ask(b"SET key%d " % number + b"x" * MIB)
+        assert OK == client.execute(b"SET key%d " % number + b"x" * MIB)
 
 
 def test_the_limit_follows_from_the_memory_that_is_left(world):
@@ -39,21 +39,21 @@ def test_the_limit_follows_from_the_memory_that_is_left(world):
 
     fill(client)
     measure(machine, 260 * MIB)
-    assert client.ask("SET a b").message.startswith("OOM")
-    assert b"x" * MIB == client.ask("GET key1")
+    assert client.execute("SET a b").message.startswith("OOM")
+    assert b"x" * MIB == client.execute("GET key1")
     assert machine.messages("memory full: writes that add data are refused")
 
-    client.ask("FLUSHALL")
-    client.ask("SNAPSHOT")
+    client.execute("FLUSHALL")
+    client.execute("SNAPSHOT")
     measure(machine, 250 * MIB)  # Python gives little back, but uses it again
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("SET a b")
     assert machine.messages("memory has room again: writes are taken")
 
 
 def test_a_transaction_with_a_script_that_only_reads_needs_no_room(world):
     client = world.client(world.founded())
-    assert OK == client.ask("SET a b") == client.ask("CONFIG SET maxmemory 1")
-    assert client.ask("SET a c").message.startswith("OOM")
+    assert OK == client.execute("SET a b") == client.execute("CONFIG SET maxmemory 1")
+    assert client.execute("SET a c").message.startswith("OOM")
 
     client.send("MULTI", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 a", "EXEC")
     world.run(100)
@@ -65,13 +65,13 @@ def test_what_an_operator_has_set_counts(world):
     machine = world.founded(limits=Limits(derives_memory_max=True))
     client = world.client(machine)
 
-    assert OK == client.ask("CONFIG SET maxmemory 0")
+    assert OK == client.execute("CONFIG SET maxmemory 0")
     measure(machine, 250 * MIB)
 
     assert 0 == limit(client)
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("SET a b")
 
-    assert OK == client.ask("CONFIG SET maxmemory auto")
+    assert OK == client.execute("CONFIG SET maxmemory auto")
     measure(machine, 250 * MIB)
 
     assert 0 < limit(client) < 256 * MIB
@@ -81,11 +81,11 @@ def test_the_remedy_fits_the_limit(world):
     machine = world.founded(limits=Limits(derives_memory_max=True))
     client = world.client(machine)
 
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("SET a b")
     measure(machine, 250 * MIB, 1 * MIB)
-    assert OK == client.ask("CONFIG SET maxmemory 200mb")
+    assert OK == client.execute("CONFIG SET maxmemory 200mb")
     measure(machine, 250 * MIB)
-    assert OK == client.ask("CONFIG SET maxmemory 1")
+    assert OK == client.execute("CONFIG SET maxmemory 1")
     measure(machine, 250 * MIB)
 
     remedies = [
@@ -103,7 +103,7 @@ def test_a_log_that_takes_much_of_the_memory_is_let_go_with_a_snapshot(world):
     assert machine.raft.snapshot.last_included.index == 0
 
     measure(machine, 200 * MIB)
-    world.run_until(lambda: not machine.consensus.storage.is_taking)
+    world.run_until(lambda: not machine.consensus.storage.is_taking_snapshot)
 
     assert machine.raft.snapshot.last_included.index > 0
     assert machine.raft.log_memory_bytes < 20 * MIB

@@ -24,7 +24,7 @@ def ask(client, *words):
 def nodes(world):
     leader, follower, _ = world.cluster(writes=WriteMode.READONLY)
     client = world.client(leader)
-    assert OK == client.ask("SET key value")
+    assert OK == client.execute("SET key value")
     return client, world.client(follower)
 
 

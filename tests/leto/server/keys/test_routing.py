@@ -32,7 +32,7 @@ def test_nothing_behind_quit_is_served(world):
 
     client.send("SET a 1", "QUIT", "SET a 2")
 
-    assert b"1" == world.client(machine).ask("GET a")
+    assert b"1" == world.client(machine).execute("GET a")
     sent = [o.data for o in machine.orders if isinstance(o, Transmit)]
     assert b"+OK\r\n+OK\r\n" == sent[0]
 
@@ -52,27 +52,27 @@ def test_a_write_that_fits_no_frame_is_refused_and_its_neighbours_are_not(world)
 def test_beyond_maxmemory_reads_and_deletions_go_on(world):
     machines = world.cluster()
     client = world.client(machines[0])
-    assert OK == client.ask("SET a " + "x" * 1_000)
+    assert OK == client.execute("SET a " + "x" * 1_000)
     release = "if\tredis.call('get',KEYS[1])=='1'then\treturn(redis.call('del',KEYS[1]))end"
     grow = "return(redis.call('append',KEYS[1],'x'))"
-    assert OK == client.ask("SET lock 1")
+    assert OK == client.execute("SET lock 1")
 
-    assert OK == client.ask("CONFIG SET maxmemory 1kb")
+    assert OK == client.execute("CONFIG SET maxmemory 1kb")
 
     client.send("SET b c", "GET a", "INCR n", "STRLEN a", "DEL b", "EXPIRE a 100")
     world.run(100)
     assert [OOM, b"x" * 1_000, OOM, 1_000, 0, 1] == client.received()
-    assert OOM == client.ask("BLMOVE a b LEFT LEFT 1")
-    assert 1 == client.ask(f"EVAL {release} 1 lock".replace("@", "\t"))
-    assert "OOM command not allowed" in client.ask(f"EVAL {grow} 1 a").message
+    assert OOM == client.execute("BLMOVE a b LEFT LEFT 1")
+    assert 1 == client.execute(f"EVAL {release} 1 lock".replace("@", "\t"))
+    assert "OOM command not allowed" in client.execute(f"EVAL {grow} 1 a").message
     client.send("MULTI", "DEL b", "EXEC", "MULTI", "SET b c", "EXEC")
     world.run(100)
     *_, refused, aborted = client.received()
     assert (OOM, "EXECABORT") == (refused, aborted.message.split()[0])
-    assert {1_000} == {world.client(machine).ask("STRLEN a") for machine in machines}
+    assert {1_000} == {world.client(machine).execute("STRLEN a") for machine in machines}
 
-    assert 1 == client.ask("DEL a")
-    assert OK == client.ask("SET b c")
+    assert 1 == client.execute("DEL a")
+    assert OK == client.execute("SET b c")
 
 
 # --- what only its options make a write ---------------------------------------------------
@@ -93,7 +93,7 @@ def test_what_stores_nothing_is_read_at_a_follower(world):
     ]
     other = world.client(follower)
 
-    assert [reply for _, reply in asked] == [other.ask(command) for command, _ in asked]
-    assert "not leader" in other.ask("SORT l STORE sorted").message
-    assert "not leader" in other.ask("BITFIELD w_1 SET u8 0 1").message
-    assert 3 == client.ask("SORT l STORE sorted")
+    assert [reply for _, reply in asked] == [other.execute(command) for command, _ in asked]
+    assert "not leader" in other.execute("SORT l STORE sorted").message
+    assert "not leader" in other.execute("BITFIELD w_1 SET u8 0 1").message
+    assert 3 == client.execute("SORT l STORE sorted")

@@ -7,7 +7,7 @@ import pytest
 from leto.resp import OK, ErrorReply, encode_request
 from leto.server import WriteMode
 from leto.server.log import errors
-from leto.server.world import DiskRoomMeasured
+from leto.server.world import DiskSpaceMeasured
 
 OOM = errors.OUT_OF_MEMORY
 POP = "redis.call('lpop', 'waiting')"
@@ -25,42 +25,42 @@ class Queue:
         self.machine = self.machines[1 if at_follower else 0]
         self.disks = [self.machine] if at_follower else self.machines  # or the leader would resign
         self.client = world.client(self.machine)
-        assert 1 == self.ask("RPUSH", "waiting", "job")
+        assert 1 == self.execute("RPUSH", "waiting", "job")
 
-    def ask(self, *words):
+    def execute(self, *words):
         self.client.send_raw(encode_request([word.encode() for word in words]))
         self.world.run(100)
         (reply,) = self.client.received()
         return reply
 
     def eval(self, text):
-        return self.ask("EVAL", text, "0")
+        return self.execute("EVAL", text, "0")
 
     def transact(self, *commands):
         for words in [("MULTI",), *commands]:
-            self.ask(*words)
-        return self.ask("EXEC")
+            self.execute(*words)
+        return self.execute("EXEC")
 
     def lengths(self):
-        return [self.ask("LLEN", "waiting"), self.ask("LLEN", "active")]
+        return [self.execute("LLEN", "waiting"), self.execute("LLEN", "active")]
 
     def fill_memory(self):
-        assert OK == self.ask("CONFIG", "SET", "maxmemory", "1")
+        assert OK == self.execute("CONFIG", "SET", "maxmemory", "1")
 
     def fill_disk(self):
         """Return the error for writes that add data."""
         for machine in self.disks:
-            machine.tell(DiskRoomMeasured(machine.settings.limits.disk_reserve_bytes // 2))
+            machine.tell(DiskSpaceMeasured(machine.settings.limits.disk_reserve_bytes // 2))
         self.world.run(200)
-        refusal = self.ask("SET", "a", "b")
+        refusal = self.execute("SET", "a", "b")
         assert refusal.message.startswith("MISCONF")
         return refusal
 
     def make_room(self):
         for machine in self.disks:
-            machine.tell(DiskRoomMeasured(1 << 40))
+            machine.tell(DiskSpaceMeasured(1 << 40))
         self.world.run(500)
-        assert OK == self.ask("CONFIG", "SET", "maxmemory", "0")
+        assert OK == self.execute("CONFIG", "SET", "maxmemory", "0")
 
 
 @pytest.fixture(params=["leader", "follower"])
@@ -92,17 +92,19 @@ def test_flags_decide_whether_a_script_or_function_starts(queue, is_restricted):
         local function move() {MOVE} end
         redis.register_function('move', move)
         redis.register_function{{function_name='force', callback=move, flags={{'allow-oom'}}}}"""
-    assert b"jobs" == queue.ask("FUNCTION", "LOAD", library)
+    assert b"jobs" == queue.execute("FUNCTION", "LOAD", library)
     queue.fill_memory()
     if is_restricted:
-        assert OK == queue.ask("ACL", "SETUSER", "app", "on", ">pw", "~*ing", "~active", "+@all")
-        assert OK == queue.ask("AUTH", "app", "pw")
+        assert OK == queue.execute(
+            "ACL", "SETUSER", "app", "on", ">pw", "~*ing", "~active", "+@all"
+        )
+        assert OK == queue.execute("AUTH", "app", "pw")
 
     assert OOM == queue.eval(f"#!lua\n{MOVE}")
-    assert OOM == queue.ask("FCALL", "move", "0")
+    assert OOM == queue.execute("FCALL", "move", "0")
     assert UNMOVED == queue.lengths()
     assert 1 == queue.eval(f"#!lua flags=allow-oom\nreturn {PUSH}")
-    assert 2 == queue.ask("FCALL", "force", "0")
+    assert 2 == queue.execute("FCALL", "force", "0")
 
 
 def test_a_transaction_runs_a_script_to_its_end_or_is_discarded(queue):
@@ -110,21 +112,21 @@ def test_a_transaction_runs_a_script_to_its_end_or_is_discarded(queue):
 
     discarded = queue.transact(("LPOP", "waiting"), ("EVAL", f"#!lua\n{PUSH}", "0"))
 
-    assert errors.aborted(OOM) == discarded
+    assert errors.exec_aborted(OOM) == discarded
     assert UNMOVED == queue.lengths()
     assert (1,) == queue.transact(("EVAL", MOVE, "0"))
     assert MOVED == queue.lengths()
 
 
 def test_a_session_does_not_remember_that_memory_was_full(queue):
-    session = str(queue.ask("SESSION", "REGISTER"))
+    session = str(queue.execute("SESSION", "REGISTER"))
     push = ("SESSION", "PERFORM", session, "1", "1", "EVAL", f"return {PUSH}", "0")
     queue.fill_memory()
 
-    assert is_error(queue.ask(*push), OOM)
-    assert 1 == queue.ask("SESSION", "PERFORM", session, "2", "1", "EVAL", MOVE, "0")
+    assert is_error(queue.execute(*push), OOM)
+    assert 1 == queue.execute("SESSION", "PERFORM", session, "2", "1", "EVAL", MOVE, "0")
     queue.make_room()
-    assert [2, 2] == [queue.ask(*push), queue.ask(*push)]
+    assert [2, 2] == [queue.execute(*push), queue.execute(*push)]
 
 
 @pytest.mark.parametrize(
@@ -134,7 +136,7 @@ def test_a_full_disk_undoes_a_script_that_adds_data(queue, text):
     refusal = queue.fill_disk()
 
     assert refusal == queue.eval(text)
-    assert refusal == queue.ask("EVALSHA", sha1(text.encode()).hexdigest(), "0")
+    assert refusal == queue.execute("EVALSHA", sha1(text.encode()).hexdigest(), "0")
     assert UNMOVED == queue.lengths()
     assert b"job" == queue.eval(f"return {POP}")
 
@@ -152,17 +154,17 @@ def test_a_full_disk_discards_the_whole_transaction(world, text):
 
     reply = queue.transact(("LPOP", "waiting"), ("EVAL", text, "0"))
 
-    assert errors.aborted(refusal) == reply
+    assert errors.exec_aborted(refusal) == reply
     assert UNMOVED == queue.lengths()
 
 
 def test_a_session_repeats_a_script_that_a_full_disk_has_undone(queue):
-    session = str(queue.ask("SESSION", "REGISTER"))
+    session = str(queue.execute("SESSION", "REGISTER"))
     move = ("SESSION", "PERFORM", session, "1", "1", "EVAL", MOVE, "0")
     refusal = queue.fill_disk()
 
-    assert refusal == queue.ask(*move)
+    assert refusal == queue.execute(*move)
     assert UNMOVED == queue.lengths()
     queue.make_room()
-    assert [1, 1] == [queue.ask(*move), queue.ask(*move)]
+    assert [1, 1] == [queue.execute(*move), queue.execute(*move)]
     assert MOVED == queue.lengths()

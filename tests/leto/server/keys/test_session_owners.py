@@ -14,29 +14,29 @@ CALL = "return(redis.pcall(unpack(ARGV)))"
 
 def add_users(client):
     for name, rules in USERS.items():
-        assert OK == client.ask(f"ACL SETUSER {name} on >pw {rules}")
+        assert OK == client.execute(f"ACL SETUSER {name} on >pw {rules}")
 
 
 def log_in(world, machine, user):
     client = world.client(machine)
     if user != "default":
-        assert OK == client.ask(f"AUTH {user} pw")
+        assert OK == client.execute(f"AUTH {user} pw")
     return client
 
 
 def directly(client, command):
-    return client.ask(command)
+    return client.execute(command)
 
 
 def in_transaction(client, command):
-    client.ask("MULTI")
-    client.ask(command)
-    (reply,) = client.ask("EXEC")
+    client.execute("MULTI")
+    client.execute(command)
+    (reply,) = client.execute("EXEC")
     return reply
 
 
 def from_script(client, command):
-    return client.ask(f"EVAL {CALL} 0 {command}")
+    return client.execute(f"EVAL {CALL} 0 {command}")
 
 
 def from_script_in_transaction(client, command):
@@ -68,16 +68,16 @@ def test_only_the_owner_can_use_a_session(world, cluster, send):
         ]
 
         assert [errors.no_session(session)] * 4 == refused
-        assert [1, 2] == [owner.ask(f"{perform} {number} 1 INCR {key}") for number in (1, 2)]
+        assert [1, 2] == [owner.execute(f"{perform} {number} 1 INCR {key}") for number in (1, 2)]
         assert OK == send(owner, f"SESSION CLOSE {session}")
-    assert "Equal: 3 of 3 nodes" in world.client(cluster[0]).ask("RAFT COMPARE").text
+    assert "Equal: 3 of 3 nodes" in world.client(cluster[0]).execute("RAFT COMPARE").text
 
 
 @pytest.mark.parametrize("send", [directly, in_transaction])
 def test_only_the_owner_can_run_a_script_in_a_session(world, cluster, send):
     for owner_name, other_name in permutations([*USERS, "default"], 2):
         owner, other = log_in(world, cluster[1], owner_name), log_in(world, cluster[2], other_name)
-        session = owner.ask("SESSION REGISTER")
+        session = owner.execute("SESSION REGISTER")
         first, second = (
             f"SESSION PERFORM {session} {number} 1 EVAL {CALL} 0 INCR bank:{session}"
             for number in (1, 2)
@@ -91,10 +91,10 @@ def test_only_the_owner_can_run_a_script_in_a_session(world, cluster, send):
 
 def test_rules_hold_inside_a_session(world, cluster):
     bank = log_in(world, cluster[1], "bank")
-    perform = f"SESSION PERFORM {bank.ask('SESSION REGISTER')}"
+    perform = f"SESSION PERFORM {bank.execute('SESSION REGISTER')}"
 
-    assert bank.ask(f"{perform} 1 1 INCR other").message.startswith("NOPERM")
-    assert "can't access" in bank.ask(f"{perform} 2 1 EVAL {CALL} 0 INCR other").message
+    assert bank.execute(f"{perform} 1 1 INCR other").message.startswith("NOPERM")
+    assert "can't access" in bank.execute(f"{perform} 2 1 EVAL {CALL} 0 INCR other").message
     assert "can't access" in from_script(bank, f"{perform} 3 1 INCR other").message
 
 
@@ -102,17 +102,17 @@ def test_rules_hold_inside_a_session(world, cluster):
 def test_the_owner_survives_a_restart(world, has_snapshot):
     machine = world.founded()
     add_users(world.client(machine))
-    session = log_in(world, machine, "bank").ask("SESSION REGISTER")
+    session = log_in(world, machine, "bank").execute("SESSION REGISTER")
     if has_snapshot:
-        assert OK == world.client(machine).ask("SNAPSHOT")
+        assert OK == world.client(machine).execute("SNAPSHOT")
 
     machine.kill()
     machine.start()
     world.run(1_000)
 
     command = f"SESSION PERFORM {session} 1 1 INCR bank:n"
-    assert errors.no_session(session) == log_in(world, machine, "admin").ask(command)
-    assert 1 == log_in(world, machine, "bank").ask(command)
+    assert errors.no_session(session) == log_in(world, machine, "admin").execute(command)
+    assert 1 == log_in(world, machine, "bank").execute(command)
 
 
 @pytest.fixture
@@ -130,15 +130,15 @@ def not_upgraded(world, monkeypatch):
 def test_sessions_get_owners_only_after_the_upgrade(world, not_upgraded):
     leader, follower, _ = not_upgraded
     bank, other = log_in(world, follower, "bank"), world.client(follower)
-    before = bank.ask("SESSION REGISTER")
-    assert 1 == bank.ask(f"SESSION PERFORM {before} 1 1 EVAL {CALL} 0 INCR bank:n")
+    before = bank.execute("SESSION REGISTER")
+    assert 1 == bank.execute(f"SESSION PERFORM {before} 1 1 EVAL {CALL} 0 INCR bank:n")
     assert next(leader.node.status.machine.snapshot()).startswith(b"leto-kv\x03")
 
-    assert OK == other.ask("RAFT UPGRADE")
+    assert OK == other.execute("RAFT UPGRADE")
 
-    after = bank.ask("SESSION REGISTER")
-    assert 1 == other.ask(f"SESSION PERFORM {before} 1 1 INCR bank:n")
-    assert isinstance(other.ask(f"SESSION PERFORM {after} 1 1 INCR bank:n"), ErrorReply)
+    after = bank.execute("SESSION REGISTER")
+    assert 1 == other.execute(f"SESSION PERFORM {before} 1 1 INCR bank:n")
+    assert isinstance(other.execute(f"SESSION PERFORM {after} 1 1 INCR bank:n"), ErrorReply)
 
 
 @pytest.mark.plain
@@ -146,7 +146,7 @@ def test_a_follower_that_has_not_applied_the_upgrade_names_the_owner(world, not_
     leader, follower, _ = not_upgraded
     bank = log_in(world, follower, "bank")
     follower.holds_disk = True  # so it applies no more entries
-    assert OK == world.client(leader).ask("RAFT UPGRADE")
+    assert OK == world.client(leader).execute("RAFT UPGRADE")
 
     bank.send("SESSION REGISTER")
     world.run(100)
@@ -154,5 +154,5 @@ def test_a_follower_that_has_not_applied_the_upgrade_names_the_owner(world, not_
     world.run(1_000)
 
     (session,) = bank.received()
-    assert errors.no_session(session) == world.client(leader).ask(f"SESSION CLOSE {session}")
-    assert OK == bank.ask(f"SESSION CLOSE {session}")
+    assert errors.no_session(session) == world.client(leader).execute(f"SESSION CLOSE {session}")
+    assert OK == bank.execute(f"SESSION CLOSE {session}")

@@ -5,9 +5,9 @@ import pytest
 from leto.resp import OK, Simple, encode_requests
 from leto.server import WriteMode
 from leto.server.log import errors
-from leto.server.world import DiskRoomMeasured
+from leto.server.world import DiskSpaceMeasured
 
-FULL = errors.DISK_FULL_HERE
+FULL = errors.LOCAL_DISK_FULL
 
 
 @pytest.fixture(params=[WriteMode.FORWARD, WriteMode.REFUSE])
@@ -15,9 +15,9 @@ def machines(world, request):
     machines = world.cluster(writes=request.param)
     leader = world.leader()
     follower, _ = [machine for machine in machines if machine is not leader]
-    assert OK == world.client(leader).ask("SET a old")
+    assert OK == world.client(leader).execute("SET a old")
     world.run(100)
-    follower.tell(DiskRoomMeasured(0))
+    follower.tell(DiskSpaceMeasured(0))
     world.run(500)
     return leader, follower
 
@@ -31,8 +31,8 @@ def ask(world, client, *commands):
 def test_reads_go_on_and_writes_that_add_data_are_refused_at_once(world, machines):
     leader, follower = machines
     client, forwards = world.client(follower), follower.settings.writes is WriteMode.FORWARD
-    assert OK == world.client(leader).ask("SET a new")
-    assert OK == world.client(leader).ask("CONFIG SET requirepass x")
+    assert OK == world.client(leader).execute("SET a new")
+    assert OK == world.client(leader).execute("CONFIG SET requirepass x")
 
     told = ask(world, client, "GET a", "SET b c", "PING", "CONFIG GET maxmemory")
 
@@ -43,17 +43,17 @@ def test_reads_go_on_and_writes_that_add_data_are_refused_at_once(world, machine
 def test_what_a_client_reads_is_current_and_in_its_order(world, machines):
     leader, follower = machines
     client, forwards = world.client(follower), follower.settings.writes is WriteMode.FORWARD
-    assert OK == world.client(leader).ask("SET a new")
-    assert 3 == world.client(leader).ask("RPUSH list 1 2 3")
+    assert OK == world.client(leader).execute("SET a new")
+    assert 3 == world.client(leader).execute("RPUSH list 1 2 3")
 
     assert [b"new", 3] == ask(world, client, "GET a", "LLEN list")
     if forwards:
         commands = "DEL a", "GET a", "LPOP list", "LRANGE list 0 -1", "BLPOP list 0", "INCR n"
         expected = [1, None, b"1", (b"2", b"3"), FULL, FULL]
         assert expected == ask(world, client, *commands)
-        assert (b"2", b"3") == world.client(leader).ask("LRANGE list 0 -1")
+        assert (b"2", b"3") == world.client(leader).execute("LRANGE list 0 -1")
 
-    follower.tell(DiskRoomMeasured(1 << 40))
+    follower.tell(DiskSpaceMeasured(1 << 40))
     world.run(500)
     assert [None if forwards else b"new"] == ask(world, client, "GET a")
 
@@ -74,7 +74,7 @@ def test_a_lost_leader_leaves_no_client_without_an_answer(world, machines):
 
 def test_after_readonly_a_client_reads_nothing_older_than_it_has_seen(world, machines):
     leader, follower = machines
-    assert OK == world.client(leader).ask("SET a new")
+    assert OK == world.client(leader).execute("SET a new")
 
     assert [OK, b"old"] == ask(world, world.client(follower), "READONLY", "GET a")
     assert [b"new", OK, b"new"] == ask(world, world.client(follower), "GET a", "READONLY", "GET a")
@@ -84,31 +84,31 @@ def test_after_readonly_a_client_reads_nothing_older_than_it_has_seen(world, mac
 def forwarding(world):
     """A leader, and a follower that forwards writes, with the list `a` of three elements."""
     leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
-    assert 3 == world.client(leader).ask("RPUSH a 1 2 3")
+    assert 3 == world.client(leader).execute("RPUSH a 1 2 3")
     world.run(100)
     return leader, follower
 
 
 def test_a_write_waits_for_earlier_requests_when_the_disk_has_space_again(world, forwarding):
     _, follower = forwarding
-    follower.tell(DiskRoomMeasured(0))
+    follower.tell(DiskSpaceMeasured(0))
     world.run(500)
     client = world.client(follower)
     client.end.other.receive(encode_requests([(b"LLEN", b"a")] * 50))
 
-    follower.tell(DiskRoomMeasured(1 << 40))
+    follower.tell(DiskSpaceMeasured(1 << 40))
 
     assert [*[3] * 50, 4] == ask(world, client, "RPUSH a 4")
 
 
 def test_a_transaction_sees_the_earlier_writes_that_the_leader_has_served(world, forwarding):
     _, follower = forwarding
-    follower.tell(DiskRoomMeasured(0))
+    follower.tell(DiskSpaceMeasured(0))
     world.run(500)
     client = world.client(follower)
 
     replies = ask(world, client, "LPOP a", "LPOP a", "MULTI", "LLEN a", "EXEC")
-    follower.tell(DiskRoomMeasured(1 << 40))
+    follower.tell(DiskSpaceMeasured(1 << 40))
     world.run(1_000)
 
     assert [b"1", b"2", OK, Simple("QUEUED"), (1,)] == replies + client.received()
@@ -119,12 +119,12 @@ def test_a_write_waits_for_a_read_from_before_the_disk_was_full(world, forwardin
     client = world.client(follower)
     follower.loses_all = True  # so the read has to ask the leader again later
     client.send("LLEN a")
-    follower.tell(DiskRoomMeasured(0))
+    follower.tell(DiskSpaceMeasured(0))
     world.settle()
     follower.loses_all = False
 
     client.send("LPOP a")
-    follower.tell(DiskRoomMeasured(1 << 40))
+    follower.tell(DiskSpaceMeasured(1 << 40))
     world.run(1_000)
 
     assert [3, b"1"] == client.received()

@@ -55,11 +55,11 @@ def test_another_connection_is_told_in_the_place_of_a_client_until_it_is_gone(wo
     client, hearer = world.client(machine), world.client(machine)
     hearer.send("SUBSCRIBE __redis__:invalidate")
     hearer.received()
-    number = int(world.client(machine).ask("CLIENT ID")) - 1
+    number = int(world.client(machine).execute("CLIENT ID")) - 1
     client.send("HELLO 3", f"CLIENT TRACKING ON REDIRECT {number}", "GET a", "SET a 1")
     assert [(b"message", b"__redis__:invalidate", (b"a",))] == hearer.received()
 
-    hearer.hang_up()
+    hearer.disconnect()
     client.received()
     client.send("GET a", "SET a 2")
 
@@ -82,7 +82,7 @@ def test_a_client_that_waits_is_told_at_once(world):
     client.send("HELLO 3", "CLIENT TRACKING ON", "GET a", "BLPOP nothing 0")
     client.received()
 
-    other.ask("SET a 1")
+    other.execute("SET a 1")
 
     assert [told((b"a",))] == client.received()
 
@@ -109,7 +109,7 @@ def test_each_script_of_a_pipeline_is_tracked(world, options, commands, keys):
     client.send(*commands)
     client.received()
 
-    world.client(machine).ask("MSET a 1 b 1")
+    world.client(machine).execute("MSET a 1 b 1")
 
     assert [told((key,)) for key in keys] == client.received()
 
@@ -117,12 +117,12 @@ def test_each_script_of_a_pipeline_is_tracked(world, options, commands, keys):
 def test_a_change_during_a_long_read_only_transaction_is_told_after_its_reply(world):
     machine = world.founded()
     client, other = world.client(machine), world.client(machine)
-    other.ask("RPUSH list" + " x" * 20 * ELEMENTS_AT_ONCE)
+    other.execute("RPUSH list" + " x" * 20 * ELEMENTS_AT_ONCE)
     client.send("HELLO 3", "CLIENT TRACKING ON", "MULTI", "GET a", "SORT_RO list ALPHA")
     client.received()
     connection = machine.node.status.clients.connected[client.connection]
     client.end.other.receive(encode_request([b"EXEC"]))
-    world.step_until(lambda: connection.owed and connection.owed[0].is_settled)
+    world.step_until(lambda: connection.pending and connection.pending[0].is_result_fixed)
 
     other.send("SET a 1")
 

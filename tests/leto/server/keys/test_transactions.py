@@ -85,7 +85,7 @@ def test_an_exec_that_is_refused_ends_the_transaction(client):
 @pytest.mark.parametrize("end,reply", [("DISCARD", OK), ("RESET", Simple("RESET")), ("QUIT", OK)])
 def test_a_client_may_leave_what_multi_began(world, client, end, reply):
     assert [OK, QUEUED, reply] == replies_to(client, "MULTI", "SET a 1", end)
-    assert world.client(world.machines[0]).ask("GET a") is None
+    assert world.client(world.machines[0]).execute("GET a") is None
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_a_client_may_leave_what_multi_began(world, client, end, reply):
 def test_exec_does_nothing_once_something_watched_has_changed(world, client, change):
     other = world.client(world.machines[0])
     client.send("SET a 1", "SET b 2", "HSET h f 1", "WATCH a h new")
-    other.ask(change)
+    other.execute(change)
 
     client.send("MULTI", "SET done 1", "EXEC", "GET done", "MULTI", "SET done 2", "EXEC")
 
@@ -117,14 +117,14 @@ def test_what_a_follower_has_seen_is_compared_once_it_leads(world, change, done)
     first, _, third = world.cluster()
     leaders, client = world.client(first), world.client(third)
     assert [OK, 1] == replies_to(leaders, "SET a 1", "HSET h f 1")
-    assert OK == client.ask("WATCH a h")
+    assert OK == client.execute("WATCH a h")
     refused = ErrorReply("not leader 127.0.0.1:1379")
     assert [OK, refused, ABORTED] == replies_to(client, "MULTI", "INCR a", "EXEC")
     assert [OK, QUEUED, (b"1",)] == replies_to(client, "MULTI", "GET a", "EXEC")
 
-    assert OK == client.ask("WATCH a h")
-    leaders.ask(change)
-    assert OK == leaders.ask("RAFT TRANSFER id3")
+    assert OK == client.execute("WATCH a h")
+    leaders.execute(change)
+    assert OK == leaders.execute("RAFT TRANSFER id3")
 
     assert [OK, QUEUED, done] == replies_to(client, "MULTI", "INCR a", "EXEC")
 
@@ -133,14 +133,14 @@ def test_a_script_that_asks_about_the_node_ends_none(client):
     script = b"return{redis.pcall('MEMORY','STATS').err}"
 
     refused = b"ERR 'memory|stats' is not a command for the log"
-    assert (refused,) == client.ask(b"EVAL " + script + b" 0")
+    assert (refused,) == client.execute(b"EVAL " + script + b" 0")
 
 
 @pytest.mark.parametrize("database", [0, 1])
 def test_a_long_transaction_is_done_as_a_whole_and_in_order(client, database):
     keys = " ".join(f"key{number}" for number in range(3_000))
     pairs = " ".join(f"{key} {key}" for key in keys.split())
-    client.ask(f"SELECT {database}")
+    client.execute(f"SELECT {database}")
 
     written = replies_to(client, f"WATCH {keys}", "MULTI", f"MSET {pairs}", "GET key7", "EXEC")
     deleted = replies_to(client, "MULTI", f"DEL {keys}", "SELECT 2", "EXEC", "GET key7")
@@ -153,8 +153,8 @@ def test_one_of_very_many_watched_keys_that_has_changed_keeps_exec_from_doing_an
     world, client
 ):
     keys = " ".join(f"key{number}" for number in range(3_000))
-    client.ask(f"WATCH {keys}")
-    world.client(world.machines[0]).ask("SET key2999 other")
+    client.execute(f"WATCH {keys}")
+    world.client(world.machines[0]).execute("SET key2999 other")
 
     replies = replies_to(client, "MULTI", "SET key1 a", "EXEC", f"EXISTS {keys}")
 
@@ -167,15 +167,15 @@ def test_a_client_that_leaves_while_its_long_exec_is_written_is_forgotten(world,
 
     machine = world.machines[0]
     machine.tell(BytesReceived(client.connection, encode_request([b"EXEC"])))
-    client.hang_up()
+    client.disconnect()
 
-    assert PONG == world.client(machine).ask("PING")
+    assert PONG == world.client(machine).execute("PING")
 
 
 def test_a_transaction_that_only_reads_is_done_when_memory_is_full(world):
     client = world.client(world.founded())
-    assert 1 == client.ask("RPUSH list 7")
-    assert OK == client.ask("CONFIG SET maxmemory 1")
+    assert 1 == client.execute("RPUSH list 7")
+    assert OK == client.execute("CONFIG SET maxmemory 1")
 
     client.send("MULTI", "SORT list", "EXEC")
     world.run(100)
@@ -197,34 +197,34 @@ def test_a_setting_of_the_cluster_reaches_all_nodes_from_a_transaction(world, wr
 
     assert (OK, *[None] * len(beside)) == client.received()[-1]
     for node in (leader, follower):
-        assert b"gK" == world.client(node).ask("CONFIG GET notify-keyspace-events")[1]
+        assert b"gK" == world.client(node).execute("CONFIG GET notify-keyspace-events")[1]
 
 
 def test_a_transaction_with_a_script_lifts_the_limit_of_memory_on_all_nodes(world):
     leader, follower, _ = world.cluster()
     client = world.client(leader)
-    assert OK == client.ask("SET a 1")
-    assert OK == client.ask("CONFIG SET maxmemory 1")
+    assert OK == client.execute("SET a 1")
+    assert OK == client.execute("CONFIG SET maxmemory 1")
     delete = "EVAL return(redis.call('DEL','a')) 0"
 
     client.send("MULTI", "CONFIG SET maxmemory 0", delete, "EXEC")
     world.run(200)
 
     assert (OK, 1) == client.received()[-1]
-    assert b"0" == world.client(follower).ask("CONFIG GET maxmemory")[1]
+    assert b"0" == world.client(follower).execute("CONFIG GET maxmemory")[1]
 
 
 def test_a_transaction_that_is_not_done_changes_no_setting(world):
     leader, *_ = world.cluster()
     client = world.client(leader)
-    assert OK == client.ask("WATCH a")
-    assert OK == world.client(leader).ask("SET a 1")
+    assert OK == client.execute("WATCH a")
+    assert OK == world.client(leader).execute("SET a 1")
 
     client.send("MULTI", "CONFIG SET maxmemory 1gb", "EXEC")
     world.run(200)
 
     assert None is client.received()[-1]
-    assert b"1073741824" != client.ask("CONFIG GET maxmemory")[1]
+    assert b"1073741824" != client.execute("CONFIG GET maxmemory")[1]
 
 
 def test_a_node_without_a_leader_refuses_a_transaction_with_a_setting_of_the_cluster(world):
@@ -238,4 +238,4 @@ def test_a_node_without_a_leader_refuses_a_transaction_with_a_setting_of_the_clu
     world.run(5_000)
 
     assert isinstance(client.received()[-1], ErrorReply)
-    assert b"1073741824" != client.ask("CONFIG GET maxmemory")[1]
+    assert b"1073741824" != client.execute("CONFIG GET maxmemory")[1]

@@ -5,9 +5,9 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import Limits, WriteMode
-from leto.server.keys.waiting import LEADS_NO_MORE, UNBLOCKED, Waiting
+from leto.server.keys.waiting import UNBLOCKED, UNBLOCKED_NOT_LEADER, BlockedClients
 from leto.server.log import errors
-from leto.server.world import DiskRoomMeasured, InputEnded
+from leto.server.world import DiskSpaceMeasured, InputEnded
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def test_first_come_first_served(clients):
     for client in waiting:
         client.send("BLPOP k 0")
 
-    other.ask("RPUSH k 1 2")
+    other.execute("RPUSH k 1 2")
     assert [[(b"k", b"1")], [(b"k", b"2")], []] == [client.received() for client in waiting]
     waiting[0].send("BLPOP k 0")
     other.send("MULTI", "RPUSH k 3", "RPUSH k 4", "EXEC")
@@ -70,8 +70,8 @@ def test_clients_of_several_keys_are_served_from_the_one_that_was_filled_first(c
 def test_a_stream_is_read_while_the_leaders_disk_takes_no_entry(asked, world):
     machines = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(machines[asked])
-    assert b"1-1" == client.ask("XADD s 1-1 f v")
-    machines[0].tell(DiskRoomMeasured(0))
+    assert b"1-1" == client.execute("XADD s 1-1 f v")
+    machines[0].tell(DiskSpaceMeasured(0))
 
     client.send("XREAD BLOCK 100 STREAMS s 0", "XREAD BLOCK 100 STREAMS s 1-1")
     world.run(200)
@@ -91,9 +91,9 @@ def test_all_who_read_a_stream_get_its_new_entries(clients):
 
     new = ((b"s", ((b"1-2", (b"f", b"new")), (b"1-3", (b"f", b"newer")))),)
     assert [[new], [new]] == [client.received() for client in waiting[:2]]
-    assert new == waiting[0].ask("XREAD STREAMS s 1-1")
-    assert isinstance(waiting[0].ask("XREAD BLOCK 0 STREAMS text 0"), ErrorReply)
-    assert waiting[0].ask("XREAD BLOCK 5 STREAMS s $") is None
+    assert new == waiting[0].execute("XREAD STREAMS s 1-1")
+    assert isinstance(waiting[0].execute("XREAD BLOCK 0 STREAMS text 0"), ErrorReply)
+    assert waiting[0].execute("XREAD BLOCK 5 STREAMS s $") is None
 
 
 def test_consumers_of_a_group_share_its_new_entries(clients):
@@ -139,7 +139,7 @@ def test_a_client_whose_time_is_up_is_answered_though_nothing_is_heard_of_its_at
     leader = world.leader(machines)
     here, other = [machine for machine in machines if machine is not leader]
     first, second, later = [world.client(here) for _ in range(3)]
-    assert 1 == first.ask("RPUSH k 1")
+    assert 1 == first.execute("RPUSH k 1")
     leader.kill()
     other.kill()
 
@@ -151,7 +151,7 @@ def test_a_client_whose_time_is_up_is_answered_though_nothing_is_heard_of_its_at
     assert [errors.UNKNOWN] == second.received()
     other.start()
     world.run(3_000)
-    assert (b"k", b"1") == later.ask("BLPOP k l 1")
+    assert (b"k", b"1") == later.execute("BLPOP k l 1")
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,7 @@ def test_a_client_does_not_get_null_if_its_attempt_may_have_taken_the_element(
     leader = world.leader(machines)
     here, other = [machine for machine in machines if machine is not leader]
     client = world.client(here)
-    assert 1 == client.ask(fill)
+    assert 1 == client.execute(fill)
     leader.holds_disk = other.holds_disk = here.holds_disk = True
     client.send(take)
     world.run(6_000)
@@ -180,7 +180,7 @@ def test_a_client_does_not_get_null_if_its_attempt_may_have_taken_the_element(
     other.release_disk()
     world.run(3_000)
 
-    assert 0 == world.client(other).ask(count)
+    assert 0 == world.client(other).execute(count)
     assert [errors.UNKNOWN] == answers
 
 
@@ -192,12 +192,12 @@ def test_what_was_taken_for_a_client_that_is_gone_is_offered_to_the_next(world, 
     world.machines[0].holds_disk = True
     other.send("RPUSH k 1 2")
     world.machines[0].do_one_job()  # applied, and the first attempt is on its way
-    gone.hang_up()
+    gone.disconnect()
 
     world.machines[0].release_disk()
 
     assert [(b"k", (b"1", b"2"))] == next_.received()
-    assert 0 == third.ask("EXISTS k")
+    assert 0 == third.execute("EXISTS k")
 
 
 @pytest.mark.parametrize(
@@ -221,13 +221,13 @@ def test_what_is_given_back_expires_when_it_would_have(
     other.received()
     machine.holds_disk = True
     gone.send(command)
-    gone.hang_up()
+    gone.disconnect()
     if is_made_anew:
         third.send(fill)  # behind the pop, and without a time to expire
 
     machine.release_disk()
 
-    shown, ttl_ms = other.ask(show), other.ask("PTTL k")
+    shown, ttl_ms = other.execute(show), other.execute("PTTL k")
     if is_made_anew:
         assert -1 == ttl_ms
         assert len(shown) == len(given_back) * (1 if fill.startswith("ZADD") else 2)
@@ -257,7 +257,7 @@ def test_refused_attempts_after_the_timeout_do_not_multiply(world):
     other.send("RPUSH k 1")
     fill(busy)
     followers[0].do_one_job()  # the push is committed, and the busy log refuses each attempt
-    alarms_before, until_us = len(leader.node._timers._waiting), world.now_us + 250_000
+    alarms_before, until_us = len(leader.node._timers._heap), world.now_us + 250_000
 
     def has_time_passed():
         world.now_us += 7  # for each message: so the leader's reads take time
@@ -265,7 +265,7 @@ def test_refused_attempts_after_the_timeout_do_not_multiply(world):
 
     world.step_until(has_time_passed)
 
-    assert len(leader.node._timers._waiting) < alarms_before + 10
+    assert len(leader.node._timers._heap) < alarms_before + 10
     followers[0].release_disk()
     world.run(100)
     assert [(b"k", b"1")] == waiting.received()
@@ -278,7 +278,7 @@ def test_what_is_given_back_waits_until_a_busy_log_has_room(world):
     machine.holds_disk = True
     other.send("RPUSH k 1")
     machine.do_one_job()  # applied, and the attempt is on its way
-    gone.hang_up()
+    gone.disconnect()
     fill(busy)
 
     machine.do_one_job()  # it has taken the element
@@ -286,7 +286,7 @@ def test_what_is_given_back_waits_until_a_busy_log_has_room(world):
     world.run(200)
 
     assert [1] == other.received()
-    assert (b"1",) == other.ask("LRANGE k 0 -1")
+    assert (b"1",) == other.execute("LRANGE k 0 -1")
 
 
 @pytest.mark.parametrize(
@@ -307,7 +307,7 @@ def test_an_attempt_that_meets_a_busy_log_is_made_again(world, command, push, fo
     fill(busy)
     machine.do_one_job()  # applied, and the attempt is refused
     if not stays:
-        first.hang_up()
+        first.disconnect()
 
     machine.release_disk()
     world.run(200)
@@ -318,7 +318,7 @@ def test_an_attempt_that_meets_a_busy_log_is_made_again(world, command, push, fo
 def test_a_consumer_is_told_that_its_group_has_gone_before_its_first_attempt(world):
     machine = with_little_room(world)
     consumer, other, busy = [world.client(machine) for _ in range(3)]
-    other.ask("XGROUP CREATE s g $ MKSTREAM")
+    other.execute("XGROUP CREATE s g $ MKSTREAM")
     machine.holds_disk = True
     other.send("DEL s")
     fill(busy)
@@ -337,14 +337,14 @@ def test_a_client_that_has_left_before_its_attempt_was_refused_is_forgotten(
 ):
     gone, other, *_ = clients
     proposed = []
-    monkeypatch.setattr(Waiting, "_propose", lambda _, slot: proposed.append(slot))
+    monkeypatch.setattr(BlockedClients, "_propose", lambda _, slot: proposed.append(slot))
     gone.send("BLPOP k 0")
-    assert 1 == other.ask("RPUSH k 1")
+    assert 1 == other.execute("RPUSH k 1")
     world.machines[0].tell(InputEnded(gone.connection))
     world.settle()
 
-    proposed[0].then(errors.TOO_MUCH)
-    assert b"1" == other.ask("LPOP k")
+    proposed[0].transform(errors.TOO_MUCH_UNCOMMITTED)
+    assert b"1" == other.execute("LPOP k")
     world.run(200)
 
     assert gone.is_closed
@@ -354,10 +354,10 @@ def test_clients_are_told_when_their_node_leads_no_more(world):
     first, _, third = world.cluster()
     client, other = world.client(first), world.client(first)
     client.send("BLPOP k 0")
-    assert OK == other.ask("RAFT TRANSFER id3")
+    assert OK == other.execute("RAFT TRANSFER id3")
 
-    assert [LEADS_NO_MORE] == client.received()
-    assert ErrorReply("not leader 127.0.0.1:3379") == client.ask("BLPOP k 0")
+    assert [UNBLOCKED_NOT_LEADER] == client.received()
+    assert ErrorReply("not leader 127.0.0.1:3379") == client.execute("BLPOP k 0")
     waiting = world.client(third)
     waiting.send("BLPOP k 0")
     third.ask_to_stop()
@@ -366,18 +366,18 @@ def test_clients_are_told_when_their_node_leads_no_more(world):
 
 def test_a_client_can_be_unblocked_by_another(clients):
     waiting, other = clients[:2]
-    number = waiting.ask("CLIENT ID")
-    assert 0 == other.ask(f"CLIENT UNBLOCK {number}")
+    number = waiting.execute("CLIENT ID")
+    assert 0 == other.execute(f"CLIENT UNBLOCK {number}")
 
     for reason, reply in [("", None), (" TIMEOUT", None), (" ERROR", UNBLOCKED)]:
         waiting.send("BLPOP k 0")
-        assert 1 == other.ask(f"CLIENT UNBLOCK {number}{reason}")
+        assert 1 == other.execute(f"CLIENT UNBLOCK {number}{reason}")
         assert [reply] == waiting.received()
 
 
 def test_a_client_that_ends_its_input_still_gets_what_is_there(clients):
     waiting, other = clients[:2]
-    other.ask("RPUSH k 1")
+    other.execute("RPUSH k 1")
     machine = waiting.world.machines[0]
     machine.holds_disk = True
 
@@ -398,7 +398,7 @@ def test_what_was_taken_as_another_node_began_to_lead_is_given_back(world):
     follower.holds_disk = last.holds_disk = True
     other.send("RPUSH k 1")
     follower.do_one_job()  # applied, and the attempt is on its way
-    gone.hang_up()
+    gone.disconnect()
     leader.cut_off()
     follower.release_disk()
     last.release_disk()
@@ -407,7 +407,7 @@ def test_what_was_taken_as_another_node_began_to_lead_is_given_back(world):
     leader.unreachable = False
     world.run(3_000)
 
-    assert (b"1",) == world.client(next_leader).ask("LRANGE k 0 -1")
+    assert (b"1",) == world.client(next_leader).execute("LRANGE k 0 -1")
 
 
 @pytest.fixture
@@ -422,9 +422,9 @@ def miss(follower, client, *commands):
     """Have so much done while a follower hears nothing that it needs a snapshot."""
     follower.loses_all = True
     for command in (*commands, *["SET a 1"] * 9):
-        client.ask(command)
+        client.execute(command)
     client.world.run(6_000)  # by now the old links are given up
-    client.ask("SNAPSHOT")  # which no entry follows
+    client.execute("SNAPSHOT")  # which no entry follows
     follower.loses_all = False
     client.world.run(3_000)
 
@@ -450,7 +450,7 @@ def test_a_reader_waits_on_when_a_snapshot_hides_what_became_of_its_attempt(worl
     reader.send("XREAD BLOCK 0 STREAMS s $")
     miss(follower, other)
     assert [] == reader.received()
-    other.ask("XADD s 1-1 b c")
+    other.execute("XADD s 1-1 b c")
     world.run(100)
 
     assert [((b"s", ((b"1-1", (b"b", b"c")),)),)] == reader.received()
@@ -476,7 +476,7 @@ def test_an_entry_does_not_wait_for_the_next_write_of_a_client_that_is_blocked(w
     worker, other = world.client(machines[place]), world.client(machines[0])
     for _ in range(5):
         for _ in range(3):
-            worker.ask("SET key value")
+            worker.execute("SET key value")
         worker.send("BLPOP queue 5")
         world.run(50)
 
@@ -491,7 +491,7 @@ def test_no_client_is_told_that_nothing_is_there_by_a_node_that_is_behind(world)
     raft = attrs.evolve(world.quick, commit_delay_us=10_000)
     leader, follower, _ = world.cluster(raft=raft, writes=WriteMode.FORWARD)
     worker, other = world.client(follower), world.client(leader)
-    worker.ask("SET a 1")
+    worker.execute("SET a 1")
     world.run(100)
 
     other.send("RPUSH jobs a")
@@ -506,15 +506,15 @@ def test_no_client_is_told_that_nothing_is_there_by_a_node_that_is_behind(world)
 def test_an_element_is_found_though_an_attempt_was_refused_when_the_time_was_up(world, monkeypatch):
     _, follower, _ = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(follower)
-    assert 1 == client.ask("RPUSH q old")
+    assert 1 == client.execute("RPUSH q old")
     world.run(500)
     attempts = []
     with monkeypatch.context() as on_its_way:
-        on_its_way.setattr(Waiting, "_propose", lambda _, slot: attempts.append(slot))
+        on_its_way.setattr(BlockedClients, "_propose", lambda _, slot: attempts.append(slot))
         client.send("BLPOP q 0.02")
         world.run(30)
 
-    attempts[0].fill([errors.NOT_PROPOSED])  # as a new leader may say
+    attempts[0].resolve([errors.NOT_PROPOSED])  # as a new leader may say
     world.run(100)
 
     assert [(b"q", b"old")] == client.received()

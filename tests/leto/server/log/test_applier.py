@@ -9,7 +9,7 @@ from leto.resp import OK, encode_requests
 from leto.server import Limits
 from leto.server.host.turn import Turn
 from leto.server.log.applier import Applier
-from leto.server.log.batches import Batches
+from leto.server.log.batches import WriteBatcher
 from leto.server.log.entries import HEADER
 from leto.server.log.machine import CannotApply
 
@@ -21,7 +21,7 @@ def machine():
 
 @pytest.fixture
 def applier(machine):
-    return Applier(machine, Batches(Turn(), Limits(), 1))
+    return Applier(machine, WriteBatcher(Turn(), Limits(), 1))
 
 
 def batch(stamp_ms, *requests, version=1):
@@ -38,8 +38,8 @@ def test_an_entry_that_cannot_be_applied_is_named_and_can_be_passed_over(machine
     entry = batch(5, (b"SET", b"a", b"1"), version=2)
 
     with pytest.raises(CannotApply, match=r"entry 1 of the log .* -pass-over 1"):
-        Applier(machine, Batches(Turn(), Limits(), 1)).apply(entry)
-    assert Applier(machine, Batches(Turn(), Limits(), 1), (1,)).apply(entry)
+        Applier(machine, WriteBatcher(Turn(), Limits(), 1)).apply(entry)
+    assert Applier(machine, WriteBatcher(Turn(), Limits(), 1), (1,)).apply(entry)
     assert 0 == machine.key_count
 
 

@@ -10,9 +10,9 @@ from leto.resp import OK, ErrorReply, encode_requests
 from leto.server import Limits
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.batches import FOR_EVER, Batches
+from leto.server.log.batches import FAR_FUTURE_US, WriteBatcher
 from leto.server.log.entries import HEADER
-from leto.server.log.slots import NoClient, ReadSlot, WriteSlot
+from leto.server.log.slots import InternalRequester, PendingRead, PendingWrite
 from leto.server.world import BytesReceived
 
 PATIENT = Config(election_timeout_min_us=10_000_000, election_timeout_max_us=20_000_000)
@@ -60,7 +60,7 @@ def test_while_a_write_is_under_way_the_batch_grows(world):
 def test_a_full_batch_does_not_wait(world, limits, command, sizes):
     machine = world.founded(limits=limits)
     client = world.client(machine)
-    client.ask("GET a")  # with which the log reaches its level
+    client.execute("GET a")  # with which the log reaches its level
     machine.holds_disk = True
 
     for _ in range(sum(sizes)):
@@ -104,9 +104,9 @@ def test_what_waits_for_four_seconds_is_withdrawn_and_never_applied(world):
     machine.release_disk()
 
     unknown, refused = errors.UNKNOWN, errors.NOT_PROPOSED
-    assert [unknown, refused, errors.NO_READ, refused] == client.received()
+    assert [unknown, refused, errors.READ_TIMED_OUT, refused] == client.received()
     assert [OK] == later.received()
-    assert [b"1", None, b"1"] == [later.ask(f"GET {key}") for key in "abc"]
+    assert [b"1", None, b"1"] == [later.execute(f"GET {key}") for key in "abc"]
 
 
 def test_a_read_stays_behind_its_connections_write_when_others_lose_patience(world):
@@ -137,133 +137,142 @@ def test_too_much_uncommitted_is_refused_as_busy(world):
 
     replies = client.received()
     assert OK == replies[0]
-    assert errors.TOO_MUCH in replies
+    assert errors.TOO_MUCH_UNCOMMITTED in replies
 
 
 @pytest.mark.parametrize(
     "reason,text",
     [
         (Refusal.NOT_LEADER, "CLUSTERDOWN no leader is known, not applied"),
-        (Refusal.TOO_MUCH_UNCOMMITTED, errors.TOO_MUCH.message),
+        (Refusal.TOO_MUCH_UNCOMMITTED, errors.TOO_MUCH_UNCOMMITTED.message),
         (Refusal.DISK_FULL, errors.DISK_FULL.message),
         (Refusal.DISKS_FULL, errors.DISKS_FULL.message),
         (Refusal.FAILED, "CLUSTERDOWN this node's disk has failed, not applied"),
     ],
 )
 def test_a_refusal_says_that_nothing_was_applied(reason, text):
-    assert ErrorReply(text) == errors.of_refusal(reason)
+    assert ErrorReply(text) == errors.from_refusal(reason)
 
 
 def test_a_refused_batch_refuses_its_writes_and_leaves_its_reads_to_their_own_leave(connection):
-    batches = Batches(Turn(), Limits(), 1)
-    read = ReadSlot(connection, [(b"GET", b"a")], since=0, is_local=False)
-    write = WriteSlot(connection, [(b"SET", b"a", b"1")], since=0)
-    connection.open_reads.append(read)
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    read = PendingRead(connection, [(b"GET", b"a")], received_at=0, is_local=False)
+    write = PendingWrite(connection, [(b"SET", b"a", b"1")], received_at=0)
+    connection.unbatched_reads.append(read)
     batches.add(write, b"")
 
-    batches.refuse(batches.send(1), errors.TOO_MUCH)
+    batches.reject(batches.seal(1), errors.TOO_MUCH_UNCOMMITTED)
 
-    assert read.encoded is None
-    assert write.encoded.startswith(b"-BUSY")
-    assert not batches.waiting.commands
-    assert not batches.has_sent
+    assert read.encoded_reply is None
+    assert write.encoded_reply.startswith(b"-BUSY")
+    assert not batches.open_batch.command_count
+    assert not batches.has_in_flight
 
 
 def test_what_makes_room_is_not_held_for_a_write_that_was_refused(connection):
-    batches = Batches(Turn(), Limits(), 1)
-    growing, deleting = (WriteSlot(connection, [(b"DEL", b"a")], since=0) for _ in range(2))
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    growing, deleting = (
+        PendingWrite(connection, [(b"DEL", b"a")], received_at=0) for _ in range(2)
+    )
     batches.add(growing, b"x", may_grow=True)
-    batches.refuse(batches.send(1), errors.DISK_FULL)
+    batches.reject(batches.seal(1), errors.DISK_FULL)
 
     batches.add(deleting, b"x", may_grow=False)
 
-    assert not batches.send(1).may_grow
+    assert not batches.seal(1).may_grow
 
 
 def test_dumps_are_on_their_way_until_the_log_has_them(connection):
-    batches = Batches(Turn(), Limits(), 1)
-    batches.waiting.unweighed_bytes += 5
-    batches.add(WriteSlot(connection, [(b"RESTORE", b"a", b"0", b"")], since=0), b"x")
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    batches.open_batch.unpacked_bytes_max += 5
+    batches.add(PendingWrite(connection, [(b"RESTORE", b"a", b"0", b"")], received_at=0), b"x")
 
-    batches.put_back(batches.send(1))
-    assert 5 == batches.unweighed_bytes
+    batches.requeue(batches.seal(1))
+    assert 5 == batches.unpacked_bytes_max
 
-    batches.take(batches.send(2).number)
-    assert 0 == batches.unweighed_bytes
+    batches.take_committed(batches.seal(2).batch_id)
+    assert 0 == batches.unpacked_bytes_max
 
 
 def test_reads_of_a_client_that_has_left_wait_for_nothing(connection):
-    batches = Batches(Turn(), Limits(), 1)
-    read = ReadSlot(connection, [(b"GET", b"a")], since=0, is_local=False)
-    write = WriteSlot(connection, [(b"SET", b"a", b"1")], since=0)
-    connection.open_reads.append(read)
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    read = PendingRead(connection, [(b"GET", b"a")], received_at=0, is_local=False)
+    write = PendingWrite(connection, [(b"SET", b"a", b"1")], received_at=0)
+    connection.unbatched_reads.append(read)
     batches.add(write, b"x")
     read.drop()
 
-    batches.withdraw(errors.TOO_MUCH)
+    batches.reject_unsent(errors.TOO_MUCH_UNCOMMITTED)
 
-    assert [] == batches.send(1).slots
+    assert [] == batches.seal(1).pending_replies
 
 
 def test_reads_before_a_refused_write_are_done_before_the_next_one(connection):
-    batches = Batches(Turn(), Limits(), 1)
-    reads = [ReadSlot(connection, [(b"GET", key)], since=0, is_local=False) for key in (b"a", b"b")]
-    writes = [WriteSlot(connection, [(b"SET", b"a", b"1")], since=0) for _ in range(4)]
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    reads = [
+        PendingRead(connection, [(b"GET", key)], received_at=0, is_local=False)
+        for key in (b"a", b"b")
+    ]
+    writes = [PendingWrite(connection, [(b"SET", b"a", b"1")], received_at=0) for _ in range(4)]
     first, refused, refused_too, last = writes
     for slot in (first, reads[0], refused, reads[1], refused_too):
-        connection.owe(slot)
+        connection.add_pending(slot)
     batches.add(first, b"x")
-    batches.send(1)
+    batches.seal(1)
     sent = []
     for read, write in zip(reads, (refused, refused_too), strict=True):
-        connection.open_reads.append(read)
+        connection.unbatched_reads.append(read)
         batches.add(write, b"x")
-        sent.append(batches.send(1))
+        sent.append(batches.seal(1))
     for batch in sent:
-        batches.refuse(batch, errors.TOO_MUCH)
+        batches.reject(batch, errors.TOO_MUCH_UNCOMMITTED)
 
     batches.add(last, b"x")
 
-    assert [*reads, last] == batches.send(1).slots
+    assert [*reads, last] == batches.seal(1).pending_replies
 
 
 def test_what_was_not_done_waits_again_in_its_old_order_unless_its_client_was_told(connection):
-    batches = Batches(Turn(), Limits(), 1)
-    writes = [WriteSlot(connection, [(b"SET", b"a", b"1")], since=0) for _ in range(5)]
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    writes = [PendingWrite(connection, [(b"SET", b"a", b"1")], received_at=0) for _ in range(5)]
     for write in writes[:3]:
         batches.add(write, b"x")
-        batches.send(1)
+        batches.seal(1)
     for write in writes[3:]:
         batches.add(write, b"x")
-    assert batches.take(1) is not None
-    writes[1].refuse(errors.UNKNOWN)
+    assert batches.take_committed(1) is not None
+    writes[1].reject(errors.UNKNOWN)
 
-    batches.follow(1)
-    assert [writes[3], writes[4]] == batches.waiting.slots
-    batches.follow(2)
+    batches.on_term_applied(1)
+    assert [writes[3], writes[4]] == batches.open_batch.pending_replies
+    batches.on_term_applied(2)
 
-    assert writes[2:] == batches.send(2).slots
+    assert writes[2:] == batches.seal(2).pending_replies
 
 
 def test_what_a_node_itself_asks_for_is_sent_again_however_late_but_no_write_of_a_client_that_left(
     connection,
 ):
     turn = Turn()
-    batches = Batches(turn, Limits(), 1)
-    given_back = WriteSlot(NoClient(), [(b"RPUSH", b"a", b"1")], since=FOR_EVER)
-    written, written_later = (WriteSlot(connection, [(b"INCR", b"n")], since=s) for s in (0, 100))
+    batches = WriteBatcher(turn, Limits(), 1)
+    given_back = PendingWrite(
+        InternalRequester(), [(b"RPUSH", b"a", b"1")], received_at=FAR_FUTURE_US
+    )
+    written, written_later = (
+        PendingWrite(connection, [(b"INCR", b"n")], received_at=s) for s in (0, 100)
+    )
     for slot in (given_back, written, written_later):
         batches.add(slot, b"x")
     for slot in (written, written_later):
         slot.drop()
-    sent = batches.send(1)
-    assert not batches.has_given_up(sent)
+    sent = batches.seal(1)
+    assert not batches.has_abandoned_write(sent)
 
     turn.begin(Limits().reply_within_us, 0)
 
-    assert batches.has_given_up(sent)
-    batches.put_back(sent)
-    assert [given_back, written_later] == batches.waiting.slots
+    assert batches.has_abandoned_write(sent)
+    batches.requeue(sent)
+    assert [given_back, written_later] == batches.open_batch.pending_replies
 
 
 def test_large_writes_that_meet_are_entries_of_their_own(world):

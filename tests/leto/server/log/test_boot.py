@@ -28,7 +28,7 @@ def test_a_damaged_log_is_refused_with_file_offset_and_remedy(world, is_stopped)
     machine = world.founded()
     client = world.client(machine)
     for n in range(10):
-        assert OK == client.ask(f"SET a {n}")
+        assert OK == client.execute(f"SET a {n}")
     if is_stopped:
         machine.ask_to_stop()
         world.run(1_000)
@@ -48,7 +48,7 @@ def test_a_damaged_log_is_refused_with_file_offset_and_remedy(world, is_stopped)
 
 def test_a_torn_tail_is_dropped_and_said(world):
     machine = world.founded()
-    assert OK == world.client(machine).ask("SET a b")
+    assert OK == world.client(machine).execute("SET a b")
     machine.kill()
     log = machine.files[segment_name(1)]
     log[len(log.rstrip(b"\0")) :] = b"\x17" * 50
@@ -56,7 +56,7 @@ def test_a_torn_tail_is_dropped_and_said(world):
     machine.start()
     world.leader()
 
-    assert b"b" == world.client(machine).ask("GET a")
+    assert b"b" == world.client(machine).execute("GET a")
     assert 1 == len(machine.messages("unsynced tail dropped"))
 
 
@@ -64,15 +64,15 @@ def test_what_is_read_at_a_time_is_a_limit(world):
     limits = Limits(log_piece_bytes=100, snapshot_piece_bytes=10)
     machine = world.founded(limits=limits)
     client = world.client(machine)
-    assert OK == client.ask("SET a " + "x" * 300)
-    assert OK == client.ask("SNAPSHOT")
+    assert OK == client.execute("SET a " + "x" * 300)
+    assert OK == client.execute("SNAPSHOT")
     machine.kill()
     before = len(machine.orders)
 
     machine.start()
     world.leader()
 
-    assert b"x" * 300 == world.client(machine).ask("GET a")
+    assert b"x" * 300 == world.client(machine).execute("GET a")
     jobs = [order for order in machine.orders[before:] if isinstance(order, DiskJob)]
     reads = [step for job in jobs for step in job.steps if isinstance(step, ReadAt)]
     of_log = [read.size_bytes for read in reads if segment_number(read.file) is not None]

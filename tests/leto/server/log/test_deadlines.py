@@ -20,7 +20,7 @@ def test_a_slot_is_answered_when_its_time_is_up(world):
     assert [] == client.received()
     world.run(2)
 
-    assert [errors.UNKNOWN, errors.SNAPSHOT_GOES_ON] == client.received()
+    assert [errors.UNKNOWN, errors.SNAPSHOT_IN_PROGRESS] == client.received()
 
 
 def test_a_write_of_a_client_that_has_left_does_not_delay_the_next_deadline(world):
@@ -34,7 +34,7 @@ def test_a_write_of_a_client_that_has_left_does_not_delay_the_next_deadline(worl
     world.run(50)
     leaving.send("SET b 1")
     world.run(10)
-    leaving.hang_up()
+    leaving.disconnect()
     world.run(50)
     assert 1 == len(staying.received())
 
@@ -47,12 +47,12 @@ def test_a_write_of_a_client_that_has_left_does_not_delay_the_next_deadline(worl
 def test_a_slow_reader_does_not_have_the_answers_of_others_kept(world):
     machine = world.founded(limits=Limits(output_soft_bytes=1_000))
     slow, quick = world.client(machine), world.client(machine)
-    assert OK == quick.ask("SET a " + "x" * 900)
+    assert OK == quick.execute("SET a " + "x" * 900)
     machine.tell(OutputBacklog(slow.connection, 500))
     slow.send("GET a", "GET a")  # there is room for one
 
     for _ in range(1_000):
-        assert quick.ask("STRLEN a") == 900
+        assert quick.execute("STRLEN a") == 900
 
-    assert machine.log.deadlines.is_owing
-    assert len(machine.log.deadlines._owed) < 300
+    assert machine.log.deadlines.has_pending
+    assert len(machine.log.deadlines._pending) < 300

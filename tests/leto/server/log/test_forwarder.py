@@ -4,7 +4,7 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import WriteMode
-from leto.server.world import DiskRoomMeasured, Transmit
+from leto.server.world import DiskSpaceMeasured, Transmit
 from leto.wire import ForwardedBatch, FrameReader, decode
 
 UNKNOWN = ErrorReply("UNKNOWN the write may still be applied")
@@ -30,26 +30,26 @@ def test_a_write_that_was_given_up_is_not_done_when_the_link_returns(
 ):
     leader, follower, third = cluster
     client, other = world.client(follower), world.client(leader)
-    assert 1 == other.ask("INCR n")
+    assert 1 == other.execute("INCR n")
     follower.loses_all = True
 
     client.send("SET x old", "INCR n")
     world.run(1_000)
     if hangs_up:
-        client.hang_up()
+        client.disconnect()
     if has_next_leader:
-        assert OK == other.ask("RAFT TRANSFER id3")
+        assert OK == other.execute("RAFT TRANSFER id3")
         other = world.client(world.leader([third]))
     world.run(3_100)
     assert ([] if hangs_up else [UNKNOWN, UNKNOWN]) == client.received()
-    assert [OK, 2] == [other.ask("SET x new"), other.ask("INCR n")]
+    assert [OK, 2] == [other.execute("SET x new"), other.execute("INCR n")]
     world.run(LINKS_END_MS)
     follower.loses_all = False
     world.run(3_000)
 
     client = world.client(follower)
-    assert [b"new", b"2"] == [client.ask("GET x"), client.ask("GET n")]
-    assert 3 == client.ask("INCR n")
+    assert [b"new", b"2"] == [client.execute("GET x"), client.execute("GET n")]
+    assert 3 == client.execute("INCR n")
 
 
 def test_a_write_whose_client_has_left_is_still_done_if_the_link_returns_soon(world, cluster):
@@ -57,53 +57,53 @@ def test_a_write_whose_client_has_left_is_still_done_if_the_link_returns_soon(wo
     client = world.client(follower)
     follower.cut_off()
     client.send("SET x 1")
-    client.hang_up()
+    client.disconnect()
 
     follower.unreachable = False
     world.run(3_000)
 
-    assert b"1" == world.client(follower).ask("GET x")
+    assert b"1" == world.client(follower).execute("GET x")
 
 
 @pytest.mark.parametrize("number", [0, 1])
 def test_a_write_that_came_while_its_node_stood_still_is_not_done(number, world, cluster):
     stopped, *others = cluster[number:] + cluster[:number]
     client = world.client(stopped)
-    assert 1 == client.ask("INCR n")
+    assert 1 == client.execute("INCR n")
     stopped.is_frozen = True
     world.run(6_000)
     other = world.client(world.leader(others))
-    assert 2 == other.ask("INCR n")
+    assert 2 == other.execute("INCR n")
 
     stopped.is_frozen = False
     client.send("INCR n")  # it was in the socket
-    client.hang_up()
+    client.disconnect()
     world.run(3_000)
 
-    assert b"2" == other.ask("GET n")
-    assert 3 == world.client(stopped).ask("INCR n")
+    assert b"2" == other.execute("GET n")
+    assert 3 == world.client(stopped).execute("INCR n")
 
 
 def test_a_job_is_not_moved_for_a_worker_that_has_left(world, cluster):
     leader, follower, _ = cluster
     worker, other = world.client(follower), world.client(leader)
-    assert 1 == other.ask("RPUSH jobs a")
+    assert 1 == other.execute("RPUSH jobs a")
     follower.loses_all = True
 
     worker.send("BLMOVE jobs taken LEFT RIGHT 0")
     world.run(100)
-    worker.hang_up()
+    worker.disconnect()
     world.run(LINKS_END_MS)
     follower.loses_all = False
     world.run(3_000)
 
-    assert [1, 0] == [other.ask("LLEN jobs"), other.ask("LLEN taken")]
+    assert [1, 0] == [other.execute("LLEN jobs"), other.execute("LLEN taken")]
 
 
 def test_a_worker_that_still_waits_gets_its_job_when_the_link_returns(world, cluster):
     leader, follower, _ = cluster
     worker, other = world.client(follower), world.client(leader)
-    assert 1 == other.ask("RPUSH jobs a")
+    assert 1 == other.execute("RPUSH jobs a")
     follower.loses_all = True
 
     worker.send("BLMOVE jobs taken LEFT RIGHT 0")
@@ -113,7 +113,7 @@ def test_a_worker_that_still_waits_gets_its_job_when_the_link_returns(world, clu
     world.run(3_000)
 
     assert [b"a"] == worker.received()
-    assert [0, 1] == [other.ask("LLEN jobs"), other.ask("LLEN taken")]
+    assert [0, 1] == [other.execute("LLEN jobs"), other.execute("LLEN taken")]
 
 
 def test_a_leader_does_not_take_a_batch_that_comes_late_or_was_withdrawn(world, cluster):
@@ -126,16 +126,16 @@ def test_a_leader_does_not_take_a_batch_that_comes_late_or_was_withdrawn(world, 
     (late,) = batches_of(follower)
 
     world.run(4_000)
-    leader.node_at_work.received(follower.consensus.identity.node_id, late)
+    leader.node_at_work.on_peer_message(follower.consensus.identity.node_id, late)
     world.run(100)
-    assert other.ask("GET x") is None
+    assert other.execute("GET x") is None
     follower.loses_all = False
     world.run(3_000)
-    leader.node_at_work.received(follower.consensus.identity.node_id, late)
+    leader.node_at_work.on_peer_message(follower.consensus.identity.node_id, late)
     world.run(100)
 
-    assert other.ask("GET x") is None
-    assert OK == client.ask("SET x new")
+    assert other.execute("GET x") is None
+    assert OK == client.execute("SET x new")
 
 
 def test_a_batch_that_the_leader_has_taken_is_done_though_it_is_withdrawn(world, cluster):
@@ -154,13 +154,13 @@ def test_a_batch_that_the_leader_has_taken_is_done_though_it_is_withdrawn(world,
     third.release_disk()
     world.run(3_000)
 
-    assert 2 == client.ask("INCR n")
+    assert 2 == client.execute("INCR n")
 
 
 def test_a_deletion_is_not_repeated_while_the_leader_has_no_room_at_all(world):
     leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(follower)
-    assert OK == client.ask("SET a b")
-    leader.tell(DiskRoomMeasured(0))
+    assert OK == client.execute("SET a b")
+    leader.tell(DiskSpaceMeasured(0))
 
-    assert client.ask("DEL a", within_ms=100).message.startswith("MISCONF the leader's disk")
+    assert client.execute("DEL a", within_ms=100).message.startswith("MISCONF the leader's disk")

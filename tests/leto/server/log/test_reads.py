@@ -11,28 +11,28 @@ from leto.server import ReadMode, WriteMode
 from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
-from leto.server.log.reads import Reads
-from leto.server.log.slots import NoClient, ReadSlot
-from leto.server.log.timekeeping import Timekeeper
+from leto.server.log.reads import ReadBatcher
+from leto.server.log.slots import InternalRequester, PendingRead
+from leto.server.log.timekeeping import LogClock
 from leto.server.settings import Limits
 
 
 def test_a_deposed_leader_answers_no_read(world):
     machines = world.cluster()
     old = world.client(machines[0])
-    assert OK == old.ask("SET a 1")
+    assert OK == old.execute("SET a 1")
     machines[0].cut_off()
     leader = world.leader(machines[1:])
-    assert OK == world.client(leader).ask("SET a 2")
+    assert OK == world.client(leader).execute("SET a 2")
 
-    reply = old.ask("GET a")
+    reply = old.execute("GET a")
 
     assert b"1" != reply
 
 
 def test_a_read_waits_for_a_leader_and_is_answered_when_there_is_one(world):
     machines = world.cluster()
-    assert OK == world.client(machines[0]).ask("SET a 1")
+    assert OK == world.client(machines[0]).execute("SET a 1")
     machines[0].cut_off()
     client = world.client(machines[1])
 
@@ -52,21 +52,21 @@ def test_nothing_is_asked_for_a_client_that_has_gone(world):
     client = world.client(machine)
     client.send("GET a")
     world.run(100)
-    client.hang_up()
-    asked = machine.node_at_work.replica._last_request
+    client.disconnect()
+    asked = machine.node_at_work.raft_driver._last_request_id
 
     world.run(200)
 
-    assert asked == machine.node_at_work.replica._last_request
+    assert asked == machine.node_at_work.raft_driver._last_request_id
 
 
 def test_reads_that_wait_share_one_request(world):
     machines = world.cluster()
     follower = machines[1]
     clients = [world.client(follower) for _ in range(10)]
-    replica = follower.node_at_work.replica
+    replica = follower.node_at_work.raft_driver
     machines[0].is_frozen = True
-    before = replica._last_request
+    before = replica._last_request_id
 
     for client in clients:
         client.send("GET a")
@@ -74,7 +74,7 @@ def test_reads_that_wait_share_one_request(world):
     world.run(300)
 
     assert [[None]] * 10 == [client.received() for client in clients]
-    assert replica._last_request - before <= 3
+    assert replica._last_request_id - before <= 3
 
 
 def read_again_and_again(until_leave):
@@ -85,23 +85,28 @@ def read_again_and_again(until_leave):
     turn = Turn()
     timers = Timers(turn)
     machine = KeyValueMachine()
-    timekeeper = Timekeeper(turn, timers, machine, Limits())
-    reads = Reads(turn, timers, machine, timekeeper, BackgroundJobs(timers), ReadPolicy.INDEX)
-    comes_at = {NoClient(): 1, NoClient(): 3}  # one comes while the other one's read is on its way
+    log_clock = LogClock(turn, timers, machine, Limits())
+    reads = ReadBatcher(turn, timers, machine, log_clock, BackgroundJobs(timers), ReadPolicy.INDEX)
+    comes_at = {
+        InternalRequester(): 1,
+        InternalRequester(): 3,
+    }  # one comes while the other one's read is on its way
     on_their_way, asked = [], []
     for now in range(1, 400):
         turn.begin(now, 0)
         timers.run()
         for client in [client for client, at in comes_at.items() if at == now]:
-            on_their_way.append(ReadSlot(client, [(b"GET", b"a")], now, is_local=False))
+            on_their_way.append(PendingRead(client, [(b"GET", b"a")], now, is_local=False))
             reads.add(on_their_way[-1])
-        reads.ask(lambda then, _policy, now=now: asked.append((now + until_leave, then)))
+        reads.request_barrier(
+            lambda then, _policy, now=now: asked.append((now + until_leave, then))
+        )
         if asked and asked[0][0] == now:
             asked.pop()[1](Readable(1))
             ready = [slot for slot in on_their_way if slot.is_ready]
             on_their_way = [slot for slot in on_their_way if not slot.is_ready]
             comes_at.update({slot.connection: now + 2 for slot in ready})
-            yield len(ready), bool(reads.waiting)
+            yield len(ready), bool(reads.queued)
 
 
 def test_clients_that_read_again_and_again_come_to_share_their_requests():
@@ -118,7 +123,7 @@ def test_nobody_waits_for_others_where_leave_is_given_at_once():
 @pytest.mark.parametrize("by", ["connection", "settings"])
 def test_a_local_read_needs_no_other_node(world, by):
     machines = world.cluster()
-    assert OK == world.client(machines[0]).ask("SET a 1")
+    assert OK == world.client(machines[0]).execute("SET a 1")
     world.run(100)
     for machine in machines[:2]:
         machine.kill()
@@ -128,7 +133,7 @@ def test_a_local_read_needs_no_other_node(world, by):
         machines[2].start()
     client = world.client(machines[2])
     if by == "connection":
-        assert OK == client.ask("READONLY")
+        assert OK == client.execute("READONLY")
 
     client.send("GET a", "EXISTS a")
 
@@ -152,7 +157,7 @@ def test_readwrite_takes_readonly_back(world):
 def test_a_read_at_the_leader_does_not_show_a_key_that_is_due(world):
     machine = world.founded()
     client = world.client(machine)
-    assert OK == client.ask("SET a 1 PX 50")
+    assert OK == client.execute("SET a 1 PX 50")
     machine.holds_disk = True
     _pass(world, 60_000)
 
@@ -166,8 +171,8 @@ def test_a_read_at_the_leader_does_not_show_a_key_that_is_due(world):
 def test_a_read_of_another_key_does_not_wait_for_the_one_that_is_due(world):
     machine = world.founded()
     client = world.client(machine)
-    assert OK == client.ask("SET a 1 PX 50")
-    assert OK == client.ask("SET b 2")
+    assert OK == client.execute("SET a 1 PX 50")
+    assert OK == client.execute("SET b 2")
     machine.holds_disk = True
     _pass(world, 60_000)
 
@@ -185,7 +190,7 @@ def _pass(world, microseconds):
 def test_a_read_whose_turn_comes_after_the_lease_has_run_out_asks_a_quorum(world):
     machines = world.cluster(reads=ReadMode.LEASE)
     client = world.client(machines[0])
-    assert OK == client.ask("RAFT LEASE 100")
+    assert OK == client.execute("RAFT LEASE 100")
     world.run(100)
     machines[0].holds_disk = True
     client.send("SET a 1", "GET a")  # leave to read is given at once, but the SET is in the way
@@ -205,39 +210,44 @@ def test_a_read_whose_turn_comes_after_the_lease_has_run_out_asks_a_quorum(world
 def test_a_run_of_reads_is_cut_where_the_replies_become_too_many(world):
     machine = world.founded()
     client = world.client(machine)
-    assert OK == client.ask("SET a " + "x" * 900)
+    assert OK == client.execute("SET a " + "x" * 900)
     connection = next(iter(machine.node.status.clients.connected.values()))
     requests = [(b"MGET", b"a", b"a"), (b"STRLEN", b"a"), (b"GET", b"a"), (b"GET", b"a")]
-    slot = ReadSlot(connection, requests, 0, is_local=True)
+    slot = PendingRead(connection, requests, 0, is_local=True)
 
-    assert machine.log.reads.do(slot, 1_800)
+    assert machine.log.reads.execute(slot, 1_800)
 
     assert requests[:3] == slot.requests
-    assert slot.encoded is not None
-    rest = slot.rest
+    assert slot.encoded_reply is not None
+    rest = slot.remainder
     assert rest is not None
     assert requests[3:] == rest.requests
-    assert (True, True, None) == (rest.is_ready, rest.is_local, rest.encoded)
+    assert (True, True, None) == (rest.is_ready, rest.is_local, rest.encoded_reply)
 
 
 def test_what_is_cut_off_may_be_read_whatever_becomes_of_the_lease(connection):
-    slot = ReadSlot(connection, [(b"GET", b"a"), (b"GET", b"b")], since=5, is_local=False)
-    slot.valid_until = 9
+    slot = PendingRead(connection, [(b"GET", b"a"), (b"GET", b"b")], received_at=5, is_local=False)
+    slot.lease_valid_until = 9
     connection.protocol = 3
 
-    slot.cut(1, now=8)
+    slot.split_off(1, now=8)
 
-    rest = slot.rest
+    rest = slot.remainder
     assert rest is not None
     assert ([(b"GET", b"a")], [(b"GET", b"b")]) == (slot.requests, rest.requests)
-    assert (8, True, None, 2) == (rest.since, rest.is_ready, rest.valid_until, rest.protocol)
+    assert (8, True, None, 2) == (
+        rest.received_at,
+        rest.is_ready,
+        rest.lease_valid_until,
+        rest.protocol,
+    )
 
 
 @pytest.fixture
 def nodes(world):
     """Three nodes that hold a key which expires after two seconds."""
     machines = world.cluster(writes=WriteMode.FORWARD)
-    assert OK == world.client(machines[0]).ask("SET a 1 PX 2000")
+    assert OK == world.client(machines[0]).execute("SET a 1 PX 2000")
     world.run(100)
     return machines
 
@@ -266,13 +276,13 @@ def test_no_follower_shows_an_expired_key(dies, world, nodes):
     else:  # so that the entry that lets time pass does not come in time
         leader.holds_disk = follower.holds_disk = other.holds_disk = True
     client, stale = world.client(follower), world.client(follower)
-    stale.ask("READONLY")
+    stale.execute("READONLY")
     world.run(1_895)
-    assert b"1" == stale.ask("GET a")
+    assert b"1" == stale.execute("GET a")
     world.run(20)
 
     client.send("GET a")
-    assert [None, -2, 0] == [stale.ask(one) for one in ("GET a", "PTTL a", "DBSIZE")]
+    assert [None, -2, 0] == [stale.execute(one) for one in ("GET a", "PTTL a", "DBSIZE")]
     for machine in nodes:
         machine.release_disk()
     world.run(3_000)
@@ -284,7 +294,7 @@ def test_a_read_of_what_a_follower_holds_shows_the_write_that_was_just_answered(
     raft = attrs.evolve(world.quick, commit_delay_us=10_000)
     leader, follower, _ = world.cluster(raft=raft)
     writer, reader = world.client(leader), world.client(follower)
-    assert OK == reader.ask("READONLY")
+    assert OK == reader.execute("READONLY")
 
     for number in range(5):
         writer.send(f"SET a {number}")

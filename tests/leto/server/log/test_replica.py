@@ -7,18 +7,18 @@ from leto.server import Limits
 def test_a_turn_applies_a_slice_and_the_next_one_is_due_at_once(world):
     machines = world.cluster(limits=Limits(apply_bytes_per_call=1))
     client = world.client(machines[0])
-    client.ask("SET a b")
+    client.execute("SET a b")
     machines[2].kill()
     for n in range(30):
-        assert OK == client.ask(f"SET a {n}")
+        assert OK == client.execute(f"SET a {n}")
 
     machines[2].start()
     world.run(1_000)
 
-    replica = machines[2].node_at_work.replica
+    replica = machines[2].node_at_work.raft_driver
     assert machines[0].raft.last_applied == replica.status.last_applied
     assert machines[2].largest_slice == 2  # the first entry, in which the log reaches its level
-    assert b"29" == world.client(machines[2]).ask("GET a")
+    assert b"29" == world.client(machines[2]).execute("GET a")
 
 
 def test_every_request_is_answered_once(world):
@@ -28,4 +28,4 @@ def test_every_request_is_answered_once(world):
     world.run(1_000)
 
     assert [OK, b"b", OK, OK] == client.received()
-    assert {} == machines[0].node_at_work.replica._requests
+    assert {} == machines[0].node_at_work.raft_driver._callbacks

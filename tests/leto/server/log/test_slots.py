@@ -4,8 +4,8 @@ import pytest
 
 from leto.resp import OK, Simple, encode_requests
 from leto.server.log import errors
-from leto.server.log.slots import NoClient, Slot
-from leto.steps import ELEMENTS_AT_ONCE, finish
+from leto.server.log.slots import InternalRequester, PendingReply
+from leto.steps import ELEMENTS_AT_ONCE, run_steps
 
 QUEUED = Simple("QUEUED")
 LONG_REPLY = (b"x",) * (3 * ELEMENTS_AT_ONCE)
@@ -18,27 +18,27 @@ def calls():
 
 @pytest.fixture
 def slot(calls):
-    slot = Slot(NoClient(), [(b"EXEC",)], since=0)
-    slot.then = lambda reply: calls.append(reply) or reply
+    slot = PendingReply(InternalRequester(), [(b"EXEC",)], received_at=0)
+    slot.transform = lambda reply: calls.append(reply) or reply
     return slot
 
 
 def test_the_callback_runs_once_if_the_deadline_interrupts_a_long_reply(slot, calls):
-    steps = slot.fill_in_steps([LONG_REPLY])
+    steps = slot.resolve_in_steps([LONG_REPLY])
     next(steps)
 
-    slot.refuse(slot.late)
-    finish(steps)
+    slot.reject(slot.timeout_error)
+    run_steps(steps)
 
     assert [LONG_REPLY] == calls
-    assert slot.encoded.startswith(b"-UNKNOWN")
+    assert slot.encoded_reply.startswith(b"-UNKNOWN")
 
 
 def test_the_callback_runs_once_if_a_reply_is_replaced_for_lack_of_memory(slot, calls):
-    slot.fill([b"large"])
+    slot.resolve([b"large"])
 
-    slot.encoded = None  # as the connection does
-    slot.refuse(errors.CLIENTS_TOO_LARGE)
+    slot.encoded_reply = None  # as the connection does
+    slot.reject(errors.CLIENT_MEMORY_EXCEEDED)
 
     assert [b"large"] == calls
 

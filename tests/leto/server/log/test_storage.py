@@ -15,8 +15,8 @@ from leto.raft.events import SnapshotRestored
 from leto.raft.types import EntryId, NodeId
 from leto.resp import OK, ErrorReply, encode_request
 from leto.server import Limits, WriteMode
-from leto.server.host.disk_lane import DiskLane
-from leto.server.host.room import DiskRoom
+from leto.server.host.disk_lane import DiskQueue
+from leto.server.host.room import DiskSpace
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log.storage import Storage
@@ -42,17 +42,17 @@ def test_a_restart_reads_the_snapshot_and_what_follows(world):
     machine = world.founded(limits=SMALL)
     fill(world, machine)
     client = world.client(machine)
-    assert OK == client.ask("SNAPSHOT")
-    assert OK == client.ask("SET key:0 after")
+    assert OK == client.execute("SNAPSHOT")
+    assert OK == client.execute("SET key:0 after")
 
     machine.kill()
     machine.start()
     world.leader()
 
     client = world.client(machine)
-    assert b"after" == client.ask("GET key:0")
-    assert f"{199:0100d}".encode() == client.ask("GET key:199")
-    assert 200 == client.ask("DBSIZE")
+    assert b"after" == client.execute("GET key:0")
+    assert f"{199:0100d}".encode() == client.execute("GET key:199")
+    assert 200 == client.execute("DBSIZE")
 
 
 def test_clients_are_served_while_a_snapshot_is_written(world):
@@ -63,7 +63,7 @@ def test_clients_are_served_while_a_snapshot_is_written(world):
     client.send("SNAPSHOT")
     served = 0
     while not (replies := client.received()):
-        assert OK == other.ask(f"SET other {served}")
+        assert OK == other.execute(f"SET other {served}")
         served += 1
         world.run(1)
 
@@ -96,20 +96,20 @@ def test_a_node_that_was_away_for_too_long_gets_the_snapshot(world):
     machines[2].kill()
     fill(world, machines[0])
     client = world.client(machines[0])
-    assert OK == client.ask("SNAPSHOT")
+    assert OK == client.execute("SNAPSHOT")
 
     machines[2].start()
     world.run(2_000)
 
     assert 1 == len(snapshots(machines[2]))
     late = world.client(machines[2])
-    assert f"{7:0100d}".encode() == late.ask("GET key:7")
-    assert OK == client.ask("SET key:7 new")
-    assert b"new" == late.ask("GET key:7")
+    assert f"{7:0100d}".encode() == late.execute("GET key:7")
+    assert OK == client.execute("SET key:7 new")
+    assert b"new" == late.execute("GET key:7")
     machines[2].kill()
     machines[2].start()
     world.run(1_000)
-    assert b"new" == world.client(machines[2]).ask("GET key:7")
+    assert b"new" == world.client(machines[2]).execute("GET key:7")
 
 
 def with_old_entries(world):
@@ -120,7 +120,7 @@ def with_old_entries(world):
     fill(world, machines[0])
     client = world.client(machines[0])
     for number in range(30):
-        assert OK == client.ask(f"SET other:{number} {number:0100d}")
+        assert OK == client.execute(f"SET other:{number} {number:0100d}")
     return machines
 
 
@@ -142,7 +142,7 @@ def test_a_node_that_was_away_gets_old_entries_from_the_leaders_disk(world, is_r
 
     assert [] == snapshots(machines[2])
     late = world.client(machines[2])
-    assert 230 == late.ask("DBSIZE")
+    assert 230 == late.execute("DBSIZE")
 
 
 def killed_while_receiving(world):
@@ -153,7 +153,7 @@ def killed_while_receiving(world):
     leader, _, follower = world.cluster(raft=raft)
     follower.kill()
     fill(world, leader)
-    assert OK == world.client(leader).ask("SNAPSHOT")
+    assert OK == world.client(leader).execute("SNAPSHOT")
     follower.start_with_held_disk()
     while 8_000 not in received(follower):
         if follower.jobs:
@@ -174,7 +174,7 @@ def test_a_receiver_that_was_killed_goes_on_where_it_was(world):
 
     offsets = received(follower)
     assert list(range(6_000, offsets[-1] + 1, 2_000)) == offsets
-    assert f"{7:0100d}".encode() == world.client(follower).ask("GET key:7")
+    assert f"{7:0100d}".encode() == world.client(follower).execute("GET key:7")
 
 
 def test_a_part_that_has_rotted_is_found_out_and_received_anew(world):
@@ -187,7 +187,7 @@ def test_a_part_that_has_rotted_is_found_out_and_received_anew(world):
 
     offsets = received(follower)
     assert [6_000, 0] == [offset for offset in offsets if offset in (0, 6_000)][:2]
-    assert f"{7:0100d}".encode() == world.client(follower).ask("GET key:7")
+    assert f"{7:0100d}".encode() == world.client(follower).execute("GET key:7")
 
 
 def received(machine):
@@ -203,7 +203,7 @@ def received(machine):
 def test_clients_are_told_that_the_state_machine_is_loading(world):
     machine = world.founded(limits=SMALL)
     fill(world, machine)
-    assert OK == world.client(machine).ask("SNAPSHOT")
+    assert OK == world.client(machine).execute("SNAPSHOT")
     machine.kill()
     machine.start_with_held_disk()
     while not machine.is_loading_snapshot():
@@ -221,9 +221,9 @@ def test_a_node_that_loads_a_snapshot_calls_no_command_too_new(world, line):
     raft = attrs.evolve(world.quick, trailing_entries=0, trailing_bytes=0)
     leader, _, follower = world.cluster(raft=raft, writes=WriteMode.FORWARD)
     operator, client = world.client(leader), world.client(follower)
-    assert OK == client.ask("SET a x")
+    assert OK == client.execute("SET a x")
     follower.cut_off()
-    assert [OK, OK] == [operator.ask("SET a y"), operator.ask("SNAPSHOT")]
+    assert [OK, OK] == [operator.execute("SET a y"), operator.execute("SNAPSHOT")]
     follower.unreachable, follower.holds_disk = False, True
     while not follower.is_loading_snapshot() or follower.node.status.machine.command_level > 1:
         world.run(10)
@@ -239,10 +239,10 @@ def test_reads_that_are_held_back_when_a_snapshot_comes_wait_for_all_of_it(world
     raft = attrs.evolve(world.quick, trailing_entries=0, trailing_bytes=0)
     leader, _, follower = world.cluster(raft=raft, limits=Limits(output_soft_bytes=100))
     operator, client = world.client(leader), world.client(follower)
-    assert [OK, OK] == [operator.ask("SET a " + "x" * 90), client.ask("READONLY")]
+    assert [OK, OK] == [operator.execute("SET a " + "x" * 90), client.execute("READONLY")]
     world.run(100)
     follower.cut_off()
-    assert [OK, OK] == [operator.ask("SET a y"), operator.ask("SNAPSHOT")]
+    assert [OK, OK] == [operator.execute("SET a y"), operator.execute("SNAPSHOT")]
     follower.unreachable, follower.holds_disk = False, True
 
     while not follower.is_loading_snapshot():
@@ -261,7 +261,7 @@ def test_reads_that_are_held_back_when_a_snapshot_comes_wait_for_all_of_it(world
 def test_a_damaged_snapshot_ends_the_node_with_file_and_remedy(world):
     machine = world.founded()
     fill(world, machine)
-    assert OK == world.client(machine).ask("SNAPSHOT")
+    assert OK == world.client(machine).execute("SNAPSHOT")
     machine.kill()
     (name,) = snapshots(machine)
     machine.files[name][100] ^= 1
@@ -282,7 +282,7 @@ def test_a_snapshot_found_damaged_when_it_is_sent_ends_the_node(world):
     machines = world.cluster(raft=raft)
     machines[2].kill()
     fill(world, machines[0])
-    assert OK == world.client(machines[0]).ask("SNAPSHOT")
+    assert OK == world.client(machines[0]).execute("SNAPSHOT")
     (name,) = snapshots(machines[0])
     machines[0].files[name][7_000] ^= 1
 
@@ -317,7 +317,7 @@ class Alone:
     def __init__(self, machine, limits=Limits()):  # noqa: B008 - frozen
         self.turn = Turn()
         self.timers = Timers(self.turn)
-        self.lane = DiskLane(self.turn)
+        self.lane = DiskQueue(self.turn)
         self.corrupt = []
         self.told = []
         self.machine = machine
@@ -327,18 +327,18 @@ class Alone:
             machine,
             turn=self.turn,
             timers=self.timers,
-            room=DiskRoom(self.turn, 0),
+            disk_space=DiskSpace(self.turn, 0),
             limits=limits,
-            tell=self.told.append,
-            corrupt=self.corrupt.append,
-            restored=lambda _: None,
+            emit_event=self.told.append,
+            on_corruption=self.corrupt.append,
+            on_restored=lambda _: None,
         )
 
     def work_at(self, now):
         """The orders of a turn that begins then."""
         self.turn.begin(now, 0)
         self.timers.run()
-        return self.turn.take()
+        return self.turn.take_orders()
 
 
 class Restoring(Alone):
@@ -353,7 +353,7 @@ class Restoring(Alone):
             checksum=crc32(content),
         )
         self.storage.restore_snapshot(RestoreSnapshot(mark))
-        self.lane.done(1, (content,))
+        self.lane.on_job_done(1, (content,))
         self.timers.run()
 
 
@@ -422,10 +422,10 @@ def test_a_snapshot_that_was_damaged_anywhere_is_called_damaged(place, noise):
 
     alone.storage.restore_snapshot(RestoreSnapshot(mark))
     while not alone.corrupt:
-        for order in alone.turn.take():
+        for order in alone.turn.take_orders():
             (read,) = order.steps
             piece = content[read.offset : read.offset + read.size_bytes]
-            alone.lane.done(order.job, (piece,))
+            alone.lane.on_job_done(order.job, (piece,))
         alone.timers.run()
 
     (text,) = alone.corrupt

@@ -9,9 +9,9 @@ from leto.replicated import Machine, command
 from leto.resp import OK
 from leto.server.log import errors
 from leto.server.program import GivenUp, Refused, Unknown
-from leto.server.program.calls import Calls
-from leto.server.program.shared_machine import VERSION, SharedMachine
-from leto.server.world import ClockTicked, DiskRoomMeasured, Port
+from leto.server.program.calls import CallSubmitter
+from leto.server.program.shared_machine import VERSION, ReplicatedMachine
+from leto.server.world import ClockTicked, DiskSpaceMeasured, Port
 from leto.sessions.table import SESSION_TTL_MS
 
 from ..conftest import QUICK  # noqa: TID252 - the world of these tests
@@ -42,15 +42,15 @@ class Office:
 
     def open(self):
         self.tally = Tally()
-        self.machine.content = shared = SharedMachine(self.tally)
+        self.machine.content = shared = ReplicatedMachine(self.tally)
         self.machine.start()
-        self.calls = Calls(self.machine.node.program, shared)
+        self.calls = CallSubmitter(self.machine.node.program, shared)
         self.asked = 0
         return self
 
     @property
     def call(self):
-        return self.machine.content.commands.call("add", (), {})
+        return self.machine.content.commands.build_call("add", (), {})
 
     def add(self, count=1):
         self.asked += count
@@ -65,7 +65,7 @@ class Office:
     def numbers(self):
         """The results so far."""
         commands = self.machine.content.commands
-        return [commands.result("add", told) for told in self.told]
+        return [commands.decode_result("add", told) for told in self.told]
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def offices(world):
     first = Office(world, 1).open()
     world.run_until(lambda: first.machine.raft.is_ready)
     others = [Office(world, number, join=1).open() for number in (2, 3)]
-    world.run_until(lambda: all(office.machine.node.program.is_settled for office in others))
+    world.run_until(lambda: all(office.machine.node.program.is_ready for office in others))
     world.run(500)
     return [first, *others]
 
@@ -105,7 +105,7 @@ def test_a_program_that_waits_for_a_change_is_woken_by_a_snapshot(world, offices
         leader.add()
         world.run(20)
     world.run(3_000)
-    assert OK == world.client(leader.machine, Port.PEER).ask("SNAPSHOT")
+    assert OK == world.client(leader.machine, Port.PEER).execute("SNAPSHOT")
     totals = []
 
     def look():
@@ -126,26 +126,26 @@ def test_a_call_that_was_done_is_not_called_refused_when_the_disks_are_full_by_t
     leader, other, follower = offices
     follower.add()  # its session has begun
     world.run(100)
-    receive = leader.machine.node_at_work._proposer.receive
+    receive = leader.machine.node_at_work._proposer.on_forwarded_batch
 
     def receive_the_last(sender, batch):
         receive(sender, batch)
         follower.machine.is_frozen = True  # it has sent its call, and hears nothing any more
 
-    leader.machine.node_at_work._proposer.receive = receive_the_last
+    leader.machine.node_at_work._proposer.on_forwarded_batch = receive_the_last
     if is_named:
         follower.calls.call_by_name("a", follower.call, follower.told.append)
         follower.next_turn()
     else:
         follower.add()
-    leader.machine.node_at_work._proposer.receive = receive
+    leader.machine.node_at_work._proposer.on_forwarded_batch = receive
     follower.machine.cut_off()
     follower.machine.is_frozen = False
     for _ in range(20):  # so that a snapshot carries the follower past its call
         leader.add()
         world.run(20)
     for office in (leader, other):
-        office.machine.tell(DiskRoomMeasured(free_bytes=0))
+        office.machine.tell(DiskSpaceMeasured(free_bytes=0))
 
     follower.machine.unreachable = False
     world.run(3_000)
@@ -157,25 +157,25 @@ def test_a_call_that_was_done_is_not_called_refused_when_the_disks_are_full_by_t
 class Refusing:
     """A node that may have done a request, and refuses it when it comes again."""
 
-    programs = {}  # noqa: RUF012
+    program_versions = {}  # noqa: RUF012
 
     def __init__(self, *replies):
         self.replies = list(replies)
 
-    def do(self, work):
+    def schedule(self, work):
         work()
 
-    def put(self, request, then):
-        then(self.replies.pop(0))
+    def submit_request(self, request, on_reply):
+        on_reply(self.replies.pop(0))
 
 
 def test_a_call_that_may_have_been_done_is_not_called_refused():
-    tally = SharedMachine(Tally())
-    tally.begin(tally.first_words(), 0)
-    calls = Calls(Refusing(errors.UNKNOWN, errors.UNKNOWN, errors.DISK_FULL), tally)
+    tally = ReplicatedMachine(Tally())
+    tally.begin(tally.initial_request(), 0)
+    calls = CallSubmitter(Refusing(errors.UNKNOWN, errors.UNKNOWN, errors.DISK_FULL), tally)
     told = []
 
-    calls.call_by_name("a", tally.commands.call("add", (), {}), told.append)
+    calls.call_by_name("a", tally.commands.build_call("add", (), {}), told.append)
 
     assert [Unknown] == list(map(type, told))
     assert "the leader's disk is full" in str(told[0])
@@ -210,7 +210,7 @@ def test_each_call_is_done_once_whatever_breaks(world, offices, seed):
     answered = [number for office in offices for number in office.numbers()]
     commands = offices[0].machine.content.commands
     answered += [
-        commands.result("add", told)
+        commands.decode_result("add", told)
         for office in offices
         for told in getattr(office, "earlier", ())
     ]
@@ -233,7 +233,7 @@ def test_a_session_that_was_idle_too_long_begins_anew(world, offices):
     world.run(3_000)
     office.add()
     world.run(500)
-    session = office.calls._session
+    session = office.calls._session_id
     offices[0].machine.content._sessions.close(session)
     offices[1].machine.content._sessions.close(session)
     offices[2].machine.content._sessions.close(session)
@@ -247,7 +247,7 @@ def test_a_session_that_was_idle_too_long_begins_anew(world, offices):
 def test_a_machine_that_cannot_begin_says_so(world):
     office = Office(world, 1).open()
     world.run_until(lambda: office.machine.raft.is_ready)
-    office.machine.content.first_words = lambda: (VERSION, b"1", bytes(33 << 20))
+    office.machine.content.initial_request = lambda: (VERSION, b"1", bytes(33 << 20))
 
     office.add()
     office.calls.call_by_name("a", office.call, office.told.append)

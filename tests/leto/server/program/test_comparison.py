@@ -4,9 +4,9 @@ import pytest
 
 from leto.replicated import Machine, command
 from leto.server.program import ObjectMachine
-from leto.server.program.calls import Calls
+from leto.server.program.calls import CallSubmitter
 from leto.server.program.comparison import OutcomesDiffer
-from leto.server.program.shared_machine import SharedMachine
+from leto.server.program.shared_machine import ReplicatedMachine
 from leto.server.world import ClockTicked
 
 from ..conftest import QUICK  # noqa: TID252 - the world of these tests
@@ -69,7 +69,7 @@ class Host:
         else:
             self.program = Tally()
             FACTORS[id(self.program)] = factor
-            self.machine.content = SharedMachine(self.program)
+            self.machine.content = ReplicatedMachine(self.program)
         self.machine.start()
         return self
 
@@ -79,8 +79,8 @@ class Host:
             node.program.propose(b"%d" % number, self.told.append)
         else:
             shared = self.machine.content
-            call = shared.commands.call("add", (number,), {})
-            Calls(node.program, shared).call(call, self.told.append)
+            call = shared.commands.build_call("add", (number,), {})
+            CallSubmitter(node.program, shared).call(call, self.told.append)
         self.machine.tell(ClockTicked())
         self.world.run(1_000)
 
@@ -90,7 +90,7 @@ def hosts(request, world):
     first = Host(world, 1, request.param).open(1)
     world.run_until(lambda: first.machine.raft.is_ready)
     others = [Host(world, number, request.param).open(1) for number in (2, 3)]
-    world.run_until(lambda: all(host.machine.node.program.is_settled for host in others))
+    world.run_until(lambda: all(host.machine.node.program.is_ready for host in others))
     world.run(500)
     first.add()
     return [first, *others]

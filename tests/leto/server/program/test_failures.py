@@ -5,7 +5,13 @@ from leto.raft.actions import Refused as RefusedOutcome
 from leto.raft.actions import Unknown as UnknownOutcome
 from leto.resp import ErrorReply
 from leto.server.log import errors
-from leto.server.program.failures import NotLeader, Refused, Unknown, failure_in, failure_of
+from leto.server.program.failures import (
+    NotLeader,
+    Refused,
+    Unknown,
+    error_from_outcome,
+    error_from_reply,
+)
 
 
 def told(failure):
@@ -24,7 +30,7 @@ def told(failure):
     ],
 )
 def test_every_error_has_a_kind(error, failure):
-    assert told(failure) == told(failure_in(error))
+    assert told(failure) == told(error_from_reply(error))
 
 
 @pytest.mark.parametrize(
@@ -36,4 +42,4 @@ def test_every_error_has_a_kind(error, failure):
     ],
 )
 def test_what_was_refused_and_what_is_unknown_are_told_apart(outcome, failure):
-    assert told(failure) == told(failure_of(outcome, "h:1"))
+    assert told(failure) == told(error_from_outcome(outcome, "h:1"))

@@ -4,10 +4,10 @@ import enum
 
 import pytest
 
-from leto.log_words import LEVEL, internal
+from leto.log_words import LEVEL, control_command
 from leto.replicated import Machine, ReadOnly, command
-from leto.replicated.calls import answer_of
-from leto.server.program.shared_machine import CALL, NAMED, NUMBERS, SharedMachine
+from leto.replicated.calls import decode_response
+from leto.server.program.shared_machine import CALL, CALL_HEADER, NAMED, ReplicatedMachine
 from leto.sessions import reply_of
 
 
@@ -42,7 +42,7 @@ class Gate(Machine):
 
 
 def numbers(number):
-    return NUMBERS.pack(1, number, 1)
+    return CALL_HEADER.pack(1, number, 1)
 
 
 # As the release before wrote them: enums were plain texts there, so `name` raises, and that was compared.
@@ -71,12 +71,12 @@ SNAPSHOT = (
     b'F\x00\x00\x00\x0f["photo","{r"]\n'
     b'F\x00\x00\x00\x0c["total",2]\n'
 )
-RAISE_LEVEL = internal(LEVEL, b"4")
+RAISE_LEVEL = control_command(LEVEL, b"4")
 
 
 @pytest.fixture
 def gate():
-    yield SharedMachine(Gate())
+    yield ReplicatedMachine(Gate())
     Gate.orders.clear()
 
 
@@ -85,8 +85,8 @@ def replay(gate, log=LOG):
 
 
 def call(gate, name, *arguments):
-    body = gate.commands.call(name, arguments, {}).body
-    return gate.commands.result(name, gate.begin((NAMED, b"%d" % id(body), body), 2_000))
+    body = gate.commands.build_call(name, arguments, {}).body
+    return gate.commands.decode_result(name, gate.begin((NAMED, b"%d" % id(body), body), 2_000))
 
 
 def test_a_log_is_done_as_the_release_that_wrote_it_did(gate):
@@ -113,17 +113,17 @@ def test_once_every_node_is_new_values_keep_their_types(gate):
 
 def test_a_call_that_was_written_before_may_come_after(gate):
     replay(gate)
-    body = gate.commands.call("paint", (Colour.BLUE,), {}).body
+    body = gate.commands.build_call("paint", (Colour.BLUE,), {}).body
 
     gate.begin(RAISE_LEVEL, 1_000)
     reply = gate.begin((CALL, numbers(6), body), 1_000)
 
-    assert "Colour" == answer_of(reply_of(reply).result)
+    assert "Colour" == decode_response(reply_of(reply).result)
     assert gate.machine.colour is Colour.BLUE
 
 
 def restored(snapshot):
-    gate = SharedMachine(Gate())
+    gate = ReplicatedMachine(Gate())
     gate.begin_restore()
     for at in range(0, len(snapshot), 7):
         gate.restore_chunk(snapshot[at : at + 7])
@@ -144,7 +144,7 @@ def test_a_snapshot_is_written_as_it_was_until_every_node_is_new():
 
 def test_a_new_cluster_has_the_newest_from_the_beginning(gate):
     gate.begin(RAISE_LEVEL, 1_000)
-    gate.begin(gate.first_words(), 1_000)
+    gate.begin(gate.initial_request(), 1_000)
 
     assert "Colour" == call(gate, "paint", Colour.BLUE)
     with pytest.raises(ReadOnly):

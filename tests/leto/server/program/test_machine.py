@@ -4,7 +4,7 @@ import pytest
 
 from leto.resp import ErrorReply
 from leto.server.program.comparison import OutcomesDiffer
-from leto.server.program.machine import FORMAT, ObjectMachine
+from leto.server.program.machine import SNAPSHOT_FORMAT, ObjectMachine
 
 
 class Text:
@@ -30,7 +30,7 @@ def test_a_snapshot_is_the_content_at_the_moment_at_which_it_was_asked_for():
     chunks = ObjectMachine(text).snapshot(2)
     text.text = b"changed"
 
-    assert [FORMAT + b"o", b"nc", b"e"] == list(chunks)
+    assert [SNAPSHOT_FORMAT + b"o", b"nc", b"e"] == list(chunks)
 
 
 def test_a_snapshot_that_comes_in_pieces_is_restored_at_once():
@@ -40,7 +40,7 @@ def test_a_snapshot_that_comes_in_pieces_is_restored_at_once():
     machine.begin_restore()
     machine.restore_chunk(b"given up")
     machine.begin_restore()
-    machine.restore_chunk(FORMAT + b"aft")
+    machine.restore_chunk(SNAPSHOT_FORMAT + b"aft")
     machine.restore_chunk(b"er")
     assert b"once" == text.text
     machine.finish_restore()
@@ -54,7 +54,7 @@ def test_time_never_goes_back_and_nothing_is_due():
     machine.begin((b"at seven",), 7)
     machine.advance_time(5)
 
-    assert (7, None) == (machine.stamp_ms, machine.next_due_ms)
+    assert (7, None) == (machine.stamp_ms, machine.next_expiry_ms)
     assert not machine.read_must_wait((b"any",), 9)
 
 
@@ -180,7 +180,7 @@ names = map(b"%d".__mod__, count())
 
 
 def word_of(leader):
-    return leader.machine.outcomes.request(next(names))
+    return leader.machine.result_checksum.build_check_command(next(names))
 
 
 def say(leader, *others, commands=()):
@@ -194,9 +194,9 @@ def test_a_node_whose_commands_come_to_something_else_ends():
     new, same, old = Node(b"add", b"multiply"), Node(b"add", b"multiply"), Node(b"add")
     say(new, same, old)
     say(new, same, old, commands=(b"add", b"add"))
-    assert new.machine.outcomes.are_due
+    assert new.machine.result_checksum.needs_check
     say(new, same, old)
-    assert not new.machine.outcomes.are_due
+    assert not new.machine.result_checksum.needs_check
 
     say(new, same, old, commands=(b"add", b"multiply"))
     word = word_of(new)
@@ -222,7 +222,7 @@ def test_words_that_cross_each_other_compare_nothing_wrong():
 def test_a_restored_node_is_compared_from_the_next_word_on():
     new, old = Node(b"add", b"multiply"), Node(b"add")
     say(new, commands=(b"add",))
-    old.machine.restore_chunk(FORMAT)
+    old.machine.restore_chunk(SNAPSHOT_FORMAT)
     old.machine.finish_restore()
 
     say(new, old, commands=(b"multiply",))

@@ -68,7 +68,7 @@ def founded(world):
 def offices(world, count=3):
     first = founded(world)
     others = [Office(world, number, join=1).open() for number in range(2, count + 1)]
-    world.run_until(lambda: all(office.machine.node.program.is_settled for office in others))
+    world.run_until(lambda: all(office.machine.node.program.is_ready for office in others))
     world.run(500)
     return [first, *others]
 
@@ -104,7 +104,7 @@ def test_what_is_asked_while_the_node_boots_is_done_when_it_has_booted(world):
     office.machine.holds_disk = True
     office.open()
     assert office.machine.node.program.leader_address is None
-    assert not office.machine.node.program.is_settled
+    assert not office.machine.node.program.is_ready
 
     assert [] == office.read(ReadPolicy.STALE)
     office.machine.release_disk()
@@ -116,7 +116,7 @@ def test_a_cluster_of_one_is_settled_when_it_leads(world):
     office = Office(world)
     office.machine.holds_disk = True
     office.open()
-    while not office.machine.node.program.is_settled:
+    while not office.machine.node.program.is_ready:
         office.machine.do_one_job()
         world.run(1)
 
@@ -270,18 +270,18 @@ def test_one_port_serves_nodes_and_clients_but_has_no_keys(world):
     office = founded(world)
     client = world.client(office.machine, Port.PEER)
 
-    assert errors.NO_KEYS == client.ask("SET a b")
-    assert errors.NO_KEYS == client.ask("GET a")
+    assert errors.NO_KEYSPACE == client.execute("SET a b")
+    assert errors.NO_KEYSPACE == client.execute("GET a")
     client.send("HSET a b c", "BLPOP a 0", "WATCH a", "SELECT 1", "SET a b", "PING")
-    assert [*[errors.NO_KEYS] * 3, OK, errors.NO_KEYS, PONG] == client.received()
-    assert isinstance(client.ask("ROLE"), tuple)
+    assert [*[errors.NO_KEYSPACE] * 3, OK, errors.NO_KEYSPACE, PONG] == client.received()
+    assert isinstance(client.execute("ROLE"), tuple)
 
 
 def test_an_operator_may_upgrade_a_cluster_of_programs(world):
     first, second = offices(world, 2)
     before = len(first.ledger.lines)
 
-    assert OK == world.client(first.machine, Port.PEER).ask("RAFT UPGRADE")
+    assert OK == world.client(first.machine, Port.PEER).execute("RAFT UPGRADE")
     first.propose(b"afterwards")
     world.run(1_000)
 

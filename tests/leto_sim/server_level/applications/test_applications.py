@@ -8,28 +8,28 @@ import pytest
 from leto.kv import COMMANDS, KeyValueMachine, command_for
 from leto.resp import OK, ErrorReply
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.consumers import Deliveries
-from leto_sim.server_level.applications.grammar import Words, forms
-from leto_sim.server_level.applications.lists import ListRequests, Lists
-from leto_sim.server_level.applications.workers import Shift
+from leto_sim.server_level.applications.consumers import DeliveryChecker
+from leto_sim.server_level.applications.grammar import RequestGenerator, load_syntaxes
+from leto_sim.server_level.applications.lists import ListAppendHistory, ListRequests
+from leto_sim.server_level.applications.workers import WorkerRound
 
 NOW_MS = 1_700_000_000_000
 
 
 def test_each_command_of_the_table_is_sent_and_does_something():
-    words, machine = Words(Random(1), lambda: NOW_MS, (b"",)), KeyValueMachine()
-    done = {form.name for form in forms() if form.is_refused}
+    words, machine = RequestGenerator(Random(1), lambda: NOW_MS, (b"",)), KeyValueMachine()
+    done = {form.name for form in load_syntaxes() if form.is_always_rejected}
     for _ in range(30):
-        for form in [form for form in forms() if not form.disturbs]:
-            request = words.request(form)
+        for form in [form for form in load_syntaxes() if not form.disturbs_others]:
+            request = words.draw_request(form)
             command = command_for(request)
             if isinstance(command, ErrorReply):
                 continue  # arguments that make no sense
-            reply = machine.apply(request, NOW_MS) if command.is_executed else OK
+            reply = machine.apply(request, NOW_MS) if command.runs_in_machine else OK
             if not isinstance(reply, ErrorReply):
                 done.add(form.name)
             if form.name == "dump" and reply is not None:
-                words.known["dump"] = reply
+                words.learned["dump"] = reply
 
     assert {command.name for command in COMMANDS} - done <= {
         "swapdb",
@@ -43,7 +43,7 @@ def test_each_command_of_the_table_is_sent_and_does_something():
 def timed():
     """A checker of deliveries, and how to let time pass by the log's clock and by the world's."""
     now = [NOW_MS, 0]
-    deliveries = Deliveries([lambda: now[0], lambda: now[1]])
+    deliveries = DeliveryChecker([lambda: now[0], lambda: now[1]])
     return deliveries, lambda log_ms, world_ms: now.__setitem__(
         slice(2), (NOW_MS + log_ms, world_ms)
     )
@@ -58,10 +58,10 @@ ENTRIES = (b"1700000000000-0",)
 )
 def test_an_entry_goes_to_another_worker_once_it_was_idle(timed, log_ms, world_ms, is_right):
     deliveries, pass_time = timed
-    deliveries.ask_for_entries(inf)(ENTRIES)
+    deliveries.begin_request(inf)(ENTRIES)
     pass_time(log_ms, world_ms)
 
-    given = deliveries.ask_for_entries(200)
+    given = deliveries.begin_request(200)
 
     if is_right:
         given(ENTRIES)
@@ -72,40 +72,40 @@ def test_an_entry_goes_to_another_worker_once_it_was_idle(timed, log_ms, world_m
 
 def test_the_reply_to_a_read_may_arrive_after_the_reply_to_a_later_claim(timed):
     deliveries, pass_time = timed
-    read = deliveries.ask_for_entries(inf)
+    read = deliveries.begin_request(inf)
     pass_time(300, 300)
-    deliveries.ask_for_entries(200)(ENTRIES)
+    deliveries.begin_request(200)(ENTRIES)
 
     read(ENTRIES)
 
     pass_time(600, 600)
     with pytest.raises(PropertyViolated, match="given away"):
-        deliveries.ask_for_entries(inf)(ENTRIES)
+        deliveries.begin_request(inf)(ENTRIES)
 
 
 def test_an_acknowledgement_may_be_lost_with_a_quorum():
     has_forced = []
-    deliveries = Deliveries([int], lambda: bool(has_forced))
-    deliveries.ask_for_entries(inf)(ENTRIES)
-    deliveries.acknowledged(ENTRIES[0], 1)
+    deliveries = DeliveryChecker([int], lambda: bool(has_forced))
+    deliveries.begin_request(inf)(ENTRIES)
+    deliveries.on_ack_reply(ENTRIES[0], 1)
     with pytest.raises(PropertyViolated, match="after it was acknowledged"):
-        deliveries.ask_for_entries(0)(ENTRIES)
+        deliveries.begin_request(0)(ENTRIES)
 
     has_forced.append(True)
 
-    deliveries.ask_for_entries(0)(ENTRIES)
+    deliveries.begin_request(0)(ENTRIES)
 
 
 def test_an_entry_that_was_acknowledged_is_given_to_nobody(timed):
     deliveries, pass_time = timed
-    deliveries.ask_for_entries(inf)(ENTRIES)
+    deliveries.begin_request(inf)(ENTRIES)
     pass_time(300, 300)
-    under_way = deliveries.ask_for_entries(200)
-    deliveries.acknowledged(ENTRIES[0], 1)
+    under_way = deliveries.begin_request(200)
+    deliveries.on_ack_reply(ENTRIES[0], 1)
     under_way(ENTRIES)  # it may have come first
 
     with pytest.raises(PropertyViolated, match="acknowledged"):
-        deliveries.ask_for_entries(200)(ENTRIES)
+        deliveries.begin_request(200)(ENTRIES)
 
 
 class Machine:
@@ -122,19 +122,19 @@ class Machine:
     def answer_to(self, request):
         return self.machine.apply(request, NOW_MS)
 
-    def command(self, words, _name, told):
+    def command(self, words, _name, on_reply):
         if not words[0].startswith(b"B"):
-            told(self.answer_to(words))
+            on_reply(self.answer_to(words))
         return lambda: None
 
     def owes(self, _name, _request):
         return True
 
-    def employ(self, _name, _node, asking):
+    def start_client(self, _name, _node, asking):
         if self.has_listeners:
             asking.connected("")
             for question in asking():
-                question.heard(OK)
+                question.on_reply(OK)
 
     def pause(self):
         pass
@@ -145,41 +145,41 @@ class Machine:
 
 def test_a_worker_does_not_wait_beside_a_job():
     world = Machine()
-    shift = Shift(world, 0, Random(1), world.names)
-    shift.supply()
+    shift = WorkerRound(world, 0, Random(1), world.names)
+    shift.schedule_jobs()
     for act in world.later:
         act()
 
     with pytest.raises(PropertyViolated, match="still waits"):
-        shift.judge(lambda _: False)
+        shift.check(lambda _: False)
 
 
 def test_a_worker_whose_connection_is_lost_waits_for_nothing():
     world = Machine()
     world.owes = lambda _name, _request: False
-    shift = Shift(world, 0, Random(1), world.names)
-    shift.supply()
+    shift = WorkerRound(world, 0, Random(1), world.names)
+    shift.schedule_jobs()
     for act in world.later:
         act()
 
-    shift.judge(lambda _: False)
+    shift.check(lambda _: False)
 
     assert world.machine.key_count > 1
 
 
 def test_who_listens_is_told_what_is_published():
     world = Machine(has_listeners=True)
-    shift = Shift(world, 0, Random(1), world.names)
-    shift.supply()
+    shift = WorkerRound(world, 0, Random(1), world.names)
+    shift.schedule_jobs()
     for act in world.later:
         act()
 
     with pytest.raises(PropertyViolated, match="is published, and heard 0 times"):
-        shift.judge(lambda _: False)
+        shift.check(lambda _: False)
 
 
 def test_what_clients_of_lists_see_in_a_machine_has_an_order():
-    lists, machine = Lists(), KeyValueMachine()
+    lists, machine = ListAppendHistory(), KeyValueMachine()
     clients = [ListRequests(lists, f"l{number}", Random(number)) for number in range(3)]
     for _ in range(100):
         for client in clients:
@@ -196,6 +196,6 @@ def test_what_clients_of_lists_see_in_a_machine_has_an_order():
                         reply = queue.append(request)
                     case request:
                         reply = machine.apply(request, 1)
-                question.heard(reply)
+                question.on_reply(reply)
 
-    lists.judge()
+    lists.check()

@@ -5,12 +5,16 @@ from random import Random
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.log_words import COMMAND_LEVEL, LEVEL, internal
-from leto.resp import OK, RESP2, ErrorReply, Push, encode_reply, read_reply
+from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
+from leto.resp import OK, RESP2, ErrorReply, Push, decode_reply, encode_reply
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.conversations import Step, conversations, read
-from leto_sim.server_level.applications.recorded import Conversation, RecordedRequests
-from leto_sim.server_level.promises import Promises
+from leto_sim.server_level.applications.conversations import (
+    Step,
+    load_transcripts,
+    parse_transcript,
+)
+from leto_sim.server_level.applications.recorded import TranscriptReplay, TranscriptRequests
+from leto_sim.server_level.promises import ReplyChecker
 from tests.support.conversations import write
 
 NOW_MS = 1_700_000_000_000
@@ -19,16 +23,16 @@ NOW_MS = 1_700_000_000_000
 @pytest.fixture
 def machine():
     machine = KeyValueMachine()
-    machine.apply(internal(LEVEL, b"%d" % COMMAND_LEVEL), NOW_MS)
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), NOW_MS)
     return machine
 
 
 def test_leto_answers_as_redis_has(machine):
-    for number, conversation in enumerate(conversations()):
-        for step in read(conversation, b"%d:" % number):
+    for number, conversation in enumerate(load_transcripts()):
+        for step in parse_transcript(conversation, b"%d:" % number):
             reply = machine.apply(step.request, NOW_MS)
 
-            assert step.accepts(read_reply(encode_reply(reply, RESP2))), step
+            assert step.accepts(decode_reply(encode_reply(reply, RESP2))), step
 
 
 def test_times_of_fields_may_differ_a_little():
@@ -41,16 +45,16 @@ def test_times_of_fields_may_differ_a_little():
 
 @pytest.fixture
 def client():
-    conversation = Conversation(0, 1, b"0", Promises(), lambda: NOW_MS)
+    conversation = TranscriptReplay(0, 1, b"0", ReplyChecker(), lambda: NOW_MS)
     conversation.steps = [
-        Step((b"SET", b"k", b"1"), OK, touches=True),
+        Step((b"SET", b"k", b"1"), OK, modifies_key=True),
         Step((b"GET", b"k"), b"1"),
         Step((b"EXISTS", b"k"), 1),
     ]
-    client = RecordedRequests("x1", conversation, Random(1))
+    client = TranscriptRequests("x1", conversation, Random(1))
     client.connected("somewhere")
     for question in client():
-        question.heard(OK)
+        question.on_reply(OK)
     return client
 
 
@@ -59,8 +63,8 @@ def say(client, way, steps, replies):
     client._rng = type(
         "Chosen", (), {"randrange": lambda *_: way, "choice": lambda _, some: some[0]}
     )()
-    for question, reply in zip(client._say(steps), replies, strict=True):
-        question.heard(reply)
+    for question, reply in zip(client._send_steps(steps), replies, strict=True):
+        question.on_reply(reply)
 
 
 @pytest.mark.parametrize(
@@ -76,7 +80,7 @@ def say(client, way, steps, replies):
     ],
 )
 def test_a_client_wants_the_answers_of_redis(client, way, replies, complaint):
-    steps = client._conversation.steps[:2]
+    steps = client._replay.steps[:2]
 
     if complaint is None:
         say(client, way, steps, replies)
@@ -89,8 +93,8 @@ def test_a_client_is_told_before_it_shows_an_old_value(client):
     client._is_tracked = True
     old, new = Step((b"GET", b"k"), b"1"), Step((b"GET", b"k"), b"2")
     say(client, 4, [old], [b"1"])
-    client.told(Push((b"invalidate", (b"k",))))
-    client._changed.clear()  # as when it asks for something new
+    client.on_push(Push((b"invalidate", (b"k",))))
+    client._invalidated_keys.clear()  # as when it asks for something new
     say(client, 4, [new], [b"2"])
 
     with pytest.raises(PropertyViolated, match="still has b'2'"):
@@ -98,5 +102,5 @@ def test_a_client_is_told_before_it_shows_an_old_value(client):
 
 
 def test_a_conversation_is_read_as_it_was_written():
-    for text in conversations()[:5]:
-        assert write(read(text)).strip() == text.strip()
+    for text in load_transcripts()[:5]:
+        assert write(parse_transcript(text)).strip() == text.strip()

@@ -5,14 +5,14 @@ from random import Random
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.kv.outcomes import Outcomes
+from leto.kv.outcomes import ScriptEffects
 from leto.log_words import COMMAND_LEVEL, DATABASE, LEVEL
 from leto.resp import OK, encode_requests
-from leto.steps import finish
+from leto.steps import run_steps
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.lifetimes import LifetimeRequests, Lifetimes
+from leto_sim.server_level.applications.lifetimes import ExpiringKeys, ExpiryRequests
 from leto_sim.server_level.applications.secrets import GuestRequests, Owner
-from leto_sim.server_level.server_log import FoldedMachine
+from leto_sim.server_level.server_log import ReferenceKeyValueMachine
 
 SCRIPT = (b"EVAL", b"return {ARGV[1], redis.call('INCR', 'n')}", b"0", b"<script.0>")
 
@@ -23,11 +23,11 @@ SCRIPT = (b"EVAL", b"return {ARGV[1], redis.call('INCR', 'n')}", b"0", b"<script
 )
 def test_a_key_lives_for_as_long_as_its_client_has_said(after_s, reply, complaint):
     now = [0]
-    lifetimes = Lifetimes(lambda: now[0])
-    client = LifetimeRequests(lifetimes, Random(4))
-    while not lifetimes.keys or lifetimes.keys[-1].life_us < 100_000:
+    lifetimes = ExpiringKeys(lambda: now[0])
+    client = ExpiryRequests(lifetimes, Random(4))
+    while not lifetimes.keys or lifetimes.keys[-1].ttl_us < 100_000:
         for asked in client():
-            asked.heard(OK if asked.arguments[0] == b"SET" else 1)
+            asked.on_reply(OK if asked.arguments[0] == b"SET" else 1)
     last, name = lifetimes.keys[-1], b""
     now[0] += after_s * 1_000_000
     while name != last.name:
@@ -35,10 +35,10 @@ def test_a_key_lives_for_as_long_as_its_client_has_said(after_s, reply, complain
         name = asked.arguments[-1]
 
     if complaint is None:
-        asked.heard(reply)
+        asked.on_reply(reply)
     else:
         with pytest.raises(PropertyViolated, match=complaint):
-            asked.heard(reply)
+            asked.on_reply(reply)
 
 
 @pytest.fixture
@@ -46,17 +46,17 @@ def loan():
     """A user has been given a key, and a second password."""
     owner = Owner(lambda _address: "a node")
     for _ in range(9):
-        owner()[0].heard(OK)
+        owner()[0].on_reply(OK)
     return owner
 
 
 def test_a_guest_does_not_see_what_the_owner_has_taken_back(loan):
     guest = GuestRequests(loan, Random(1))
     guest.connected("10.0.0.1:5379")
-    guest()[-1].heard(OK)
+    guest()[-1].on_reply(OK)
 
     with pytest.raises(PropertyViolated, match="does not see"):
-        guest()[0].heard(b"secret-9")
+        guest()[0].on_reply(b"secret-9")
 
 
 def test_a_node_that_has_taken_a_new_password_takes_no_older_one(loan):
@@ -67,20 +67,20 @@ def test_a_node_that_has_taken_a_new_password_takes_no_older_one(loan):
             guest.connected("10.0.0.1:5379")
             _hello, asked = guest()
             taken.add(asked.arguments[2])
-            asked.heard(OK)
+            asked.on_reply(OK)
     assert {b"pw1", b"pw2"} == taken
 
 
 @pytest.mark.parametrize("count_before,is_right", [(0, True), (1, False)])
 def test_a_script_is_run_again_on_the_state_at_its_place(count_before, is_right):
     """The leader ran it on a state that has another number."""
-    leader, fold = KeyValueMachine(), FoldedMachine({b"<script.0>": SCRIPT})
+    leader, fold = KeyValueMachine(), ReferenceKeyValueMachine({b"<script.0>": SCRIPT})
     level = (DATABASE, b"0", LEVEL, b"%d" % COMMAND_LEVEL)
     for machine in (leader, fold.machine):
         machine.apply(level, 0)
     for _ in range(count_before):
         leader.apply((b"INCR", b"n"), 0)
-    decided = finish(Outcomes(leader, 5, 10_000).decide([SCRIPT]))
+    decided = run_steps(ScriptEffects(leader, 5, 10_000).rewrite_requests([SCRIPT]))
     command = b"\x01" + (5).to_bytes(8, "big") + encode_requests(decided)
 
     if is_right:

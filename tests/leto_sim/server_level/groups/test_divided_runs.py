@@ -11,8 +11,8 @@ from leto_sim.faults import Crash, CutPower, PlannedServerFault, TypeCommand
 from leto_sim.levels import level_named
 from leto_sim.result import PropertyViolated
 from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
-from leto_sim.server_level.groups.divisions import Cue, Division, Moment
-from leto_sim.server_level.groups.owners import ONE_OWNER, Group, Owners
+from leto_sim.server_level.groups.divisions import PhaseFaults, PlannedSplit, SplitPhase
+from leto_sim.server_level.groups.owners import ONE_OWNER, OwnershipChecker, Shard
 from leto_sim.server_level.requests import Workload
 from leto_sim.server_level.scenario import ServerScenario
 
@@ -27,45 +27,49 @@ CALM = ServerScenario(
 
 
 def run_with(*divisions):
-    result = LEVEL.begin(attrs.evolve(CALM, divisions=divisions)).run()
+    result = LEVEL.create_run(attrs.evolve(CALM, divisions=divisions)).run()
     result.raise_if_violated()
     return result
 
 
 def test_a_node_loses_its_power_during_the_write_in_which_it_changes_groups():
     cut = PlannedServerFault(0, CutPower(0, 50_000))
-    cue = Cue(moment=Moment.MOVING, hits_that_node=True, faults=(cut,))
+    cue = PhaseFaults(moment=SplitPhase.MOVING, hits_that_node=True, faults=(cut,))
 
-    seen = run_with(Division(cues=(cue,))).sometimes
+    seen = run_with(PlannedSplit(cues=(cue,))).sometimes
 
     assert (1, 3) == (seen["move interrupted"], seen["node moved"])
 
 
 def test_a_node_moves_twice_when_its_new_group_divides():
-    result = run_with(Division(nodes=(0, 1)), Division(first_slot=12_000, nodes=(1,)))
+    result = run_with(PlannedSplit(nodes=(0, 1)), PlannedSplit(first_slot=12_000, nodes=(1,)))
 
     assert 3 == result.sometimes["node moved"]
 
 
 def test_a_node_that_is_given_up_comes_back_empty_and_joins_the_new_group():
-    sleeps = Cue(moment=Moment.WRITTEN, faults=(PlannedServerFault(0, Crash(3, 500_000)),))
+    sleeps = PhaseFaults(
+        moment=SplitPhase.WRITTEN, faults=(PlannedServerFault(0, Crash(3, 500_000)),)
+    )
     leave = PlannedServerFault(0, TypeCommand(("LEAVE", "id4")))
 
-    result = run_with(Division(cues=(sleeps, Cue(moment=Moment.SWEEPING, faults=(leave,)))))
+    result = run_with(
+        PlannedSplit(cues=(sleeps, PhaseFaults(moment=SplitPhase.SWEEPING, faults=(leave,))))
+    )
 
     assert (2, 1) == (result.sometimes["node moved"], result.sometimes["joined new group"])
 
 
 @pytest.mark.parametrize("index, is_common", [(10, True), (11, False)])
 def test_two_groups_execute_requests_of_one_slot_only_up_to_the_dividing_entry(index, is_common):
-    owners, old = Owners(), Group("old", Checkers())
-    new = Group("new", Checkers(), inherited={old: 10})
-    owners.executed(old, EntryId(1, index), (b"INCR", b"a"))
-    owners.executed(new, EntryId(2, 14), (b"INCR", b"b"))
+    owners, old = OwnershipChecker(), Shard("old", Checkers())
+    new = Shard("new", Checkers(), inherited={old: 10})
+    owners.on_executed(old, EntryId(1, index), (b"INCR", b"a"))
+    owners.on_executed(new, EntryId(2, 14), (b"INCR", b"b"))
 
     violated = None
     try:
-        owners.executed(new, EntryId(2, 15), (b"INCR", b"{a}2"))
+        owners.on_executed(new, EntryId(2, 15), (b"INCR", b"{a}2"))
     except PropertyViolated as fault:
         violated = fault.property_name
 
@@ -75,14 +79,14 @@ def test_two_groups_execute_requests_of_one_slot_only_up_to_the_dividing_entry(i
 def test_only_high_seeds_divide_without_being_asked():
     seeds = [*range(30), *range(1_000, 1_030)]
 
-    drawn = [LEVEL.scenario_of(seed, nodes=3, events_max=100) for seed in seeds]
+    drawn = [LEVEL.scenario_for_seed(seed, nodes=3, events_max=100) for seed in seeds]
 
     assert [1_009, 1_019, 1_029] == [scenario.seed for scenario in drawn if scenario.divisions]
 
 
 def test_a_scenario_file_keeps_the_divisions():
     for seed in range(20):
-        scenario = LEVEL.scenario_of(seed, nodes=None, events_max=100, divides=True)
+        scenario = LEVEL.scenario_for_seed(seed, nodes=None, events_max=100, splits=True)
 
         text = write_scenario(SavedScenario(level="server", scenario=scenario))
 

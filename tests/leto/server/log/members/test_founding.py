@@ -39,7 +39,7 @@ def test_blank_nodes_that_name_each_other_found_one_cluster(world, blank, seed):
         machine.kill()
     for machine in blank:
         machine.start()
-    assert OK == world.client(world.leader()).ask("SET a b")
+    assert OK == world.client(world.leader()).execute("SET a b")
 
 
 def test_nothing_is_founded_while_a_named_node_does_not_answer(world, blank):
@@ -48,7 +48,7 @@ def test_nothing_is_founded_while_a_named_node_does_not_answer(world, blank):
     world.run(30_000)
 
     assert set() == clusters(blank[1:])
-    (waits_for,) = {m.node_at_work.own_membership.waits_for for m in blank[1:]}
+    (waits_for,) = {m.node_at_work.own_membership.wait_reason for m in blank[1:]}
     assert waits_for.startswith("it waits for 127.0.0.1:1379 (connection refused): start")
 
     blank[0].start()
@@ -61,7 +61,7 @@ def test_an_operator_names_the_dead_node_and_the_others_found_without_it(world, 
         machine.start()
     world.run(5_000)
 
-    assert OK == world.client(blank[1]).ask("RAFT FOUND WITHOUT 127.0.0.1:1379")
+    assert OK == world.client(blank[1]).execute("RAFT FOUND WITHOUT 127.0.0.1:1379")
 
     world.run_until(lambda: all(len(machine.members) == 2 for machine in blank[1:]))
     blank[0].start()
@@ -74,7 +74,7 @@ def test_the_operators_word_is_for_once(world, blank):
     blank[2].start()
     world.run(2_000)
     blank[2].kill()
-    reply = world.client(blank[1]).ask("RAFT FOUND WITHOUT 127.0.0.1:1379")
+    reply = world.client(blank[1]).execute("RAFT FOUND WITHOUT 127.0.0.1:1379")
     assert reply.message.startswith("UNKNOWN the nodes have not founded the cluster yet")
 
     world.run(70_000)
@@ -98,7 +98,7 @@ def test_an_operators_word_that_is_wrong_changes_nothing(world, blank, without, 
     blank[2].start()
     world.run(2_000)
 
-    reply = world.client(blank[1]).ask(f"RAFT FOUND WITHOUT {without}".rstrip())
+    reply = world.client(blank[1]).execute(f"RAFT FOUND WITHOUT {without}".rstrip())
 
     assert reason in reply.message
     world.run(5_000)
@@ -106,7 +106,7 @@ def test_an_operators_word_that_is_wrong_changes_nothing(world, blank, without, 
 
 
 def test_a_node_with_data_is_told_to_found_nothing(world):
-    reply = world.client(world.founded()).ask("RAFT FOUND WITHOUT 127.0.0.1:2379")
+    reply = world.client(world.founded()).execute("RAFT FOUND WITHOUT 127.0.0.1:2379")
 
     assert "this node belongs to a cluster" in reply.message
 
@@ -115,7 +115,7 @@ def test_machines_that_lost_their_disks_wait_for_the_one_that_has_the_data(world
     for machine in blank:
         machine.start()
     world.run_until(lambda: all(len(machine.members) == 3 for machine in blank), 8_000)
-    assert OK == world.client(world.leader()).ask("SET precious 1")
+    assert OK == world.client(world.leader()).execute("SET precious 1")
     for machine in blank:
         machine.kill()
 
@@ -127,9 +127,9 @@ def test_machines_that_lost_their_disks_wait_for_the_one_that_has_the_data(world
 
     blank[2].start()
     world.run(3_000)
-    assert OK == world.client(blank[2]).ask("RAFT RECOVER LOST id1 id2")
+    assert OK == world.client(blank[2]).execute("RAFT RECOVER LOST id1 id2")
     world.run_until(lambda: all(len(machine.members) == 3 for machine in blank))
-    assert b"1" == world.client(world.leader()).ask("GET precious")
+    assert b"1" == world.client(world.leader()).execute("GET precious")
 
 
 def test_a_founder_that_loses_its_disk_before_others_have_joined_is_replaced(world, blank):
@@ -260,13 +260,13 @@ def test_a_node_that_names_only_itself_ends_and_says_what_to_write(world, join):
 
 
 def other_cluster(machine):
-    return machine.consensus.other_cluster.description
+    return machine.consensus.cluster_mismatch.description
 
 
 def test_a_first_node_that_lost_its_disk_takes_no_writes_once_its_members_look_for_it(world):
     first, *others = world.cluster()
     client = world.client(world.leader(others) if world.leader() is not first else first)
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("SET a b")
     first.kill()
     first.files.clear()
 
@@ -274,27 +274,27 @@ def test_a_first_node_that_lost_its_disk_takes_no_writes_once_its_members_look_f
     world.run(3_000)
 
     client = world.client(first)
-    assert "seems to belong to cluster" in client.ask("SET a b").message
-    assert b"slave" == client.ask("ROLE")[0]
+    assert "seems to belong to cluster" in client.execute("SET a b").message
+    assert b"slave" == client.execute("ROLE")[0]
     told = other_cluster(first)
     assert told.startswith("TWO CLUSTERS: which one holds your data?")
     assert "of id1 has 0 keys" in told
     assert "has 1 keys" in told
     assert [log.event for log in first.logs if log.event == told]
-    assert OK == world.client(world.leader(others)).ask("SET a b")
+    assert OK == world.client(world.leader(others)).execute("SET a b")
     assert any(map(other_cluster, others))
 
 
 def test_the_survivor_of_a_cluster_serves_on_and_reports_a_second_one_until_it_is_gone(world):
     survivor, *lost = world.cluster()
-    assert OK == world.client(world.leader()).ask("SET a b")
+    assert OK == world.client(world.leader()).execute("SET a b")
     world.run(100)
     for machine in lost:
         machine.kill()
     world.run(3_000)
-    assert OK == world.client(survivor).ask("RAFT RECOVER LOST id2 id3")
+    assert OK == world.client(survivor).execute("RAFT RECOVER LOST id2 id3")
     client = world.client(survivor)
-    assert OK == client.ask("SNAPSHOT")
+    assert OK == client.execute("SNAPSHOT")
     survivor.kill()
     survivor.settings = attrs.evolve(survivor.settings, join=EVERYBODY)
     survivor.start()
@@ -306,7 +306,7 @@ def test_the_survivor_of_a_cluster_serves_on_and_reports_a_second_one_until_it_i
     world.run(12_000)
 
     assert "of id1 has 1 keys" in other_cluster(survivor)
-    assert OK == world.client(survivor).ask("SET c d")
+    assert OK == world.client(survivor).execute("SET c d")
 
     for machine in lost:
         machine.kill()
@@ -316,9 +316,9 @@ def test_the_survivor_of_a_cluster_serves_on_and_reports_a_second_one_until_it_i
 
 def test_a_node_that_once_had_others_beside_it_remembers_that(world):
     first, second = world.cluster(2)
-    assert OK == world.client(first).ask("LEAVE id2")
-    assert OK == world.client(first).ask("SET a b")
-    assert OK == world.client(first).ask("SNAPSHOT")
+    assert OK == world.client(first).execute("LEAVE id2")
+    assert OK == world.client(first).execute("SET a b")
+    assert OK == world.client(first).execute("SNAPSHOT")
     first.kill()
     first.start()
     first.kill()
@@ -334,15 +334,15 @@ def test_a_node_that_once_had_others_beside_it_remembers_that(world):
     world.run(5_000)
 
     assert "TWO CLUSTERS" in other_cluster(first)
-    assert OK == world.client(first).ask("SET a b")
+    assert OK == world.client(first).execute("SET a b")
 
 
 def test_a_cluster_of_one_serves_on_when_another_is_told_to_admit_it(world):
     founder, other = world.founded(1), world.founded(2)
 
-    world.client(founder).ask("JOIN 127.0.0.1:25379 id2")
+    world.client(founder).execute("JOIN 127.0.0.1:25379 id2")
 
-    assert OK == world.client(other).ask("SET a b")
+    assert OK == world.client(other).execute("SET a b")
 
 
 def test_a_node_that_was_first_started_without_join_by_mistake_takes_no_writes(world):
@@ -354,7 +354,7 @@ def test_a_node_that_was_first_started_without_join_by_mistake_takes_no_writes(w
     forgotten.start()
     world.run(1_000)
 
-    assert "seems to belong to cluster" in world.client(forgotten).ask("SET a b").message
+    assert "seems to belong to cluster" in world.client(forgotten).execute("SET a b").message
 
 
 def test_a_leader_that_has_lost_its_disk_is_sent_to_itself_and_asks_again(world):

@@ -4,9 +4,9 @@ import pytest
 
 from leto.raft.configuration import MemberRole
 from leto.resp import OK, ErrorReply, encode_reply
-from leto.server.log.errors import SPEAKS_TLS
-from leto.server.log.members.inquiry import sighting_in
-from leto.server.world import DiskRoomMeasured
+from leto.server.log.errors import TLS_REQUIRED
+from leto.server.log.members.inquiry import parse_probe_result
+from leto.server.world import DiskSpaceMeasured
 
 
 def roles(machine):
@@ -42,7 +42,7 @@ def test_a_node_whose_disk_has_no_room_waits_for_some_and_says_so(world):
     founder = world.machine(1)
     joiner = world.machine(2, join=1)
     joiner.start()
-    joiner.tell(DiskRoomMeasured(0))
+    joiner.tell(DiskSpaceMeasured(0))
     founder.start()
     world.run(5_000)
 
@@ -50,7 +50,7 @@ def test_a_node_whose_disk_has_no_room_waits_for_some_and_says_so(world):
     complaint = joiner.messages("cannot join yet, trying again")[-1]
     assert "the disk has no room: make some, or lower -diskreserve" == complaint["reason"]
 
-    joiner.tell(DiskRoomMeasured(1 << 40))
+    joiner.tell(DiskSpaceMeasured(1 << 40))
     world.run_until(lambda: "id2" in roles(founder))
 
 
@@ -84,7 +84,7 @@ def test_a_wiped_node_comes_back_after_leave(world):
     machines[2].kill()
     machines[2].files.clear()
 
-    assert OK == world.client(machines[0]).ask("LEAVE id3")
+    assert OK == world.client(machines[0]).execute("LEAVE id3")
     machines[2].start()
 
     world.run_until(lambda: roles(machines[0]).get("id3") is MemberRole.VOTER)
@@ -146,7 +146,7 @@ def test_a_port_that_serves_no_clients_is_told(world, answer, reason):
 def test_a_node_without_tls_is_told_what_it_lacks(world):
     joiner = world.machine(2, join=1)
 
-    _Talk(world, joiner).answer(encode_reply(SPEAKS_TLS, 2))
+    _Talk(world, joiner).answer(encode_reply(TLS_REQUIRED, 2))
 
     assert 1 == joiner.stop.exit_code
     assert joiner.stop.message.endswith(
@@ -158,7 +158,7 @@ def test_a_conversation_that_ends_or_stalls_is_begun_again(world):
     joiner = world.machine(2, join=1)
     talk = _Talk(world, joiner)
 
-    talk.hang_up()
+    talk.disconnect()
     world.run(300)
     talk.founder.kill()
     world.run(7_000)
@@ -179,7 +179,7 @@ def test_a_conversation_that_ends_or_stalls_is_begun_again(world):
     ],
 )
 def test_cluster_id_is_read_from_info(info, cluster_id):
-    assert cluster_id == sighting_in(info).cluster_id
+    assert cluster_id == parse_probe_result(info).cluster_id
 
 
 class _Talk:
@@ -197,7 +197,7 @@ class _Talk:
         end.other.receive(data)
         self.world.settle()
 
-    def hang_up(self):
+    def disconnect(self):
         (end,) = self.founder.ends.values()
         end.other.close("the client hung up")
         self.world.settle()
@@ -223,7 +223,7 @@ def test_a_target_that_goes_while_its_cluster_is_written_down_is_not_asked(world
     joiner.holds_disk = True
     talk.answer(b"$24\r\ncluster_id:" + b"%013d" % 5 + b"\r\n")
 
-    talk.hang_up()
+    talk.disconnect()
     joiner.release_disk()
 
     assert [] == joiner.messages("asking to join")

@@ -11,7 +11,7 @@ from leto.server.host.client_addresses import ClientAddresses
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.members.membership import Membership, objection_to_address
+from leto.server.log.members.membership import Membership, check_peer_address
 
 
 def names(machine):
@@ -24,7 +24,7 @@ def text(reply):
 
 @pytest.mark.parametrize("address", ["nonsense", ":999", "0.0.0.0:999", "127.0.0.1:0", "host:x"])
 def test_join_of_what_is_no_address_says_what_one_is(world, address):
-    reply = world.client(world.founded()).ask(f"JOIN {address} id2")
+    reply = world.client(world.founded()).execute(f"JOIN {address} id2")
 
     assert f"ERR '{address}' is not the host:port of a peer port" in text(reply)
 
@@ -36,7 +36,7 @@ def test_join_of_an_address_whose_node_has_another_name_is_refused(world):
     client = world.client(founder)
     blank.consensus.identity.cluster_id = founder.consensus.identity.cluster_id
 
-    reply = client.ask("JOIN 127.0.0.1:25379 id3")
+    reply = client.execute("JOIN 127.0.0.1:25379 id3")
 
     assert "is named 'id2', not 'id3'; nothing was changed" in text(reply)
 
@@ -67,7 +67,7 @@ def test_join_of_a_copy_of_our_data_is_refused(world):
     copy.files = {name: data[:] for name, data in founder.files.items()}
     copy.start()
 
-    reply = world.client(founder).ask("JOIN 127.0.0.1:16379 id1")
+    reply = world.client(founder).execute("JOIN 127.0.0.1:16379 id1")
 
     assert "this is ourselves, or a copy of our data" in text(reply)
     assert ["id1"] == names(founder)
@@ -77,7 +77,7 @@ def test_join_of_a_node_of_another_cluster_is_refused(world):
     founder = world.founded()
     other = world.founded(2)
 
-    reply = world.client(founder).ask("JOIN 127.0.0.1:25379 id2")
+    reply = world.client(founder).execute("JOIN 127.0.0.1:25379 id2")
 
     assert "cannot reach 127.0.0.1:25379" in text(reply)
     assert "it belongs to cluster" in text(reply)
@@ -121,16 +121,16 @@ def test_a_join_that_cannot_be_committed_is_unknown_in_the_end(world):
 def test_loopback_and_other_addresses_do_not_mix():
     local, remote = "127.0.0.1:15379", "10.0.0.1:15379"
 
-    assert objection_to_address("127.0.0.1:1", [local]) is None
-    assert objection_to_address("10.0.0.2:1", [remote, ":1"]) is None
-    assert "do not mix" in str(objection_to_address("10.0.0.2:1", [local]))
-    assert "-advertise" in str(objection_to_address("127.0.0.1:1", [remote]))
+    assert check_peer_address("127.0.0.1:1", [local]) is None
+    assert check_peer_address("10.0.0.2:1", [remote, ":1"]) is None
+    assert "do not mix" in str(check_peer_address("10.0.0.2:1", [local]))
+    assert "-advertise" in str(check_peer_address("127.0.0.1:1", [remote]))
 
 
 def test_leave_of_a_follower_ends_it_with_the_remedy(world):
     machines = world.cluster()
 
-    assert OK == world.client(machines[0]).ask("LEAVE id3")
+    assert OK == world.client(machines[0]).execute("LEAVE id3")
 
     assert ["id1", "id2"] == names(machines[0])
     world.run_until(lambda: machines[2].stop is not None)
@@ -161,8 +161,8 @@ def test_a_repeated_leave_waits_until_the_first_is_committed(world):
 def test_the_last_voter_stays(world):
     client = world.client(world.founded())
 
-    assert "is the last voter" in text(client.ask("LEAVE id1"))
-    assert OK == client.ask("SET a b")
+    assert "is the last voter" in text(client.execute("LEAVE id1"))
+    assert OK == client.execute("SET a b")
 
 
 def test_leave_without_a_quorum_names_the_missing_members(world):
@@ -171,12 +171,12 @@ def test_leave_without_a_quorum_names_the_missing_members(world):
     machines[1].kill()
     machines[2].kill()
 
-    reply = text(client.ask("LEAVE id3"))
+    reply = text(client.execute("LEAVE id3"))
 
     assert reply.startswith("UNKNOWN the change may still be made")
     assert reply.endswith("; no link to id2")  # without id3, it is id2 that makes a quorum
     world.run(3_000)
-    later = text(client.ask("LEAVE id3"))
+    later = text(client.execute("LEAVE id3"))
     assert later.startswith("CLUSTERDOWN no leader is known, not applied; no link to ")
 
 
@@ -193,11 +193,11 @@ class Bench:
         self.replies = []
         self.client_addresses = ClientAddresses()
         leader = attrs.evolve(
-            machine.consensus.identity.hello(blank=False),
+            machine.consensus.identity.build_hello(blank=False),
             node_id=NodeId(9),
             client_address="10.0.0.1:5379",
         )
-        self.client_addresses.told(leader)
+        self.client_addresses.on_hello(leader)
         self.machine = machine.node.status.machine
         self.timers = Timers(self.turn)
         self.membership = Membership(self, self.machine, self, self, machine.consensus.identity)
@@ -206,8 +206,8 @@ class Bench:
         (change,) = changes
         self.changes.append((change, then))
 
-    def introduce(self, address, introduced):
-        self.introduced.append(introduced)
+    def introduce(self, address, on_handshake):
+        self.introduced.append(on_handshake)
 
     def is_up(self, node_id):
         return True

@@ -9,7 +9,7 @@ from leto.resp import OK
 
 def test_a_leader_that_removed_itself_lets_the_others_learn_it_first(world):
     machines = world.cluster()
-    assert OK == world.client(machines[0]).ask("LEAVE id1")
+    assert OK == world.client(machines[0]).execute("LEAVE id1")
     left_at = world.now_us
 
     world.run_until(lambda: machines[0].has_ended)
@@ -22,7 +22,7 @@ def test_a_leader_that_removed_itself_lets_the_others_learn_it_first(world):
 def test_a_removed_follower_is_told(world):
     machines = world.cluster()
     machines[2].kill()
-    assert OK == world.client(machines[0]).ask("LEAVE id3")
+    assert OK == world.client(machines[0]).execute("LEAVE id3")
 
     machines[2].start()
     world.run(2_000)
@@ -33,10 +33,10 @@ def test_a_removed_follower_is_told(world):
 def test_a_removed_node_that_is_admitted_again_before_its_end_stays(world):
     machines = world.cluster()
     client, removed = world.client(machines[0]), machines[2]
-    assert OK == client.ask("LEAVE id3")
+    assert OK == client.execute("LEAVE id3")
     world.run_until(lambda: removed.raft.committed_configuration.named("id3") is None)
 
-    assert OK == client.ask("JOIN 127.0.0.1:35379 id3")
+    assert OK == client.execute("JOIN 127.0.0.1:35379 id3")
 
     world.run(2_000)
     assert not removed.has_ended
@@ -93,7 +93,7 @@ def test_a_member_that_was_removed_while_it_was_down_does_not_ask_again(world):
     machines = world.cluster()
     removed = machines[2]
     removed.kill()
-    assert OK == world.client(machines[0]).ask("LEAVE id3")
+    assert OK == world.client(machines[0]).execute("LEAVE id3")
 
     removed.start()
     assert removed.raft.commit_index < removed.raft.configuration_index  # as after every start
@@ -112,7 +112,7 @@ def test_a_removed_member_that_is_started_again_ends_again(world, snapshot_after
     )
     machines = world.cluster(raft=raft)
     removed = machines[2]
-    assert OK == world.client(machines[0]).ask("LEAVE id3")
+    assert OK == world.client(machines[0]).execute("LEAVE id3")
     world.run_until(lambda: removed.has_ended)
 
     removed.start()
@@ -127,9 +127,9 @@ def remove_by_a_snapshot(world):
     removed = machines[2]
     removed.is_frozen = True
     client = world.client(machines[0])
-    assert OK == client.ask("LEAVE id3")
+    assert OK == client.execute("LEAVE id3")
     for n in range(6):
-        assert OK == client.ask(f"SET a {n}")
+        assert OK == client.execute(f"SET a {n}")
     removed.is_frozen = False
     world.run_until(lambda: removed.raft.configuration.named("id3") is None)
     world.run_until(lambda: removed.has_ended)
@@ -152,23 +152,25 @@ def test_a_node_that_knows_of_its_removal_does_not_ask_again(world, monkeypatch)
     machine.start()
     world.run_until(lambda: machine.raft.is_ready)
     node = machine.node_at_work
-    node.own_membership.committed(attrs.evolve(machine.raft.committed_configuration, members=()))
+    node.own_membership.on_configuration_committed(
+        attrs.evolve(machine.raft.committed_configuration, members=())
+    )
     monkeypatch.setattr(Status, "was_admitted", False)  # a snapshot has made its log forget that
 
-    node.own_membership.told_removed(
-        node.identity.hello(blank=False), "you are not a member any more"
+    node.own_membership.on_removal_notice(
+        node.identity.build_hello(blank=False), "you are not a member any more"
     )
 
     assert machine.node.deadline is None
-    assert node.own_membership._joining is None
+    assert node.own_membership._joiner is None
 
 
 def test_a_node_whose_admission_was_rolled_back_asks_again(world):
     blank = world.machine(2, join=9)
     blank.start()
     own_membership = blank.node_at_work.own_membership
-    own_membership._joining = None  # it was in the log, until that was rolled back
+    own_membership._joiner = None  # it was in the log, until that was rolled back
 
-    own_membership.follow(blank.raft.configuration)
+    own_membership.on_configuration_change(blank.raft.configuration)
 
-    assert own_membership._joining is not None
+    assert own_membership._joiner is not None

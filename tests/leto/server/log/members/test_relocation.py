@@ -26,7 +26,7 @@ def assert_all_serve(world, machines, ports):
     for machine in machines:
         others = [m.raft.node_id for m in machines if m is not machine]
         assert all(machine.consensus.links.is_up(other) for other in others)
-    assert OK == world.client(world.leader()).ask("SET a b")
+    assert OK == world.client(world.leader()).execute("SET a b")
 
 
 def test_a_leader_records_where_a_member_has_come_back(world):
@@ -50,7 +50,7 @@ def test_a_cluster_of_which_each_node_moves_serves_on(world):
 
 def test_a_cluster_of_one_that_has_moved_says_where_it_is(world):
     founder, other = world.cluster(2)
-    assert OK == world.client(founder).ask("LEAVE id2")
+    assert OK == world.client(founder).execute("LEAVE id2")
     other.kill()
 
     restart(founder, at=[16379])
@@ -103,8 +103,8 @@ def assert_found(world, pods):
     world.run_until(are_recorded)
     leader = world.leader()
     client = world.client(leader)
-    assert OK == client.ask("AUTH p")
-    assert OK == client.ask("SET a b")
+    assert OK == client.execute("AUTH p")
+    assert OK == client.execute("SET a b")
     assert str(leader.consensus.identity.client_address).startswith(leader.host)
     world.run(15_000)
     assert not [m for pod in pods for m in pod.messages("member not found where it says it is")]
