@@ -96,7 +96,7 @@ ON_COMPILED ?= tests/released tests/scripts/test_scripts.py \
 	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
 	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \
 	tests/leto/server/keys/test_routing.py tests/leto/server/keys/test_forwarding.py \
-	tests/leto/server/keys/test_transactions.py tests/leto/server/keys/test_waiting.py
+	tests/leto/server/keys/test_transactions.py tests/leto/server/keys/test_blocked_clients.py
 # tcc takes seconds where gcc takes minutes; gcc links, since tcc would ask for a stack that runs code.
 TCC := $(wildcard /usr/lib/*/tcc/libtcc1.a)
 QUICKLY := $(if $(TCC),CC=tcc LDSHARED="gcc -shared -z noexecstack -u __va_arg $(TCC)")

@@ -368,7 +368,7 @@ class Row:
 
 
 @attrs.frozen(kw_only=True)
-class ConsistencyCheck:
+class Comparison:
     """All kinds."""
 
     rows: tuple[Row, ...]
@@ -402,30 +402,26 @@ class ConsistencyCheck:
         ]
 
 
-def measure(seeds: int, detangle_budget: int) -> ConsistencyCheck:
+def measure(seeds: int, detangle_budget: int) -> Comparison:
     """Judges all histories."""
     rows: list[Row] = []
     for is_good, sort in ((True, "linearizable"), (False, "not")):
         stores = [draw_store_history(seed, is_good=is_good) for seed in range(seeds)]
         rivals = [
-            _other_cluster_id(
-                _for_detangle(one, _store_for_detangle), _TextModel(), detangle_budget
-            )
+            _peer_check(_for_detangle(one, _store_for_detangle), _TextModel(), detangle_budget)
             for one in stores
         ]
         rows.append(_row(f"key-value, {sort}", stores, Store(), rivals, is_good=is_good))
         registers = [draw_register_history(seed, is_good=is_good) for seed in range(seeds)]
         rivals = [
-            _other_cluster_id(
-                _for_detangle(one, _register_for_detangle), lin.Register(), detangle_budget
-            )
+            _peer_check(_for_detangle(one, _register_for_detangle), lin.Register(), detangle_budget)
             for one in registers
         ]
         rows.append(_row(f"register, {sort}", registers, Register(), rivals, is_good=is_good))
-    return ConsistencyCheck(rows=tuple(rows))
+    return Comparison(rows=tuple(rows))
 
 
-def _other_cluster_id(
+def _peer_check(
     history: Sequence[lin.Operation], model: lin.Model, budget: int
 ) -> Callable[[], bool | None]:
     """Whether it is linearizable; None if detangle gives up."""
@@ -452,13 +448,13 @@ def _row(
     steps: list[float] = []
     rival_s: list[float] = []
     is_right, gave_up = True, 0
-    for history, other_cluster_id in zip(histories, rivals, strict=True):
+    for history, peer_check in zip(histories, rivals, strict=True):
         began = time.process_time()
         finding = check_history(history, model, STEPS_MAX)
         own_s.append(time.process_time() - began)
         steps.append(finding.steps)
         began = time.process_time()
-        answer = other_cluster_id()
+        answer = peer_check()
         rival_s.append(time.process_time() - began)
         gave_up += answer is None
         expected = Verdict.LINEARIZABLE if is_good else Verdict.ILLEGAL

@@ -18,7 +18,7 @@ import attrs
 
 from benchmarks import detangle_peer
 from benchmarks.report import parser, run, table
-from leto_sim.habits import ClientProfile
+from leto_sim.client_profile import ClientProfile
 from leto_sim.levels import level_named, run_scenario
 from leto_sim.node_level.scenario import Scenario
 

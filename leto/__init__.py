@@ -8,5 +8,5 @@ Reading order, from the bottom up: `raft` is consensus, `resp` the Redis protoco
 nodes say as bytes, `wal` the log on disk as bytes, `kv` the commands, `server` a whole node.
 `machine` is what a state machine is, `replicated` makes one of a class with fields and commands,
 `sessions` wrap one, `steps` are how what takes long is done, `ropes` how long strings are joined, `checksums` how they are summed up,
-`stack` is what a command has of Python's, `log_words` is what the log itself says to a machine, and `version` is Leto's number: these stand apart.
+`recursion_limit` is what a command has of Python's, `control_commands` is what the log itself says to a machine, and `version` is Leto's number: these stand apart.
 """

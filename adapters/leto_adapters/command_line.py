@@ -38,7 +38,7 @@ from leto_adapters.clock import monotonic_us
 from leto_adapters.commands import COMMANDS
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import SWITCH_INTERVAL_S
-from leto_adapters.garbage import collect_garbage_between_turns
+from leto_adapters.gc_control import collect_garbage_between_turns
 from leto_adapters.listening import CannotListen, listen
 from leto_adapters.logs import LogThread, format_exit_message, write, write_exit_message
 from leto_adapters.option_values import (
@@ -60,7 +60,7 @@ from leto_adapters.options import (
     unknown_variables,
     usage,
 )
-from leto_adapters.renewal import ReadSecrets, Reloader
+from leto_adapters.reload import ReadSecrets, Reloader
 from leto_adapters.resources import raise_file_limit
 from leto_adapters.runtime import Listeners, Runtime, process_use
 from leto_adapters.version import not_compiled_reason, running_version

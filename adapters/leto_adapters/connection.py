@@ -28,7 +28,7 @@ from leto.server.world import (
     PauseReading,
     ResumeReading,
 )
-from leto_adapters.dialling import host_of
+from leto_adapters.dialer import host_of
 from leto_adapters.lingering import Lingering
 
 OpenedCallback: TypeAlias = Callable[["Connection", str, str], None]

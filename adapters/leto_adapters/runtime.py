@@ -42,7 +42,7 @@ from leto.server.world import (
 from leto_adapters import logs
 from leto_adapters.certificates import Tls
 from leto_adapters.connection import Connection, OpenedCallback
-from leto_adapters.dialling import CannotConnect, connect
+from leto_adapters.dialer import CannotConnect, connect
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import BACKLOG
 from leto_adapters.program import DrivenProgram

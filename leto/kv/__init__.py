@@ -2,17 +2,17 @@
 
 It knows no log, no network and no clock. Reading order:
 
-- `machine` (the whole), `holdings` (what it holds), `commands` (the table of commands, and what follows from it)
-- `types` (a module for each type of value, with its commands), `keys` (commands on any type)
+- `machine` (the whole), `state` (what it holds), `commands` (the table of commands, and what follows from it)
+- `types` (a module for each type of value, with its commands), `generic` (commands on any type)
 - `storage` (where the data is: keyspaces, databases, snapshots), `rdb` (Redis's files)
 - `requests` (what there is to a request beside its command), `lua` (scripts and functions),
-  `outcomes` (what the log holds in their place)
-- `groups` (which group of nodes owns a key), `users` (who may do what), `events` (what clients hear of keys), `errors`, `digests` (XXH3)
+  `script_effects` (what the log holds in their place)
+- `sharding` (which group of nodes owns a key), `acl` (who may do what), `events` (what clients hear of keys), `errors`, `digests` (XXH3)
 """
 
 # ruff: noqa: F401 - a module that nothing else imports is imported here to declare its commands
 from leto.kv.commands.introspection import command_reply
-from leto.kv.commands.key_places import keys_with_flags
+from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.table import (
     COMMANDS,
     REDIS_VERSION,
@@ -24,11 +24,11 @@ from leto.kv.commands.table import (
     help_or_error,
     subcommand_for,
 )
-from leto.kv.keys import across, objects, scan, sorting
+from leto.kv.generic import database_commands, objects, scan, sorting
 from leto.kv.lua import commands as scripting
 from leto.kv.machine import KeyValueMachine, deny_growth
 from leto.kv.requests.blocking import BlockingCommand, may_block, undo_with_expiry
-from leto.kv.requests.effects import (
+from leto.kv.requests.classify import (
     may_grow,
     required_command_level,
     restore_payload_of,
@@ -46,7 +46,7 @@ from leto.kv.requests.envelope import (
 from leto.kv.requests.transactions import TRANSACTION, decode_requests, encode_transaction
 from leto.kv.storage.databases import DATABASE_COUNT
 from leto.kv.storage.keyspace import DirtyKeys
-from leto.kv.types import bits, bounded_counters, field_expiry, hyperloglog, matching, subsequences
+from leto.kv.types import bits, bounded_counters, conditions, field_expiry, hyperloglog, lcs
 from leto.kv.types.sorted_sets import algebra, geo, ranges
 from leto.kv.types.streams import claims, consumer_groups, info
 

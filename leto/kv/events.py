@@ -12,12 +12,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from leto.kv.commands.key_places import keys_with_flags
+from leto.control_commands import CLOCK, DATABASE
+from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.table import Command, command_for
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.types.hashes import Hash
 from leto.kv.types.streams.value import Stream
-from leto.log_words import CLOCK, DATABASE
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,14 +10,23 @@ Invariants:
        reply has changed nothing (but for time, which passes anyway).
     2. Keys expire in `apply` and `advance_time` only; a `read` changes nothing that is replicated.
     3. A restored machine behaves in all things like the one that was frozen.
-    4. With several groups, no request reads or changes a key of another group (`leto.kv.groups`).
+    4. With several groups, no request reads or changes a key of another group (`leto.kv.sharding`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
+from leto.control_commands import (
+    CLOCK,
+    COMMAND_LEVEL,
+    DATABASE,
+    LEVEL,
+    SESSION_OWNERS_LEVEL,
+    SHARDING_LEVEL,
+)
 from leto.kv import errors
+from leto.kv.acl import DEFAULT_USER, User, Users
 from leto.kv.commands.table import (
     NEWEST_OPTIONS_LEVEL,
     Command,
@@ -28,18 +37,13 @@ from leto.kv.commands.table import (
 )
 from leto.kv.errors import CommandError, call_or_error_reply
 from leto.kv.events import KeyspaceEvents
-from leto.kv.groups.changes import CHANGE_SHARD_MAP
-from leto.kv.groups.slots import slot_of_transaction
-from leto.kv.groups.table import CROSS_SLOT, ShardMap
-from leto.kv.holdings import KeyValueState
-from leto.kv.keys.dumps import has_large_value
+from leto.kv.generic.dumps import has_large_value
 from leto.kv.lua import Sandbox
 from leto.kv.lua.functions import Libraries
 from leto.kv.lua.scripts import AsUser, DenyGrowth, Execute, Scripts
-from leto.kv.outcomes import SCRIPT_EFFECTS_LEVEL, ScriptEffects
-from leto.kv.requests import in_steps
+from leto.kv.requests import chunked
 from leto.kv.requests.blocking import BlockingCommand, parse_blocking
-from leto.kv.requests.effects import required_command_level, runs_script
+from leto.kv.requests.classify import required_command_level, runs_script
 from leto.kv.requests.envelope import (
     AS_USER,
     CHANGE_SETTINGS,
@@ -67,8 +71,11 @@ from leto.kv.requests.transactions import (
     decode_requests,
     watch_token_of,
 )
-from leto.kv.storage.chance import Prng
-from leto.kv.storage.content import FrozenState
+from leto.kv.script_effects import SCRIPT_EFFECTS_LEVEL, ScriptEffects
+from leto.kv.sharding.changes import CHANGE_SHARD_MAP
+from leto.kv.sharding.shard_map import CROSS_SLOT, ShardMap
+from leto.kv.sharding.slots import slot_of_transaction
+from leto.kv.state import KeyValueState
 from leto.kv.storage.databases import (
     DATABASE_COUNT,
     SCRIPTS_DB,
@@ -77,16 +84,9 @@ from leto.kv.storage.databases import (
     FlushHook,
     ScriptRecord,
 )
+from leto.kv.storage.frozen_state import FrozenState
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.users import DEFAULT_USER, User, Users
-from leto.log_words import (
-    CLOCK,
-    COMMAND_LEVEL,
-    DATABASE,
-    LEVEL,
-    SESSION_OWNERS_LEVEL,
-    SHARDING_LEVEL,
-)
+from leto.kv.storage.prng import Prng
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, decode_reply
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_steps, run_to_end
 
@@ -202,7 +202,7 @@ class KeyValueMachine(KeyValueState):
             command = command_for(request)
             if isinstance(command, Command) and command.function is not None:
                 if len(request) > ELEMENTS_AT_ONCE:
-                    return in_steps.execute_large_request(
+                    return chunked.execute_large_request(
                         command, keyspace, request, keyspace.stamp_ms
                     )
                 return command.function(keyspace, request, keyspace.stamp_ms)
@@ -307,7 +307,7 @@ class KeyValueMachine(KeyValueState):
         keyspace = self._databases[number]
         if command.function is not None:
             if len(request) > ELEMENTS_AT_ONCE:
-                return in_steps.execute_large_request(command, keyspace, request, self.unix_ms)
+                return chunked.execute_large_request(command, keyspace, request, self.unix_ms)
             return command.function(keyspace, request, self.unix_ms)
         if command.group == "scripting":
             is_legacy_script = self._databases.script_record is None
@@ -557,7 +557,7 @@ class KeyValueMachine(KeyValueState):
             if isinstance(command, Command) and command.function is not None:
                 assert command.kind_of(request) is Kind.READ, _NOT_A_READ_MESSAGE
                 if len(request) > ELEMENTS_AT_ONCE:
-                    return in_steps.execute_large_request(
+                    return chunked.execute_large_request(
                         command, self._databases.first, request, unix_ms
                     )
                 return command.function(self._databases.first, request, unix_ms)
@@ -615,7 +615,7 @@ class KeyValueMachine(KeyValueState):
         keyspace = self._databases[number]
         if command.function is not None:
             if len(request) > ELEMENTS_AT_ONCE:
-                return in_steps.execute_large_request(command, keyspace, request, unix_ms)
+                return chunked.execute_large_request(command, keyspace, request, unix_ms)
             return command.function(keyspace, request, unix_ms)
         if command.group == "scripting":
             return self._run_script(

@@ -12,10 +12,10 @@ from leto.raft.errors import InvalidRestored
 from leto.raft.leases import LEASE_MAX_US
 from leto.raft.log import Log
 from leto.raft.roles import Follower
-from leto.raft.snapshot_work import SnapshotState
+from leto.raft.snapshot_state import SnapshotState
 from leto.raft.state import State
 from leto.raft.types import BEFORE_LOG, Rng
-from leto.raft.write_lane import WriteQueue
+from leto.raft.write_queue import WriteQueue
 
 
 def initial_state(config: Config, restored: Restored, rng: Rng) -> State:

@@ -29,7 +29,7 @@ class MemberRole(Enum):
     VOTER = "voter"
     LEARNER = "learner"  # receives the log, has no vote (§4.2.1 "non-voting")
     JOINING = "joining"  # a learner that the leader promotes once it has caught up
-    # A learner that is about to leave for a new cluster: `leto.raft.division`.
+    # A learner that is about to leave for a new cluster: `leto.raft.split`.
     SPLITTING = "dividing"
 
     # Names from earlier releases.

@@ -21,10 +21,10 @@ Invariants:
 
 from collections.abc import Callable, Iterable
 
-from leto.raft.appending import extend_log
 from leto.raft.entries import Entry, Noop
 from leto.raft.events import PeerGone
 from leto.raft.leases import begin_round
+from leto.raft.log_updates import extend_log
 from leto.raft.messages import PreVote, PreVoteResponse, RequestVote, RequestVoteResponse
 from leto.raft.progress import Mode
 from leto.raft.role_changes import (

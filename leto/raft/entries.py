@@ -1,7 +1,7 @@
 """What a node keeps: log entries, the hard state, and the mark of a snapshot.
 
 Responsible for the values that reach the disk (§3.8). It does not know how
-they are written (`leto.wal`) nor when (`leto.raft.write_lane`).
+they are written (`leto.wal`) nor when (`leto.raft.write_queue`).
 """
 
 from typing import TypeAlias

@@ -184,7 +184,7 @@ class SplitApplied:
     """In place of `Applied`: the entry at `index` has made this node a voter of a new cluster.
 
     The driver has applied no later entry. It passes no more messages between this node and the old cluster, and none to
-    the new one before the next `Write` is durable. See `leto.raft.division`.
+    the new one before the next `Write` is durable. See `leto.raft.split`.
     """
 
     index: Index

@@ -2,7 +2,7 @@
 
 Responsible for finding, cutting and extending, and for releasing old entries: their commands leave
 the memory, and only the disk has them. The log does not decide what may be appended or cut
-(`leto.raft.replication`), nor know what is durable (`leto.raft.write_lane`).
+(`leto.raft.replication`), nor know what is durable (`leto.raft.write_queue`).
 
     before_log            released_index              last
        3@1     |   4@1         5@2      |   6@2  7@3   8@3

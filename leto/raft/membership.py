@@ -2,7 +2,7 @@
 
 Responsible for when changes may be proposed, for leaving a joint configuration,
 for promoting nodes that joined, and for the leader's own removal. The arithmetic is
-`leto.raft.configuration`; that a configuration is effective on append is `leto.raft.appending`.
+`leto.raft.configuration`; that a configuration is effective on append is `leto.raft.log_updates`.
 
 Invariants:
     1. At most one configuration is uncommitted at a time (§4.1), and a joint one
@@ -15,7 +15,6 @@ Invariants:
 from typing import assert_never
 
 from leto.raft.actions import Answer, Refusal, Refused
-from leto.raft.appending import extend_log
 from leto.raft.configuration import (
     AddMember,
     ChangeAddress,
@@ -31,6 +30,7 @@ from leto.raft.configuration import (
 from leto.raft.entries import Entry
 from leto.raft.events import ChangeRequested
 from leto.raft.leases import LEASE_MAX_US, shorten_leases
+from leto.raft.log_updates import extend_log
 from leto.raft.progress import Mode, Progress
 from leto.raft.roles import Leader
 from leto.raft.state import State

@@ -21,16 +21,16 @@ from typing import Final
 
 from leto.raft import (
     commitment,
-    division,
+    dispatch,
     election,
-    failure,
+    fail_stop,
+    forced_recovery,
     membership,
     reads,
-    reception,
-    recovery,
     replication,
     snapshot_sending,
     snapshots,
+    split,
     transfer,
 )
 from leto.raft.actions import Action, AnnounceRole, RoleName
@@ -155,7 +155,7 @@ class Node:
         if now < state.now and self._has_started:
             raise ClockWentBack(f"now went back: {now} < {state.now}")
         if state.failed:
-            return failure.reject_requests(event)
+            return fail_stop.reject_requests(event)
         if not self._has_started:
             self._start(event, now)
         role, before, state.now, kind = state.role, state.now, now, type(event)
@@ -199,7 +199,7 @@ class Node:
         """What considers each event: a table, since it takes a fourth of a match's time."""
         state = self._state
         return {
-            MessageReceived: partial(reception.on_message_received, state),
+            MessageReceived: partial(dispatch.on_message_received, state),
             Written: self._on_written,
             CommandsProposed: partial(replication.on_commands_proposed, state),
             Applied: self._on_applied,
@@ -212,11 +212,11 @@ class Node:
             SnapshotRequested: partial(snapshots.on_snapshot_requested, state),
             ChangeRequested: partial(membership.on_change_requested, state),
             TransferRequested: partial(transfer.on_transfer_requested, state),
-            ConfigurationForced: partial(recovery.on_configuration_forced, state),
-            SplitApplied: partial(division.on_split_applied, state),
+            ConfigurationForced: partial(forced_recovery.on_configuration_forced, state),
+            SplitApplied: partial(split.on_split_applied, state),
             PeerGone: partial(election.on_peer_gone, state),
             DiskSpaceChanged: self._on_disk_space_changed,
-            WriteFailed: partial(failure.on_write_failed, state),
+            WriteFailed: partial(fail_stop.on_write_failed, state),
         }
 
     # --- our own facts ----------------------------------------------------------------
@@ -302,7 +302,7 @@ class Node:
     def _run_follow_up(self, role_before: Role) -> None:
         state = self._state
         if type(state.role) is Candidate:
-            recovery.force_when_agreed(state, state.role)
+            forced_recovery.force_when_agreed(state, state.role)
         if type(state.role) is Leader:
             self._run_leader_follow_up(state.role)
         # Term and leader are a role's for as long as it lasts: a new one is a new role.
@@ -329,7 +329,7 @@ class Node:
             reads.reject_unconfirmed_reads(state, role)
             replication.abandon_proposals(state)
         elif isinstance(role, Candidate):
-            recovery.on_candidacy_ended(state, role)
+            forced_recovery.on_candidacy_ended(state, role)
         reads.on_leader_changed(state)
         self._announce_role()
 

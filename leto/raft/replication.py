@@ -15,11 +15,11 @@ from itertools import takewhile
 from typing import Final
 
 from leto.raft.actions import Answer, ReadEntries, Refusal, Refused, Unknown
-from leto.raft.appending import extend_log, truncate_log
 from leto.raft.entries import Command, Entry
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import CommandsProposed, EntriesRead
 from leto.raft.leases import LEASE_MAX_US, begin_round
+from leto.raft.log_updates import extend_log, truncate_log
 from leto.raft.messages import NO_SPACE, AppendEntries, AppendEntriesResponse, Conflict
 from leto.raft.progress import Mode, Progress
 from leto.raft.roles import Follower, Leader

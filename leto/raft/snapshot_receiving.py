@@ -13,11 +13,11 @@ import zlib
 
 import attrs
 
-from leto.raft.appending import replace_log
 from leto.raft.entries import SnapshotChunk, SnapshotMark
+from leto.raft.log_updates import replace_log
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
 from leto.raft.roles import Follower
-from leto.raft.snapshot_work import IncomingSnapshot
+from leto.raft.snapshot_state import IncomingSnapshot
 from leto.raft.snapshots import acknowledge_installed, record_snapshot
 from leto.raft.state import State
 from leto.raft.traces.snapshots import SnapshotInstalled, SnapshotReceiveStarted, SnapshotSpoiled

@@ -28,7 +28,7 @@ from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SnapshotRequested, SnapshotRestored, SnapshotTaken
 from leto.raft.messages import InstallSnapshotResponse
 from leto.raft.roles import Leader
-from leto.raft.snapshot_work import OwnSnapshot, SnapshotRecordWrite
+from leto.raft.snapshot_state import OwnSnapshot, SnapshotRecordWrite
 from leto.raft.state import State
 from leto.raft.traces.log import LogCompacted
 from leto.raft.traces.snapshots import SnapshotNamed, SnapshotOrdered
@@ -91,7 +91,7 @@ def _take_snapshot(state: State) -> None:
         _reject_requests(state, Refusal.NOT_A_MEMBER)
         return
     if configuration.splitting:
-        # Dividing members need the log's entries: see `leto.raft.division`.
+        # Dividing members need the log's entries: see `leto.raft.split`.
         _reject_requests(state, Refusal.SPLIT_PENDING)
         return
     state.snapshots.taking = OwnSnapshot(last_included, configuration)

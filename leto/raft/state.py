@@ -20,10 +20,10 @@ from leto.raft.log import Log
 from leto.raft.messages import Message
 from leto.raft.read_queue import FollowerReads, ReadableAt
 from leto.raft.roles import Follower, Leader, Role
-from leto.raft.snapshot_work import SnapshotState
+from leto.raft.snapshot_state import SnapshotState
 from leto.raft.traces import Record
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Rng, Term
-from leto.raft.write_lane import WriteQueue
+from leto.raft.write_queue import WriteQueue
 
 Fields = ParamSpec("Fields")
 FAST_FAILOVER_TIMEOUT_MIN_US: Final = (

@@ -13,9 +13,9 @@ import attrs
 from leto.raft.actions import Refusal, RoleName
 from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import HardState, SnapshotMark
+from leto.raft.forced_recovery import without_quorum_since
 from leto.raft.progress import Mode
 from leto.raft.reads import pending_read_ids
-from leto.raft.recovery import without_quorum_since
 from leto.raft.replication import check_disk_space
 from leto.raft.roles import Follower, Leader
 from leto.raft.state import State

@@ -4,11 +4,12 @@ Reading order:
 - `machine`, the base class of a program's own, with its `commands`, `fields` and `contents` (dicts, lists
   and sets that only commands change)
 - `values`, the rules for types: `codec`, `converters` and `tagged` turn a value into plain data, `encoding`
-  turns plain data into bytes, and `raised` does both for exceptions
-- `changes` undoes a command that fails, and `outside` finds changes that are not replicated
-- `state` (the fields as bytes), `calls` (a call and its answer as bytes), `plain` (a machine that takes bytes)
+  turns plain data into bytes, and `exceptions` does both for exceptions
+- `changes` undoes a command that fails, and `side_effects` finds changes that are not replicated
+- `state` (the fields as bytes), `calls` (a call and its answer as bytes), `bytes_adapter` (a machine that takes bytes)
 """
 
+from leto.replicated.bytes_adapter import BytesAdapter
 from leto.replicated.calls import (
     Call,
     CommandTable,
@@ -21,7 +22,6 @@ from leto.replicated.changes import ReadOnly
 from leto.replicated.codec import NotPlain
 from leto.replicated.commands import Command, command
 from leto.replicated.machine import Machine
-from leto.replicated.plain import BytesAdapter
 
 __all__ = [
     "BytesAdapter",

@@ -12,16 +12,16 @@ from typing import Any, cast
 
 import attrs
 
-from leto.replicated import outside
+from leto.recursion_limit import call_with_full_stack
+from leto.replicated import side_effects
 from leto.replicated.codec import Codec, NotPlain, Type
 from leto.replicated.commands import Command, Signature
 from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
 from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.exceptions import decode_exception, encode_exception
 from leto.replicated.machine import Machine, context_of, machine_type_variables, walk_machines
-from leto.replicated.outside import Variable, find_external_variables
-from leto.replicated.raised import decode_exception, encode_exception
+from leto.replicated.side_effects import Variable, find_external_variables
 from leto.replicated.values import codec_of, describe_unknown_type, substitute_type_variables
-from leto.stack import call_with_full_stack
 
 
 class UnknownCommand(Exception):
@@ -212,15 +212,15 @@ class CommandTable:
         )
         # Earlier releases do not look: this one does the same until all nodes have it.
         kept = (
-            outside.save_values(entry.external_variables)
+            side_effects.save_values(entry.external_variables)
             if self._context.level >= CURRENT_LEVEL
             else []
         )
         try:
             result = entry.function(entry.owner, *arguments, **by_name)
         finally:
-            changed = outside.restore_values(kept)
-        outside.raise_if_changed(changed, type(entry.owner).__name__)
+            changed = side_effects.restore_values(kept)
+        side_effects.raise_if_changed(changed, type(entry.owner).__name__)
         return to_bytes([codecs.result.encode(result)])
 
 

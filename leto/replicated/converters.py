@@ -3,7 +3,7 @@
 Responsible for the types that cattrs does not know, or takes for others: of a member of an enum that is a
 text, too, cattrs makes a plain text.
 
-There are two levels, as of commands (`leto.log_words`). At `EARLIER`, values are written and read as by
+There are two levels, as of commands (`leto.control_commands`). At `EARLIER`, values are written and read as by
 the releases that know no other: their nodes take part, and have to come to the same results. What was written
 then can be read at both levels.
 """

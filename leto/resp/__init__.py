@@ -2,9 +2,9 @@
 
 Sans-IO, incremental and bounded: bytes in, values out, and back. It knows no
 command's meaning. Reading order: `replies` (the values and their bytes),
-`requests` (the server's inner loop), `plain_requests` and `announced` (nearly
+`requests` (the server's inner loop), `fast_path` and `length_headers` (nearly
 all of it), `inline` (what humans type),
-`reply_parser` (Leto as a client), `reply_cutter` (one that passes replies on),
+`reply_parser` (Leto as a client), `reply_splitter` (one that passes replies on),
 `stream`, `integers` and `doubles` (what they share).
 """
 
@@ -35,8 +35,8 @@ from leto.resp.replies import (
     is_large_reply,
     reply_size_bytes,
 )
-from leto.resp.reply_cutter import ReplySplitter, decode_reply
 from leto.resp.reply_parser import ReplyLimits, ReplyParser
+from leto.resp.reply_splitter import ReplySplitter, decode_reply
 from leto.resp.requests import (
     Request,
     RequestLimits,

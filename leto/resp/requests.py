@@ -15,7 +15,7 @@ Invariants:
    limit and the bytes fed: no byte is scanned again for each piece that
    arrives.
 
-How it is fast: small plain requests, as clients send them, are cut off many at a time (`plain_requests`).
+How it is fast: small plain requests, as clients send them, are cut off many at a time (`fast_path`).
 Whatever does not fit (long or odd arguments, CRLF inside one, inline commands, the request that the
 buffer cuts in two) takes the resumable path, which reads byte counts as Redis does.
 """
@@ -25,16 +25,16 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.resp.announced import (
+from leto.resp.fast_path import take_plain
+from leto.resp.inline import split_inline
+from leto.resp.integers import parse_integer
+from leto.resp.length_headers import (
     ARGUMENT_COUNT_BY_HEADER,
     ARGUMENTS_MAX,
     BULK_BYTES_MAX,
     BULK_LENGTH_BY_HEADER,
     WINDOW_BYTES,
 )
-from leto.resp.inline import split_inline
-from leto.resp.integers import parse_integer
-from leto.resp.plain_requests import take_plain
 from leto.resp.stream import LINE_BYTES_MAX, StreamParser
 from leto.ropes import LONG_BYTES, Body, Rope, join_short
 from leto.steps import ELEMENTS_AT_ONCE, Steps

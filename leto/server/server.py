@@ -1,6 +1,6 @@
 """`Server`: a whole Leto node.
 
-Responsible for choosing the doors of the node, which depend on the state machine. `leto.server.inner_server` does the work in a call.
+Responsible for choosing the doors of the node, which depend on the state machine. `leto.server.server_loop` does the work in a call.
 """
 
 from collections.abc import Callable
@@ -9,15 +9,15 @@ from leto.kv import KeyValueMachine
 from leto.kv.lua import Sandbox
 from leto.raft.entries import Entry
 from leto.raft.types import Micros, Rng
-from leto.server.admin.door import AdminFrontend
+from leto.server.admin.frontend import AdminFrontend
 from leto.server.host.host import Host
-from leto.server.inner_server import ServerLoop
 from leto.server.keys import declarations  # noqa: F401 - completes the table of commands
 from leto.server.log.applier import ReplyObserver
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.machine import LoggedMachine
+from leto.server.program.base_machine import ProgramMachine
 from leto.server.program.program import Program
-from leto.server.program.program_machine import ProgramMachine
+from leto.server.server_loop import ServerLoop
 from leto.server.settings import Settings, WriteMode
 from leto.server.world import ProcessUsage
 
@@ -58,7 +58,7 @@ class Server(ServerLoop):
             outcomes = machine.result_checksum
         else:
             # A program that embeds a node does not need the memory of this door's modules.
-            from leto.server.keys.door import KeyValueFrontend  # noqa: PLC0415
+            from leto.server.keys.frontend import KeyValueFrontend  # noqa: PLC0415
 
             assert isinstance(machine, KeyValueMachine), "there are no other machines"
             forwards = settings.writes is WriteMode.FORWARD

@@ -59,7 +59,7 @@ class Limits:
     # Requests without an answer and replies unread of all clients: Redis's maxmemory-clients.
     client_memory_max_bytes: int = 512 * MIB
     memory_max_bytes: int = 0  # of keys and values: Redis's maxmemory; 0: no limit
-    # The limit follows from the process's memory: see `leto.server.keys.memory_room`.
+    # The limit follows from the process's memory: see `leto.server.keys.memory_limit`.
     derives_memory_max: bool = False
 
     pipeline_commands_max: int = 1024  # unanswered, of one connection; then it is read no more

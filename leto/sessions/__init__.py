@@ -2,12 +2,12 @@
 
 Reading order: `table` (the sessions, and what they were answered), `machine` (a state
 machine around a state machine), `client` (the commands that it takes, and their numbers),
-`snapshot` (the table's bytes); `named` (calls that are known by a name, and not by a session).
+`snapshot` (the table's bytes); `idempotency_keys` (calls that are known by a name, and not by a session).
 """
 
 from leto.sessions.client import Session, close, perform, register, registered, reply_of
+from leto.sessions.idempotency_keys import NamedAnswers
 from leto.sessions.machine import Sessions
-from leto.sessions.named import NamedAnswers
 from leto.sessions.table import (
     COMMANDS_IN_FLIGHT_MAX,
     SESSION_TTL_MS,

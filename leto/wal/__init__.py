@@ -2,8 +2,8 @@
 
 Reading order: `records` (what the log says), `frames` (how it lies in its files), `image`
 (what it amounts to), `log` (writing it), `chain` and `recovery` (reading it after a
-crash), `snapshots` (the files beside it), `parts` (of one that was being received),
-`read_back` (whether they are still whole), `old_entries` (read from the log for followers), `steps`
+crash), `snapshots` (the files beside it), `partial_snapshot` (of one that was being received),
+`snapshot_verifier` (whether they are still whole), `entry_reader` (read from the log for followers), `disk_ops`
 and `corruption` (the words for the disk and for the operator).
 
 At start: perform `Recovery.step` and `feed` it until there is an `outcome`; then
@@ -12,6 +12,17 @@ each `Write` becomes `WriteAheadLog.steps_for(write)`, and `synced(end)` when th
 """
 
 from leto.wal.corruption import Corrupt
+from leto.wal.disk_ops import (
+    Delete,
+    ReadAt,
+    Rename,
+    Step,
+    SyncDirectory,
+    SyncFile,
+    Truncate,
+    WriteAt,
+)
+from leto.wal.entry_reader import extract_entries
 from leto.wal.frames import Frame, SegmentReader, segment_name, segment_number
 from leto.wal.log import (
     PREALLOCATE_BYTES,
@@ -21,10 +32,9 @@ from leto.wal.log import (
     create_log,
     open_log,
 )
-from leto.wal.old_entries import extract_entries
-from leto.wal.read_back import SnapshotVerifier
 from leto.wal.records import ClusterJoined, Owner, Position, Record, SegmentHead
 from leto.wal.recovery import LOG_READ_BYTES, Recovered, Recovery
+from leto.wal.snapshot_verifier import SnapshotVerifier
 from leto.wal.snapshots import (
     SNAPSHOT_READ_BYTES,
     SnapshotFiles,
@@ -34,16 +44,6 @@ from leto.wal.snapshots import (
     parse_received_name,
     read_chunk,
     snapshot_name,
-)
-from leto.wal.steps import (
-    Delete,
-    ReadAt,
-    Rename,
-    Step,
-    SyncDirectory,
-    SyncFile,
-    Truncate,
-    WriteAt,
 )
 
 Identity = Owner  # an earlier name, which programs may still import

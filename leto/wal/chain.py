@@ -12,9 +12,9 @@ import attrs
 from leto.raft.actions import Write
 from leto.raft.types import Index
 from leto.wal.corruption import Corrupt
+from leto.wal.entry_reader import EntryPositions
 from leto.wal.frames import SegmentReader, segment_name
 from leto.wal.image import LogImage
-from leto.wal.old_entries import EntryPositions
 from leto.wal.records import NOWHERE, ClusterJoined, Position, SegmentHead
 from leto.wire.values import ClusterId
 

@@ -37,11 +37,20 @@ from leto.raft.entries import HardState, Restored, SnapshotMark
 from leto.raft.types import BEFORE_LOG, Index
 from leto.ropes import Body, join_short
 from leto.wal.chain import Segment
+from leto.wal.disk_ops import (
+    Delete,
+    ReadAt,
+    Rename,
+    Step,
+    SyncDirectory,
+    SyncFile,
+    Truncate,
+    WriteAt,
+)
 from leto.wal.frames import END_MARKER, SPARE_NAME, encode_frame, segment_name
 from leto.wal.records import FORMAT, ClusterJoined, Owner, Position, Record, SegmentHead
 from leto.wal.recovery import Recovered
 from leto.wal.snapshots import SnapshotFiles, received_name
-from leto.wal.steps import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto.wire.values import NO_CLUSTER, ClusterId
 
 SEGMENT_BYTES: Final = 64 << 20

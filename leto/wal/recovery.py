@@ -41,9 +41,10 @@ import attrs
 from leto.raft.entries import Entry, SnapshotMark, SnapshotPart
 from leto.wal.chain import Damage, Segment, SegmentChain
 from leto.wal.corruption import UPGRADE_REMEDY, Corrupt
+from leto.wal.disk_ops import ReadAt
+from leto.wal.entry_reader import EntryPositions
 from leto.wal.frames import SPARE_NAME, Frame, SegmentReader, segment_name, segment_number
-from leto.wal.old_entries import EntryPositions
-from leto.wal.parts import PartialSnapshotReader, find_partial_snapshot
+from leto.wal.partial_snapshot import PartialSnapshotReader, find_partial_snapshot
 from leto.wal.records import NEXT_FILE_SINCE_FORMAT, NOWHERE, Position, SegmentHead
 from leto.wal.snapshots import (
     has_file,
@@ -52,7 +53,6 @@ from leto.wal.snapshots import (
     received_name,
     snapshot_name,
 )
-from leto.wal.steps import ReadAt
 
 LOG_READ_BYTES: Final = 256 << 10
 """How much is read at a time: some 20 ms of parsing, if every write was small. A node that reads

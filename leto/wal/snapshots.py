@@ -12,7 +12,7 @@ Invariants:
        durable before the frame that names it is written.
     2. A file of a final name is never written to.
     3. What no mark names may be deleted at boot, whatever its name says. What was being
-       received may stay instead (`leto.wal.parts`): it is not a snapshot yet, and the
+       received may stay instead (`leto.wal.partial_snapshot`): it is not a snapshot yet, and the
        checksum of the whole decides whether it becomes one.
 """
 
@@ -27,7 +27,7 @@ from leto.raft.entries import SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.events import SnapshotTaken
 from leto.raft.types import EntryId
 from leto.wal.corruption import Corrupt
-from leto.wal.steps import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, WriteAt
+from leto.wal.disk_ops import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, WriteAt
 
 SNAPSHOT_READ_BYTES: Final = 256 << 10
 """How much of a snapshot is read at a time."""

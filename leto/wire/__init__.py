@@ -2,13 +2,14 @@
 
 Reading order: `values` (the bytes of entries, marks, configurations; the log on disk
 shares them), `frames` (cutting a stream into pieces), `handshake` (which nodes may
-talk), `proof` (of the cluster's secret), `forwarding` (what leaders do for other nodes' clients), `comparing` (what all of them hold), `messages` (the table of all that nodes say).
+talk), `auth` (of the cluster's secret), `forwarding` (what leaders do for other nodes' clients), `consistency_check` (what all of them hold), `messages` (the table of all that nodes say).
 
 A link feeds what arrives to its `FrameReader`, `decode`s each frame, and transmits
 what `encode` returns. The first word on each side is `Hello`; `check_hello` decides.
 """
 
-from leto.wire.comparing import CheckMessage, Subject
+from leto.wire.auth import NONCE_BYTES, Proof, compute_proof
+from leto.wire.consistency_check import CheckMessage, Subject
 from leto.wire.forwarding import (
     AdminCommandResponse,
     BatchRejected,
@@ -36,7 +37,6 @@ from leto.wire.messages import (
     encode,
     encode_as_body,
 )
-from leto.wire.proof import NONCE_BYTES, Proof, compute_proof
 from leto.wire.values import NO_CLUSTER, ClusterId
 
 __all__ = [

@@ -58,9 +58,9 @@ class Hello:
     peer_address: str  # where its peers dial it
     client_address: str  # where its clients dial it, and other nodes for them
     blank: bool
-    command_level: int = 1  # of `leto.log_words`; version 1.0 did not say it
+    command_level: int = 1  # of `leto.control_commands`; version 1.0 did not say it
     sought: NodeId = NO_NODE  # the member that the dialler expects at that address
-    nonce: bytes = b""  # for proofs; see `leto.wire.proof`. Empty: the node knows no secret
+    nonce: bytes = b""  # for proofs; see `leto.wire.auth`. Empty: the node knows no secret
     announced: str = ""  # where clients dial it instead, if they are told another address
     program_version: int = 0  # of the program around the node; see `leto.server.program.calls`
     major: int = WIRE_MAJOR

@@ -33,7 +33,8 @@ from leto.raft.messages import (
 )
 from leto.raft.types import EntryId
 from leto.ropes import Body, Rope
-from leto.wire.comparing import CheckMessage, put_check_message, read_check_message
+from leto.wire.auth import Proof, put_proof, read_proof
+from leto.wire.consistency_check import CheckMessage, put_check_message, read_check_message
 from leto.wire.forwarding import (
     BATCH_DATA_OFFSET,
     AdminCommandResponse,
@@ -61,7 +62,6 @@ from leto.wire.handshake import (
     read_hello,
     read_ping,
 )
-from leto.wire.proof import Proof, put_proof, read_proof
 from leto.wire.values import (
     FIRST_PAYLOAD_OFFSET,
     U8,

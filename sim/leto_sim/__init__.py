@@ -9,14 +9,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from leto_sim.client_profile import ClientProfile, Habits
     from leto_sim.cluster_view import ClusterView, NodeDown, NodeView
-    from leto_sim.habits import ClientProfile, Habits
     from leto_sim.invariants import CustomFault, Invariant, ScheduledFault, Strike
     from leto_sim.machine_check.check import MachineBroken, MachineReport, check_machine
     from leto_sim.machine_check.trial import Finding
     from leto_sim.node_level.scenario import Scenario, draw_scenario
     from leto_sim.result import RunResult, SimulationFailed, Violation
-    from leto_sim.screen import render
     from leto_sim.simulated_cluster import (
         DidNotHappen,
         MaybeApplied,
@@ -26,17 +25,18 @@ if TYPE_CHECKING:
     )
     from leto_sim.simulation import SimulatedResult, simulate
     from leto_sim.stateful import ClusterStateMachine
+    from leto_sim.text_report import render
     from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, Query, Seen, Workload
 
 _MODULES = {
     "cluster_view": "ClusterView NodeDown NodeView",
-    "habits": "ClientProfile Habits",
+    "client_profile": "ClientProfile Habits",
     "invariants": "CustomFault Invariant ScheduledFault Strike",
     "machine_check.check": "MachineBroken MachineReport check_machine",
     "machine_check.trial": "Finding",
     "node_level.scenario": "Scenario draw_scenario",
     "result": "RunResult SimulationFailed Violation",
-    "screen": "render",
+    "text_report": "render",
     "simulated_cluster": "DidNotHappen MaybeApplied NotApplied Pending SimulatedCluster",
     "simulation": "SimulatedResult simulate",
     "stateful": "ClusterStateMachine",

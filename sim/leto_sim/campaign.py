@@ -1,7 +1,7 @@
 """Many seeds, on as many processors as there are: a campaign.
 
 Its state file lets an interrupted campaign go on. The seeds run in any `Executor`, usually
-`leto_sim.workers`; on other machines a seed may be lost with its worker, and is run again.
+`leto_sim.process_pool`; on other machines a seed may be lost with its worker, and is run again.
 """
 
 import json
@@ -17,7 +17,7 @@ import attrs
 from cattrs.errors import BaseValidationError
 from cattrs.preconf.json import make_converter
 
-from leto_sim.checkers.situations import coverage_points_of
+from leto_sim.checkers.coverage import coverage_points_of
 from leto_sim.levels import level_named, run_seed
 from leto_sim.result import RunResult
 from leto_sim.world.randomness import stream

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 import attrs
 
 from leto.raft.types import Index, Micros
-from leto_sim.habits import ClientProfile
+from leto_sim.client_profile import ClientProfile
 from leto_sim.workloads import HistoryEntry, Propose, Query, Request, Workload
 from leto_sim.world.time import Scheduler
 

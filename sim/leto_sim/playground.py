@@ -29,8 +29,8 @@ from leto.resp import (
 )
 from leto_sim.lincheck.history import Json
 from leto_sim.server_level.redis_client import CONNECTION_LOST, ClientBehaviour, ClientRequest
-from leto_sim.server_level.requests import Workload
 from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.server_level.workloads import Workload
 from leto_sim.simulated_cluster import SimulatedCluster
 from leto_sim.world.time import MS, SECOND
 

@@ -93,7 +93,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_collection_finish() -> None:
-    if memory := sys.modules.get("leto_sim.programs.memory"):
+    if memory := sys.modules.get("leto_sim.programs.module_isolation"):
         memory.record_original_variables()
 
 

@@ -17,10 +17,10 @@ from leto_sim.levels import level_of
 from leto_sim.pytest_plugin import write_artifact
 from leto_sim.result import SimulationFailed
 from leto_sim.scenario_files import SystemNotFound, make_saved_scenario, write_scenario
-from leto_sim.screen import render
 from leto_sim.shrinking import shrink
 from leto_sim.simulated_cluster import SimulatedCluster
 from leto_sim.simulation import SimulatedResult
+from leto_sim.text_report import render
 from leto_sim.view.document import build_document, render_page
 
 

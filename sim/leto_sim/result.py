@@ -102,7 +102,7 @@ class RunResult:
     digest: str  # over every event in canonical form: equal digests, equal runs
     violation: Violation | None = None
     last_events: tuple[TraceLine, ...] = ()
-    # How often which rare situation occurred (`leto_sim.checkers.situations`).
+    # How often which rare situation occurred (`leto_sim.checkers.coverage`).
     sometimes: Mapping[str, int] = attrs.field(factory=dict[str, int])
     # How often which command was done, alone, in MULTI or in a script, at the leader or a follower.
     commands: Mapping[str, int] = attrs.field(factory=dict[str, int], repr=False)

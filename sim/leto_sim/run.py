@@ -29,9 +29,9 @@ from leto_sim.clients import Client
 from leto_sim.invariants import CustomFaultRunner, InvariantChecker
 from leto_sim.nemesis.nemesis import Nemesis
 from leto_sim.nemesis.operator import MachineState, Operator, World, can_lead
-from leto_sim.parts import SystemUnderTest
 from leto_sim.result import Evidence, PropertyViolated, RunResult, Violation
-from leto_sim.screen import (
+from leto_sim.system_under_test import SystemUnderTest
+from leto_sim.text_report import (
     ClientOperation,
     NodeSummary,
     describe_node,

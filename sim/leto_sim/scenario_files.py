@@ -23,8 +23,8 @@ import tomli_w
 from leto.raft.errors import LetoError
 from leto_sim.invariants import Invariant
 from leto_sim.levels import LEVELS, Level, level_named, level_of
-from leto_sim.parts import SystemUnderTest
 from leto_sim.scenario import AnyScenario
+from leto_sim.system_under_test import SystemUnderTest
 from leto_sim.workloads import CommandWorkload
 
 FORMAT: Final = 1

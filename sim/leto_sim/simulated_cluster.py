@@ -16,9 +16,9 @@ from leto_sim.cluster_view import ClusterView, NodeView
 from leto_sim.faults import Fault, ServerFault
 from leto_sim.invariants import Invariant, ScheduledFault
 from leto_sim.levels import level_named, level_of
-from leto_sim.parts import SystemUnderTest
 from leto_sim.result import PropertyViolated, RunResult, SimulationFailed
 from leto_sim.scenario import AnyScenario
+from leto_sim.system_under_test import SystemUnderTest
 from leto_sim.view.document import build_document, render_page
 from leto_sim.workloads import CommandWorkload, Query
 from leto_sim.world.time import MS

@@ -7,12 +7,12 @@ from typing import Final
 import attrs
 
 from leto.machine import StateMachine
-from leto_sim.checkers.situations import CoveragePoint
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.invariants import Invariant, ScheduledFault
 from leto_sim.levels import level_named, level_of, run_scenario
-from leto_sim.parts import REGISTERS, SystemUnderTest
 from leto_sim.result import RunResult
 from leto_sim.scenario import AnyScenario
+from leto_sim.system_under_test import REGISTERS, SystemUnderTest
 from leto_sim.workloads import Workload
 
 EVENTS_MAX = 10_000

@@ -25,7 +25,7 @@ from leto.raft.status import Status
 from leto.raft.traces import NameOf
 from leto.raft.types import EntryId, Micros, NodeId
 from leto_sim.result import TraceLine
-from leto_sim.screen import ClientOperation
+from leto_sim.text_report import ClientOperation
 from leto_sim.world.time import Scheduler
 
 StateLabels: TypeAlias = tuple[tuple[str, str], ...]  # each node's name, and how it stands
@@ -303,11 +303,11 @@ _MESSAGE_FORMATTERS: Final[dict[type[Message], Callable[..., str]]] = {
     ),
     AppendEntriesResponse: _describe_append_response,
     messages.PreVote: lambda m, term: (
-        f"PreVote {term} last {m.last_entry}{' (for room)' if m.needs_space else ''}"
+        f"PreVote {term} last {m.last}{' (for room)' if m.needs_space else ''}"
     ),
     messages.PreVoteResponse: lambda m, term: f"pre-vote {_format_vote(m)} {term}",
     messages.RequestVote: lambda m, term: (
-        f"RequestVote {term} last {m.last_entry}{' (transfer)' if m.is_transfer else ''}"
+        f"RequestVote {term} last {m.last}{' (transfer)' if m.is_transfer else ''}"
     ),
     messages.RequestVoteResponse: lambda m, term: f"vote {_format_vote(m)} {term}",
     messages.TimeoutNow: lambda m, term: (

@@ -13,7 +13,7 @@ import attrs
 
 from leto.machine import StateMachine
 from leto.raft.types import Index
-from leto_sim.habits import ClientProfile
+from leto_sim.client_profile import ClientProfile
 from leto_sim.lincheck import RegisterDialect
 from leto_sim.lincheck.history import Json, OperationEncoder, write_history
 from leto_sim.lincheck.known_order import InKnownOrder

@@ -47,7 +47,7 @@ from leto.server.world import (
 from leto.wal import ReadAt, SyncFile, WriteAt
 from leto_adapters import clock, logs
 from leto_adapters.connection import LARGE_OUTPUT_BYTES, LARGE_READ_BYTES, Connection
-from leto_adapters.dialling import CannotConnect, connect
+from leto_adapters.dialer import CannotConnect, connect
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import listen
 from leto_adapters.runtime import Runtime
@@ -671,7 +671,7 @@ async def test_node_survives_a_dial_whose_time_is_up_as_it_succeeds(tmp_path, mo
         address = f"127.0.0.1:{other.getsockname()[1]}"
         with monkeypatch.context() as slow:
             slow.setattr(Connection, "connection_made", take_long)
-            slow.setattr("leto_adapters.dialling.DIAL_TIMEOUT_S", 0.1)
+            slow.setattr("leto_adapters.dialer.DIAL_TIMEOUT_S", 0.1)
             async with running(script, tmp_path) as node:
                 await script.next(ConnectionDialled)
                 await asyncio.sleep(0.01)

@@ -18,9 +18,9 @@ from leto.server.world import Port
 from leto_adapters import command_line, logs
 from leto_adapters.certificates import Tls
 from leto_adapters.commands import certs, status
-from leto_adapters.dialling import CannotConnect, connect
+from leto_adapters.dialer import CannotConnect, connect
 from leto_adapters.option_values import read_cluster_secrets
-from leto_adapters.renewal import Reloader
+from leto_adapters.reload import Reloader
 from leto_adapters.tls import AcceptedStream, DialledStream, HandshakeQueue
 from tests.support.certificates import certificates, files_in, flags_for
 

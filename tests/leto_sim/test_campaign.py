@@ -23,7 +23,7 @@ from leto_sim.campaign import (
     save_state,
 )
 from leto_sim.levels import level_named, run_seed
-from leto_sim.workers import WorkerPool, sigterm_as_interrupt
+from leto_sim.process_pool import WorkerPool, sigterm_as_interrupt
 
 SMALL = Campaign(level="node", first_seed=11, last_seed=16, nodes=2, events_max=200)
 LONG_SECONDS = 600
@@ -169,7 +169,7 @@ def test_the_end_waits_until_a_worker_knows_what_to_do(monkeypatch):
 
 PARENT = """
 import os, time
-from leto_sim.workers import WorkerPool
+from leto_sim.process_pool import WorkerPool
 
 if __name__ == "__main__":
     workers = WorkerPool(1)

@@ -15,7 +15,11 @@ from hypothesis import strategies as st
 
 from leto_sim import Invariant
 from leto_sim.machine_check.check import MachineBroken, check_machine
-from leto_sim.machine_check.elsewhere import FactoryLocation, HashSeedProcesses, locate_factory
+from leto_sim.machine_check.other_processes import (
+    FactoryLocation,
+    HashSeedProcesses,
+    locate_factory,
+)
 from leto_sim.machine_check.trial import (
     DETERMINISTIC,
     PURE,

@@ -8,7 +8,7 @@ import pytest
 
 from leto.replicated import Machine, command
 from leto_sim import MachineBroken, check_machine
-from leto_sim.machine_check.elsewhere import FactoryLocation
+from leto_sim.machine_check.other_processes import FactoryLocation
 from leto_sim.machine_check.trial import DETERMINISTIC
 from tests.support.machines import Adder
 

@@ -8,7 +8,7 @@ from leto_sim.levels import LEVELS, level_named, run_scenario
 from leto_sim.lincheck import Finding, Verdict, Witness
 from leto_sim.result import PropertyViolated
 from leto_sim.run import PROGRESS, Run
-from leto_sim.screen import render
+from leto_sim.text_report import render
 from leto_sim.view.document import build_document
 from leto_sim.workloads import LINEARIZABILITY
 

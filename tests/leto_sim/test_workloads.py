@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from leto_sim import check_machine, simulate, workloads
-from leto_sim.habits import ClientProfile
+from leto_sim.client_profile import ClientProfile
 from leto_sim.lincheck.model import IMPOSSIBLE, Model
 from leto_sim.lincheck.register import (
     Read,

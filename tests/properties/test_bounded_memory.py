@@ -6,8 +6,8 @@ otherwise: a disk would have to hang while thousands of messages wait for it.
 
 import attrs
 
-from leto.raft import write_lane
-from leto.raft.write_lane import WriteQueue
+from leto.raft import write_queue
+from leto.raft.write_queue import WriteQueue
 from leto_sim import draw_scenario
 from leto_sim.node_level.run import NodeLevelRun
 
@@ -29,7 +29,7 @@ def test_messages_beyond_what_is_held_are_lost_and_nothing_else_is(monkeypatch):
         hold(lane, send, after)
         assert len(lane._delayed_messages) <= HELD_MAX
 
-    monkeypatch.setattr(write_lane, "DELAYED_MESSAGES_MAX", HELD_MAX)
+    monkeypatch.setattr(write_queue, "DELAYED_MESSAGES_MAX", HELD_MAX)
     monkeypatch.setattr(WriteQueue, "delay_message", watched)
 
     results = [NodeLevelRun(with_slow_disks(seed)).run() for seed in SEEDS]

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
+from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
 from leto.kv import KeyValueMachine
-from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
 from leto.resp import RESP2, RESP3
 from tests.leto.kv.test_scripts import Leader
 from tests.support.random_requests import random_request

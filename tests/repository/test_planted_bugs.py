@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from leto_sim.mutants.planted import read_catalog
+from leto_sim.mutants.catalog import read_catalog
 
 TESTS = Path(__file__).parents[1]
 MUTANTS = read_catalog(TESTS / "mutants")

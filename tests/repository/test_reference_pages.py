@@ -9,8 +9,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from leto.kv.commands.table import COMMANDS
 from leto.resp import Simple
-from leto.server.admin.administration import parse_raft_command
 from leto.server.admin.parameters import TUNING_DEFAULTS, config_get
+from leto.server.admin.raft_command import parse_raft_command
 from leto.server.settings import ReadMode
 from leto_adapters.commands import COMMANDS as COMMANDS_BESIDE_THE_SERVER
 from leto_adapters.http.metrics import render_metrics

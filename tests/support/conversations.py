@@ -16,13 +16,13 @@ from tempfile import TemporaryDirectory
 import attrs
 
 import leto.kv
+from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
 from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, may_block
-from leto.kv.commands.key_places import keys_with_access
-from leto.log_words import COMMAND_LEVEL, LEVEL, control_command
+from leto.kv.commands.key_specs import keys_with_access
 from leto.resp import RESP2, ErrorReply, Simple, decode_reply, encode_reply
-from leto_sim.server_level.applications import conversations
-from leto_sim.server_level.applications.conversations import ANY, KEY_PREFIX, Step
+from leto_sim.server_level.applications import transcripts
 from leto_sim.server_level.applications.grammar import RequestGenerator, load_syntaxes
+from leto_sim.server_level.applications.transcripts import ANY, KEY_PREFIX, Step
 from tests.support.redis_agreement import Redis, execute, serving
 from tests.support.redis_source import program_of
 
@@ -361,14 +361,14 @@ def main():
         dumps = list(dumped(redis))
         for _ in range(DRAWN):
             steps = settle(redis, ask_all(redis, draw(rng, dumps), rng))
-            told = conversations.parse_transcript(write(steps), b"0:1:")  # as clients will ask
+            told = transcripts.parse_transcript(write(steps), b"0:1:")  # as clients will ask
             if found := lines_of(told):
                 drawn.append((steps, found))
         redis.close()
     chosen = list(choose(drawn))
     kept = f"{len(chosen)} are kept, {sum(map(len, chosen))} steps"
     sys.stdout.write(f"{len(drawn)} of {DRAWN} agree, {kept}\n")
-    conversations.FILE.write_text("\n".join(map(write, chosen)), encoding="ascii")
+    transcripts.FILE.write_text("\n".join(map(write, chosen)), encoding="ascii")
 
 
 if __name__ == "__main__":

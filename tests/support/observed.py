@@ -9,7 +9,7 @@ from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import Command, Entry, HardState, SnapshotMark
 from leto.raft.status import FollowerStatus
 from leto.raft.types import EntryId, Index, Micros, NodeId, Term
-from leto_sim.world.log_on_disk import DurableState, LogImage
+from leto_sim.world.durable_log import DurableState, LogImage
 
 
 @attrs.define

@@ -4,7 +4,7 @@ Most requests are right, so that they do something; some have a word too many, t
 """
 
 from leto.kv import find_command
-from leto.kv.types.matching import digest_of
+from leto.kv.types.conditions import digest_of
 
 KEYS = [b"a", b"a", b"b", b"c"]
 VALUES = [b"0", b"1", b"5", b"-3", b"10", b"2.5", b"x", b"", b"yes", b"9223372036854775807"]

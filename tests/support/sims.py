@@ -3,7 +3,7 @@
 import attrs
 
 from leto.raft import Config
-from leto_sim.habits import ClientProfile
+from leto_sim.client_profile import ClientProfile
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import NetworkConditions

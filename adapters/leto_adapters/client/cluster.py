@@ -14,8 +14,8 @@ from redis.backoff import NoBackoff
 
 from leto.server.addresses import parse_partial_address
 from leto.server.settings import CLIENT_PORT
+from leto_adapters.client.primitives import Counter, LockContext, Queue, ReplicatedDict
 from leto_adapters.client.session import Session
-from leto_adapters.client.things import Counter, LockContext, Queue, ReplicatedDict
 from leto_adapters.threads import Asynchronous
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ from redis.exceptions import (
     TimeoutError,  # noqa: A004
 )
 
-from leto.kv.groups.slots import shard_first_slot_of_session, slot_of
+from leto.kv.sharding.slots import shard_first_slot_of_session, slot_of
 
 RETRY_S: Final = 0.05
 COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # open at a time in one session

@@ -5,7 +5,7 @@ not, 2 for wrong arguments. It is imported when it is called. `status` asks ever
 `backup` makes a file of all data, and `restore` a new cluster of that. `check` and `inspect` read the
 data of a stopped node. `import` copies a redis-server (`leto_adapters.importing`), and `export` writes a file for one. `certs`
 makes certificates. `divide` makes two groups of one, and `move` replaces a member.
-They share `subcommand` (how they connect and complain), `groups` (how they find all groups), `backup_file` and `stored_node` (the data of a
+They share `subcommand` (how they connect and complain), `shards` (how they find all groups), `backup_file` and `stored_node` (the data of a
 node that does not run).
 """
 

@@ -13,12 +13,12 @@ from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
-from leto.kv.groups.slots import SLOT_COUNT
+from leto.kv.sharding.slots import SLOT_COUNT
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Description, write_backup
-from leto_adapters.commands.groups import ALL_SLOTS, Shard, parse_other_shards, parse_slot_range
+from leto_adapters.commands.shards import ALL_SLOTS, Shard, parse_other_shards, parse_slot_range
 from leto_adapters.commands.status import parse_members
 from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable
 

@@ -13,7 +13,7 @@ import attrs
 
 from leto.server.addresses import parse_address
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.groups import (
+from leto_adapters.commands.shards import (
     InfoFields,
     Leader,
     LeaderFinder,

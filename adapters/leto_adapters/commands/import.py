@@ -17,10 +17,10 @@ from leto.server.addresses import Address
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.subcommand import Credentials, Failed
 from leto_adapters.importing.files import DataFiles
-from leto_adapters.importing.following import PAUSE_MIN_S, LiveImport
+from leto_adapters.importing.follow import PAUSE_MIN_S, LiveImport
 from leto_adapters.importing.keys import copy_keys
-from leto_adapters.importing.link import PsyncRejected
-from leto_adapters.importing.loading import check_files, write_files
+from leto_adapters.importing.load_files import check_files, write_files
+from leto_adapters.importing.psync import PsyncRejected
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.servers import Server, fetch_layout
 from leto_adapters.importing.target import Target

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.groups import (
+from leto_adapters.commands.shards import (
     Leader,
     LeaderFinder,
     NoSuchMember,

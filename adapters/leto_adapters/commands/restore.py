@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from leto.kv.groups import changes
-from leto.kv.groups.slots import SLOT_COUNT, format_slot_range
-from leto.log_words import COMMAND_LEVEL, SHARDING_LEVEL
+from leto.control_commands import COMMAND_LEVEL, SHARDING_LEVEL
+from leto.kv.sharding import changes
+from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, SnapshotMark
@@ -27,7 +27,7 @@ from leto.server.settings import InvalidSettings, Settings
 from leto.wal import Recovered, SyncFile, WriteAt, snapshot_name
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup, read_backup
-from leto_adapters.commands.groups import ALL_SLOTS, parse_slot_range
+from leto_adapters.commands.shards import ALL_SLOTS, parse_slot_range
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import Files

@@ -16,7 +16,7 @@ import attrs
 from leto.server.addresses import Address, parse_address
 from leto.server.admin.health import memory_remedy
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.groups import (
+from leto_adapters.commands.shards import (
     ALL_SLOTS,
     InfoFields,
     Shard,

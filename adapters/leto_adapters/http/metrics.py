@@ -26,8 +26,12 @@ from prometheus_client.registry import Collector
 from leto.raft.actions import RoleName
 from leto.server.admin.health import clock_skew_ms, spare_voter_count
 from leto.server.admin.status import ServerStatus
-from leto.server.log.commit_times import BUCKET_BOUNDS_US, CommitLatency
-from leto_adapters.http.document import describe_cluster_mismatch, member_views, not_ready_reason
+from leto.server.log.commit_latency import BUCKET_BOUNDS_US, CommitLatency
+from leto_adapters.http.status_document import (
+    describe_cluster_mismatch,
+    member_views,
+    not_ready_reason,
+)
 
 METRICS_TYPE: Final = CONTENT_TYPE_LATEST
 

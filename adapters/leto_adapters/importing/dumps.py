@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Final
 
 from leto.kv import DATABASE_COUNT
-from leto.kv.keys.dumps import dump_strings
+from leto.kv.generic.dumps import dump_strings
 from leto.kv.rdb import ChunkedCollection, Item, Key, Library, StringBatch, Unsupported
 from leto.kv.storage.collection import Collection
 from leto.kv.types.expiring_hashes import ExpiringHash

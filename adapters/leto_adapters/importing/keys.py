@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from leto.kv import DATABASE_COUNT
-from leto.kv.keys.dumps import read_redis_dump
+from leto.kv.generic.dumps import read_redis_dump
 from leto.kv.rdb import Key, Library, MalformedRdb
 from leto.kv.types.streams.records import LAST_ID, format_id, next_id, parse_id
 from leto.resp import ErrorReply, Reply, Request, Simple

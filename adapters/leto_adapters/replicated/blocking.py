@@ -15,7 +15,7 @@ from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
 from leto_adapters.certificates import Tls
 from leto_adapters.replicated.machine import Machine
-from leto_adapters.replicated.starting import JOIN_TIMEOUT_S, replicate
+from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread, as_coroutine
 
 ResultT = TypeVar("ResultT")

@@ -8,12 +8,12 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from leto.log_words import PROGRAMS_LEVEL
+from leto.control_commands import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
 from leto.replicated.machine import context_of
 from leto.server.program import ResultCallback
 from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown
-from leto.server.program.shared_machine import ReplicatedMachine
+from leto.server.program.replicated_machine import ReplicatedMachine
 from leto_adapters.replicated.node import RETRY_S, NodeHandle
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from functools import cache
 
 from leto.kv import errors
 from leto.kv.commands.categories import categories_of, commands_in_category
-from leto.kv.commands.key_places import keys_with_flags
+from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.syntax import Argument
 from leto.kv.commands.table import (
     COMMANDS,
@@ -20,7 +20,7 @@ from leto.kv.commands.table import (
     find_command,
     help_or_error,
 )
-from leto.kv.keys.glob import filter_by_glob
+from leto.kv.generic.glob import filter_by_glob
 from leto.resp import ErrorReply, MapReply, Reply, Request, SetReply, Simple
 
 command = CommandGroup("server", kind=Kind.CONNECTION)

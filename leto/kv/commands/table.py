@@ -26,16 +26,16 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.key_places import KeySpec, build_key_specs
+from leto.kv.commands.key_specs import KeySpec, build_key_specs
 from leto.kv.commands.syntax import Argument, arity_of, parse_syntax
 from leto.resp import ErrorReply, Reply, Request, Simple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, ValuesView
 
-    from leto.kv.storage.chance import Prng
     from leto.kv.storage.databases import Databases
     from leto.kv.storage.keyspace import Keyspace
+    from leto.kv.storage.prng import Prng
     from leto.steps import Incremental
 
     Function: TypeAlias = Callable[[Keyspace, Request, int], Reply | Incremental[Reply]]

@@ -1,10 +1,10 @@
 """Scripts in Lua 5.1.
 
 Reading order: `commands` (their declarations), `scripts` (EVAL and SCRIPT), `functions` (FCALL and FUNCTION),
-`sources` (what is kept of both), `sandbox` (which Lua runs them), `interpreter` (how one runs),
+`script_cache` (what is kept of both), `sandbox` (which Lua runs them), `interpreter` (how one runs),
 `prelude` (what it finds there, in Lua), `guards` and `patterns` (bounds for Lua's functions in C),
-`jit` (a second Lua for rare scripts), `conversion` (replies in Lua), `libraries` (cjson, cmsgpack, struct,
-bit), `registration` (the functions of a library for FCALL), `runtime` (lupa, if it is installed).
+`luajit_fallback` (a second Lua for rare scripts), `conversion` (replies in Lua), `libraries` (cjson, cmsgpack, struct,
+bit), `registration` (the functions of a library for FCALL), `lupa_loader` (lupa, if it is installed).
 """
 
 from leto.kv.lua.interpreter import TOO_MANY_COLLISIONS, LimitExceeded, ScriptResult

@@ -12,13 +12,13 @@ from typing import Final, TypeAlias
 from leto.kv import errors
 from leto.kv.commands.table import Command, help_or_error
 from leto.kv.errors import CommandError
-from leto.kv.keys.dumps import decode_library_dump, dump_libraries
-from leto.kv.keys.glob import filter_by_glob
+from leto.kv.generic.dumps import decode_library_dump, dump_libraries
+from leto.kv.generic.glob import filter_by_glob
 from leto.kv.lua import FunctionInfo, Sandbox, check_name, compile_script, register_functions
 from leto.kv.lua.interpreter import Interpreter
 from leto.kv.lua.sandbox import LIBRARY_CHUNK_NAME
+from leto.kv.lua.script_cache import SourceCache
 from leto.kv.lua.scripts import Execute, ScriptContext, apply_flags, read_key_count
-from leto.kv.lua.sources import SourceCache
 from leto.kv.storage.databases import LIBRARIES_DB, Databases
 from leto.resp import OK, ErrorReply, MapReply, Reply, Request, SetReply, Simple
 from leto.resp.inline import split_inline

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 import attrs
 
 from leto.kv.commands.table import REDIS_VERSION
-from leto.kv.lua import runtime
+from leto.kv.lua import lupa_loader
 from leto.kv.lua.conversion import (
     DEPTH_MAX,
     SAMPLED_BYTES,
@@ -37,8 +37,8 @@ from leto.kv.lua.conversion import (
     to_text,
 )
 from leto.kv.lua.guards import GUARDS
-from leto.kv.lua.jit import JIT_PRELUDE
 from leto.kv.lua.libraries import LIBRARIES, Function, Library, LibraryError, LuaTable, Value
+from leto.kv.lua.luajit_fallback import JIT_PRELUDE
 from leto.kv.lua.patterns import PATTERNS
 from leto.kv.lua.prelude import PRELUDE
 from leto.kv.lua.registration import Registration
@@ -165,7 +165,7 @@ def new_lua_runtime(
     memory_bytes_max: int = MEMORY_BYTES_MAX, *, is_jit: bool = False
 ) -> "LuaRuntime":
     """Make a Lua that knows nothing of scripts yet."""
-    lua = runtime.load_lupa(is_jit=is_jit).LuaRuntime(
+    lua = lupa_loader.load_lupa(is_jit=is_jit).LuaRuntime(
         encoding=None,
         register_eval=False,
         register_builtins=False,
@@ -212,7 +212,7 @@ class Interpreter:
         self._clock = clock
         self.is_legacy_script = is_legacy_script
         self.is_jit = is_jit
-        self._lupa = runtime.load_lupa(is_jit=is_jit)
+        self._lupa = lupa_loader.load_lupa(is_jit=is_jit)
         self.is_tainted = False  # a script has left something that the next one could notice
         self.json_settings: dict[bytes, Value] = {}  # those that differ from the defaults
         self.registration = Registration(self)
@@ -655,7 +655,7 @@ class Interpreter:
         self.charge_steps(len(text))
         try:
             new_lua_runtime().compile(text, name=name, mode="t")
-        except runtime.load_lupa().LuaError as error:
+        except lupa_loader.load_lupa().LuaError as error:
             return _encode_text(to_text(error.args[0])) if error.args else b"not enough memory"
         return None
 

@@ -10,7 +10,7 @@ from typing import Final, TypeVarTuple
 
 import attrs
 
-from leto.kv.lua import runtime
+from leto.kv.lua import lupa_loader
 from leto.kv.lua.conversion import to_text
 from leto.kv.lua.interpreter import (
     TIME_MAX_US,
@@ -61,8 +61,8 @@ class Sandbox:
         self._clock = clock
         self._read_steps = 0  # of scripts that only read, since one of them ended a turn
         self._idle_interpreter: Interpreter | None = None
-        if runtime.HAS_LUA:
-            runtime.load_lupa()  # now, and not while a client waits for its first script
+        if lupa_loader.HAS_LUA:
+            lupa_loader.load_lupa()  # now, and not while a client waits for its first script
 
     def run(
         self,
@@ -79,8 +79,8 @@ class Sandbox:
         must agree even on how a script ends that needs too much, so there each has a new Lua. When
         clusters of that level can no longer be upgraded, `is_legacy_script` can be removed everywhere.
         """
-        if not runtime.HAS_LUA:
-            return runtime.NO_LUA
+        if not lupa_loader.HAS_LUA:
+            return lupa_loader.NO_LUA
         if is_legacy_script:
             lua = Interpreter(is_legacy_script=True)
             ran = run_to_end(run(lua, compiled.code, *arguments))
@@ -89,7 +89,7 @@ class Sandbox:
         if self._clock is not None and self._clock() > TIME_MAX_US:
             return TOO_MUCH_TIME
         if is_jit:
-            if not runtime.has_jit():
+            if not lupa_loader.has_jit():
                 return TOO_MANY_COLLISIONS
             code = _compile_to_bytecode(compiled.source, compiled.name, is_jit=True)
             if isinstance(code, ErrorReply):  # LuaJIT refuses unknown escapes in strings
@@ -140,8 +140,8 @@ class Sandbox:
 @lru_cache(maxsize=500)
 def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledScript | ErrorReply:
     """Return the source's compiled code, or what is wrong with it."""
-    if not runtime.HAS_LUA:
-        return runtime.NO_LUA
+    if not lupa_loader.HAS_LUA:
+        return lupa_loader.NO_LUA
     if source.startswith(_BYTECODE_PREFIX):
         return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: precompiled code is not loaded")
     code = _compile_to_bytecode(source, name, is_jit=False)
@@ -149,7 +149,7 @@ def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledSc
 
 
 def _compile_to_bytecode(source: bytes, name: bytes, *, is_jit: bool) -> bytes | ErrorReply:
-    lupa, lua = runtime.load_lupa(is_jit=is_jit), new_lua_runtime(is_jit=is_jit)
+    lupa, lua = lupa_loader.load_lupa(is_jit=is_jit), new_lua_runtime(is_jit=is_jit)
     try:
         code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
     except lupa.LuaMemoryError:

@@ -3,7 +3,7 @@
 Responsible for which scripts are known, for what a script may call, and for undoing what one has
 changed that needed too much. How Lua runs is known to `leto.kv.lua`.
 
-The leader runs a script, and the log has what it did (`leto.kv.outcomes`). A log of before that has the
+The leader runs a script, and the log has what it did (`leto.kv.script_effects`). A log of before that has the
 script itself, and every node runs it. Every node keeps the source, so that EVALSHA finds it at whichever
 leads next. A script that came by EVAL is forgotten when it has not come for an hour; one of SCRIPT LOAD
 stays.
@@ -17,17 +17,17 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
+from leto.kv.acl import User
 from leto.kv.commands.table import Command, Kind, find_command, help_or_error
 from leto.kv.errors import CommandError, call_or_error_reply, required
-from leto.kv.keys.dumps import dump_bytes_min
+from leto.kv.generic.dumps import dump_bytes_min
 from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, compile_script
 from leto.kv.lua.interpreter import MEMORY_BYTES_MAX, TOO_MANY_COLLISIONS, Interpreter
 from leto.kv.lua.sandbox import CompiledScript
-from leto.kv.lua.sources import SourceCache
+from leto.kv.lua.script_cache import SourceCache
 from leto.kv.requests.blocking import may_block
-from leto.kv.requests.effects import may_grow, runs_script
+from leto.kv.requests.classify import may_grow, runs_script
 from leto.kv.storage.databases import DATABASE_COUNT, SCRIPTS_DB, Databases, ScriptRecord
-from leto.kv.users import User
 from leto.resp import OK, PONG, ErrorReply, Reply, Request, parse_integer
 from leto.steps import Incremental, Steps, run_to_end
 
@@ -265,7 +265,7 @@ class ScriptContext:
     ) -> Reply | Incremental[Reply]:
         """Run the script, and take back what it has changed if it needs too much.
 
-        On a fork nothing can be taken back: `leto.kv.outcomes` makes a new fork.
+        On a fork nothing can be taken back: `leto.kv.script_effects` makes a new fork.
 
         Args:
             sandbox: in which the script runs.

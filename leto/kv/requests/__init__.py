@@ -1,5 +1,5 @@
 """What there is to a request beside its command.
 
 It has an `envelope` in the log, may be one of `transactions` or `sessions`, may wait (`blocking`), or have so many
-arguments that it is done `in_steps`; and `effects` tells what it would do.
+arguments that it is done `chunked`; and `classify` tells what it would do.
 """

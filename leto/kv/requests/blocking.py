@@ -2,7 +2,7 @@
 
 Responsible for what they mean without the waiting: each is another command with a timeout.
 The log holds that other command, once there is something to take; who waits, and how long, is
-the business of the node that the client is connected to (`leto.server.keys.waiting`).
+the business of the node that the client is connected to (`leto.server.keys.blocked_clients`).
 """
 
 from collections.abc import Mapping
@@ -15,12 +15,12 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
-from leto.kv.keys.dumps import dump
+from leto.kv.generic.dumps import dump
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types import lists
 from leto.kv.types.sorted_sets import commands as sorted_sets
-from leto.kv.types.streams.reading import XreadOptions, resolve_last_ids
 from leto.kv.types.streams.value import Stream
+from leto.kv.types.streams.xread import XreadOptions, resolve_last_ids
 from leto.resp import Double, ErrorReply, Reply, Request, Simple, parse_integer
 from leto.resp.doubles import format_double, parse_double
 from leto.steps import Incremental

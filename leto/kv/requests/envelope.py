@@ -11,7 +11,7 @@ the server has the machine do something by itself, which are here, too.
 
 from typing import Final
 
-from leto.log_words import DATABASE
+from leto.control_commands import DATABASE
 from leto.resp import Request
 
 FORWARDED: Final = b"FORWARDED"
@@ -19,7 +19,7 @@ DENY_GROWTH: Final = b"LEAN"
 AS_USER: Final = b"AS"
 
 OUTCOME: Final = b"OUTCOME"
-"""`DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]`: see `leto.kv.outcomes`."""
+"""`DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]`: see `leto.kv.script_effects`."""
 
 COMPARE: Final = b"COMPARE"
 """`DATABASE 0 COMPARE number [node-id ...]`: nodes compare what they hold here, or take it over."""
@@ -28,7 +28,7 @@ WATCH: Final = b"WATCH"
 """`DATABASE number WATCH key [key ...]`, as a read: the keys' tokens for the server to keep."""
 
 CHANGE_USERS: Final = b"USERS"
-"""`DATABASE 0 USERS SETUSER name rule ...` or `... DELUSER name ...`: see `leto.kv.users`."""
+"""`DATABASE 0 USERS SETUSER name rule ...` or `... DELUSER name ...`: see `leto.kv.acl`."""
 
 CHANGE_SETTINGS: Final = b"SETTINGS"
 """`DATABASE 0 SETTINGS name value [name value ...]`: what CONFIG SET sets for all nodes; of level 3."""

@@ -12,8 +12,8 @@ from typing import Final, TypeAlias
 
 from leto.kv.storage.keyspace import Keyspace
 from leto.resp import Request, RequestParser, encode_request, encode_request_in_steps
-from leto.resp.announced import WINDOW_BYTES
-from leto.resp.plain_requests import take_plain
+from leto.resp.fast_path import take_plain
+from leto.resp.length_headers import WINDOW_BYTES
 from leto.ropes import Body, Rope
 from leto.steps import ELEMENTS_AT_ONCE, Steps, run_steps
 

@@ -5,7 +5,7 @@ first write it runs to its end. A script with a shebang, or a function, does not
 it has the flag `no-writes` or `allow-oom`.
 
 The reserve of a full disk is needed for deletions, so there an earlier write does not help. If a
-script has one write rejected and another one accepted, `leto.kv.outcomes` undoes the script.
+script has one write rejected and another one accepted, `leto.kv.script_effects` undoes the script.
 """
 
 from collections.abc import Sequence

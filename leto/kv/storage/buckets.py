@@ -22,7 +22,7 @@ from itertools import chain, islice
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
-from leto.kv.storage.chance import Prng
+from leto.kv.storage.prng import Prng
 from leto.steps import ELEMENTS_PER_STEP, Steps, collect, iter_chunks
 
 BUCKET_SIZE: Final = 64  # on average

@@ -24,7 +24,7 @@ USERS_DB: Final = LIBRARIES_DB + 1  # where the users are, by name
 SETTINGS_DB: Final = USERS_DB + 1  # and what CONFIG SET has set for the whole cluster
 SHARD_MAP_DB: Final = (
     SETTINGS_DB + 1
-)  # and which group owns which slots: see `leto.kv.groups.changes`
+)  # and which group owns which slots: see `leto.kv.sharding.changes`
 
 ENTRY_FULL_REASON: Final = "more room than its entry of the log has left"  # what a script may need
 
@@ -63,7 +63,7 @@ class ScriptRecord:
         self.exceeded_reason = ""  # what it has needed too much of: it should have changed nothing
         self.is_open = False  # a script runs
         self.may_pause = False  # others may be served before it ends
-        self.is_jit = False  # the script runs in LuaJIT; written by `leto.kv.outcomes`
+        self.is_jit = False  # the script runs in LuaJIT; written by `leto.kv.script_effects`
         self.admission: Admission | None = None  # if memory or a disk is full; written there, too
         self._requests: list[Request] = []
         self._pending_deletes: list[bytes] = []  # by the last commands, which become one

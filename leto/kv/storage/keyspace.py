@@ -33,9 +33,9 @@ from zlib import crc32
 import attrs
 
 from leto.kv import errors
-from leto.kv.storage.chance import Prng
 from leto.kv.storage.collection import Collection
-from leto.kv.storage.shared_order import CowSortedList
+from leto.kv.storage.cow_sorted_list import CowSortedList
+from leto.kv.storage.prng import Prng
 from leto.resp import IncrementalAggregate, Reply
 from leto.steps import (
     ELEMENTS_AT_ONCE,

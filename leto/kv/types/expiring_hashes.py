@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from typing import ClassVar, Final, Self
 
 from leto.kv.storage.buckets import BucketedDict
+from leto.kv.storage.cow_sorted_list import CowSortedList
 from leto.kv.storage.keyspace import EXPIRY_OVERHEAD_BYTES
-from leto.kv.storage.shared_order import CowSortedList
 from leto.kv.types.hashes import Hash
 from leto.resp import parse_integer
 from leto.steps import ELEMENTS_PER_STEP, Steps

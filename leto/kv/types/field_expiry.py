@@ -21,7 +21,7 @@ from leto.kv.commands.times import (
     TimeFormat,
 )
 from leto.kv.errors import CommandError
-from leto.kv.keys.commands import EXPIRE_CONDITIONS
+from leto.kv.generic.commands import EXPIRE_CONDITIONS
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.expiring_hashes import FIELD_EXPIRY_MS_MAX, ExpiringHash
 from leto.kv.types.hashes import Hash

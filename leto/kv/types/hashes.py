@@ -11,11 +11,11 @@ from leto.kv import errors
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
-from leto.kv.keys.scan import scan_elements
+from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
-from leto.kv.storage.chance import Prng, read_sample_size
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.prng import Prng, read_sample_size
 from leto.kv.types.floats import INFINITE, add_long_doubles, parse_long_double
 from leto.resp import (
     INTEGER_MAX,

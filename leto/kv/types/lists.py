@@ -21,9 +21,9 @@ from leto.kv.commands.options import (
 )
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
+from leto.kv.storage.chunked_list import ChunkedList
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.storage.runs import ChunkedList
 from leto.resp import INTEGER_MIN, NULL_ARRAY, OK, Reply, Request, Simple
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, collect, iter_chunks, run_or_defer
 

@@ -10,11 +10,11 @@ from typing import ClassVar, Final, Self, TypeAlias
 from leto.kv import errors
 from leto.kv.commands.options import count_parser, read_count, read_options
 from leto.kv.commands.table import CommandGroup
-from leto.kv.keys.scan import scan_elements
+from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
-from leto.kv.storage.chance import Prng, read_sample_size
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.prng import Prng, read_sample_size
 from leto.resp import Reply, Request, SetReply, Simple
 from leto.steps import (
     ELEMENTS_AT_ONCE,

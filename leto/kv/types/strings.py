@@ -15,8 +15,8 @@ from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeFormat
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.types.conditions import VALUE_CONDITIONS, ValueCondition
 from leto.kv.types.floats import add_long_doubles, parse_long_double
-from leto.kv.types.matching import VALUE_CONDITIONS, ValueCondition
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, parse_integer
 
 command = CommandGroup("string", level=1)

@@ -2,10 +2,10 @@
 
 Reading order:
 
-- `door` (connects all of these), `status` (a view of the node), `health` (warnings), `info` (INFO, which shows both),
-  `compared` (the last comparison of the nodes' data), `parameters` and `config_command` (CONFIG)
-- `node_commands` (commands to the node itself), `administration` (RAFT), `orders` (passes commands on to the leader),
-  `backups` (all data, as a stream), `subscriptions` (PUBSUB)
-- `leadership` (which node leads, as clients should see it), `cluster_commands` and `sentinel_commands` (the
+- `frontend` (connects all of these), `status` (a view of the node), `health` (warnings), `info` (INFO, which shows both),
+  `check_result` (the last comparison of the nodes' data), `parameters` and `config_command` (CONFIG)
+- `node_commands` (commands to the node itself), `raft_command` (RAFT), `leader_commands` (passes commands on to the leader),
+  `backups` (all data, as a stream), `pubsub_command` (PUBSUB)
+- `topology` (which node leads, as clients should see it), `cluster_commands` and `sentinel_commands` (the
   cluster as clients of Redis know one)
 """

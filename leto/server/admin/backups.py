@@ -17,16 +17,16 @@ from hashlib import sha1
 from typing import Final
 
 from leto.kv.errors import wrong_arity
-from leto.kv.groups.slots import format_slot_range
+from leto.kv.sharding.slots import format_slot_range
 from leto.raft.actions import Readable
 from leto.resp import ErrorReply, MapReply, Reply, Request
 from leto.server.admin.status import ServerStatus
+from leto.server.clients.connection_state import BackupStream
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.session import BackupStream
 from leto.server.host.timers import Timers
 from leto.server.log import errors
 from leto.server.log.member import LocalMember
-from leto.server.log.slots import PendingAdminReply
+from leto.server.log.pending import PendingAdminReply
 
 IDLE_TIMEOUT_US: Final = 60_000_000
 BACKUP_TIMED_OUT: Final = ErrorReply(

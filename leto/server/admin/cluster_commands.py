@@ -8,14 +8,14 @@ one would go there.
 from typing import Final
 
 from leto.kv import CommandGroup, Kind, help_or_error
-from leto.kv.groups.slots import SLOT_COUNT, slot_of
+from leto.kv.sharding.slots import SLOT_COUNT, slot_of
 from leto.resp import ErrorReply, MapReply, Reply, Request, Verbatim, parse_integer
-from leto.server.admin.leadership import ShardView, Topology, TopologyNode, format_node_id
+from leto.server.admin.topology import ShardView, Topology, TopologyNode, format_node_id
+from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.personas import ClientMode
 from leto.server.log import errors
 from leto.server.log.member import LocalMember
-from leto.server.log.slots import PendingAdminReply
+from leto.server.log.pending import PendingAdminReply
 
 command = CommandGroup("cluster", kind=Kind.SERVER)
 command(

@@ -1,4 +1,4 @@
-"""CONFIG, for this node alone. `leto.server.keys.settings` changes settings for the whole cluster."""
+"""CONFIG, for this node alone. `leto.server.keys.cluster_config` changes settings for the whole cluster."""
 
 from typing import Final
 

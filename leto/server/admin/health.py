@@ -7,7 +7,7 @@ behind the warnings are also metrics, and `examples/monitoring` has alerts for t
 
 from typing import TYPE_CHECKING, Final
 
-from leto.log_words import COMMAND_LEVEL
+from leto.control_commands import COMMAND_LEVEL
 from leto.server.admin.status import ServerStatus
 from leto.server.host.turn import Turn
 

@@ -18,9 +18,9 @@ from leto.resp import Double, MapReply, Reply, Request, Verbatim, parse_integer
 from leto.server.addresses import parse_address
 from leto.server.admin.health import health_warnings
 from leto.server.admin.status import InfoFields, ServerStatus
-from leto.server.clients.figures import PERCENTILES
-from leto.server.clients.session import SubscriptionKind
-from leto.server.log.consensus import ClusterView
+from leto.server.clients.command_stats import PERCENTILES
+from leto.server.clients.connection_state import SubscriptionKind
+from leto.server.log.cluster_view import ClusterView
 
 command = CommandGroup("server", kind=CommandKind.SERVER)
 generic_command = CommandGroup("generic", kind=CommandKind.SERVER)
@@ -459,8 +459,10 @@ _SECTIONS: Final[dict[str, Callable[[ServerStatus], InfoFields]]] = {
     "Cluster": lambda _: iter([("cluster_enabled", 1)]),
     "Health": _health_fields,
     "Raft": _raft_fields,
-    "Groups": lambda _: iter(()),  # `leto.server.groups.description` writes these fields
-    "Keyspace": lambda _: iter(()),  # `leto.server.keys.key_info` adds a line for each database
+    "Groups": lambda _: iter(()),  # `leto.server.sharding.info` writes these fields
+    "Keyspace": lambda _: iter(
+        ()
+    ),  # `leto.server.keys.keyspace_info` adds a line for each database
 }
 
 

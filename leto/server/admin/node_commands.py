@@ -10,16 +10,16 @@ from leto.kv import REDIS_VERSION, CommandGroup, Kind
 from leto.kv.errors import SYNTAX
 from leto.raft.actions import Outcome, Refusal, Refused, SnapshotDone
 from leto.resp import OK, ErrorReply, Reply, Request, Simple, Verbatim
-from leto.server.admin.administration import AdminCommand, decode_arg, parse_raft_command
 from leto.server.admin.backups import BACKUP_TIMED_OUT, BackupCommands
 from leto.server.admin.cluster_commands import ClusterCommands
 from leto.server.admin.config_command import config_reply
 from leto.server.admin.info import info, memory_doctor, memory_stats, role, wait, waitaof
-from leto.server.admin.leadership import Topology
-from leto.server.admin.orders import LeaderCommands, execute_admin_command
+from leto.server.admin.leader_commands import LeaderCommands, execute_admin_command
+from leto.server.admin.pubsub_command import PubSubCommand
+from leto.server.admin.raft_command import AdminCommand, decode_arg, parse_raft_command
 from leto.server.admin.sentinel_commands import SentinelCommands
 from leto.server.admin.status import ServerStatus
-from leto.server.admin.subscriptions import PubSubCommand
+from leto.server.admin.topology import Topology
 from leto.server.clients.client_command import client
 from leto.server.clients.connection_commands import CONNECTION_COMMANDS, auth, hello, reset
 from leto.server.clients.connections import ClientConnection, CommandHandler, ImmediateHandler
@@ -27,7 +27,7 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.log.slots import PendingAdminReply
+from leto.server.log.pending import PendingAdminReply
 
 command = CommandGroup("server", kind=Kind.SERVER)
 cluster_command = CommandGroup("cluster", kind=Kind.SERVER)

@@ -14,7 +14,7 @@ import attrs
 
 from leto.kv import DATABASE_COUNT, errors
 from leto.kv.events import ALL_EVENT_CLASSES, SPECIAL_EVENT_CLASSES, parse_event_classes
-from leto.kv.keys.glob import filter_by_glob
+from leto.kv.generic.glob import filter_by_glob
 from leto.resp import ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
 from leto.server.world import KeepAlive

@@ -9,11 +9,11 @@ from typing import Final
 
 from leto.kv import Command, CommandGroup, Kind, subcommand_for
 from leto.resp import NULL_ARRAY, ErrorReply, MapReply, Reply, Request, Simple
-from leto.server.admin.leadership import Topology, TopologyNode, format_node_id
+from leto.server.admin.topology import Topology, TopologyNode, format_node_id
+from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.personas import ClientMode
 from leto.server.log.member import LocalMember
-from leto.server.log.slots import PendingAdminReply
+from leto.server.log.pending import PendingAdminReply
 
 command = CommandGroup("cluster", kind=Kind.SERVER)
 command(

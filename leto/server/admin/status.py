@@ -11,18 +11,18 @@ import attrs
 from leto.kv import KeyValueMachine
 from leto.raft.status import Status
 from leto.raft.types import Micros, NodeId
-from leto.server.adjustable import RuntimeConfig
-from leto.server.admin.compared import CheckResult
-from leto.server.clients.access import AccessControl
-from leto.server.clients.clients import ClientTable
-from leto.server.host.room import DiskSpace
+from leto.server.admin.check_result import CheckResult
+from leto.server.clients.auth import AccessControl
+from leto.server.clients.client_table import ClientTable
+from leto.server.host.disk_space import DiskSpace
 from leto.server.host.turn import Turn
 from leto.server.log.applier import Applier
-from leto.server.log.commit_times import CommitLatency
-from leto.server.log.consensus import ClusterView
+from leto.server.log.cluster_view import ClusterView
+from leto.server.log.commit_latency import CommitLatency
+from leto.server.log.log_clock import LogClock
 from leto.server.log.machine import LoggedMachine
 from leto.server.log.member import LocalMember
-from leto.server.log.timekeeping import LogClock
+from leto.server.runtime_config import RuntimeConfig
 from leto.server.settings import Settings
 from leto.server.world import ProcessUsage
 

@@ -2,10 +2,10 @@
 
 Reading order:
 
-- `connections` (reads requests from bytes, and sends replies in order), `session` (the state of a connection), `personas`
-  (how each kind of client learns that another node leads), `reply_filter` (CLIENT REPLY), `clients` (all connections),
-  `commands` (the function for each command)
-- `connection_commands` (PING, HELLO, SELECT and others), `client_command` (CLIENT, with `description` and
-  `choosing`), `channels` (SUBSCRIBE and PUBLISH), `access` (users, passwords and permissions)
-- `statistics` and `figures` (the counts in INFO)
+- `connections` (reads requests from bytes, and sends replies in order), `connection_state` (the state of a connection), `client_modes`
+  (how each kind of client learns that another node leads), `reply_filter` (CLIENT REPLY), `client_table` (all connections),
+  `dispatch` (the function for each command)
+- `connection_commands` (PING, HELLO, SELECT and others), `client_command` (CLIENT, with `client_info` and
+  `client_filters`), `pubsub` (SUBSCRIBE and PUBLISH), `auth` (users, passwords and permissions)
+- `statistics` and `command_stats` (the counts in INFO)
 """

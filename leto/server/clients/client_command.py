@@ -13,12 +13,12 @@ from leto.resp import (
     Request,
     Verbatim,
 )
-from leto.server.clients.access import AccessControl
-from leto.server.clients.choosing import parse_filters
-from leto.server.clients.clients import ClientTable
+from leto.server.clients.auth import AccessControl
+from leto.server.clients.client_filters import parse_filters
+from leto.server.clients.client_info import format_client_info
+from leto.server.clients.client_modes import FORWARDER_LIB_NAME, ClientMode
+from leto.server.clients.client_table import ClientTable
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.description import format_client_info
-from leto.server.clients.personas import FORWARDER_LIB_NAME, ClientMode
 from leto.server.clients.reply_filter import ReplyMode
 from leto.server.log.errors import NO_KEYSPACE
 

@@ -3,8 +3,8 @@
 from typing import Final
 
 from leto.kv import DATABASE_COUNT, REDIS_VERSION, CommandGroup, Kind, command_reply
+from leto.kv.acl import DEFAULT_USER
 from leto.kv.errors import INT32_OUT_OF_RANGE, NO_SUCH_DATABASE, NOT_AN_INTEGER, SYNTAX, wrong_arity
-from leto.kv.users import DEFAULT_USER
 from leto.resp import (
     OK,
     PONG,
@@ -17,9 +17,9 @@ from leto.resp import (
     Simple,
     parse_integer,
 )
-from leto.server.clients.access import AccessControl
+from leto.server.clients.auth import AccessControl
 from leto.server.clients.client_command import INVALID_CLIENT_NAME, is_valid_client_name
-from leto.server.clients.clients import ClientTable
+from leto.server.clients.client_table import ClientTable
 from leto.server.clients.connections import ClientConnection, ImmediateHandler
 from leto.server.clients.reply_filter import ReplyMode
 

@@ -28,9 +28,8 @@ from leto.resp import (
 )
 from leto.resp import Protocol as RespProtocol
 from leto.ropes import Body
-from leto.server.clients.personas import ClientMode, error_for_client
-from leto.server.clients.reply_filter import PushMessage, ReplyFilter, ReplyMode
-from leto.server.clients.session import (
+from leto.server.clients.client_modes import ClientMode, error_for_client
+from leto.server.clients.connection_state import (
     BackupStream,
     ClientIdentity,
     Guard,
@@ -38,13 +37,14 @@ from leto.server.clients.session import (
     TrackingState,
     TransactionQueue,
 )
+from leto.server.clients.reply_filter import PushMessage, ReplyFilter, ReplyMode
 from leto.server.clients.statistics import Statistics
+from leto.server.host.connection_table import ConnectionTable, Endpoint
 from leto.server.host.secret import Challenge
-from leto.server.host.switchboard import ConnectionTable, Endpoint
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.slots import (
+from leto.server.log.pending import (
     REPLY_CHUNK_BYTES,
     DeferredSlot,
     PendingBlocked,
@@ -159,7 +159,7 @@ class ClientConnection(Requester, Endpoint):
         self.reply_rounds, self.is_closed_loop = (
             [0, 0],
             [False, False],
-        )  # see `leto.server.log.returning`
+        )  # see `leto.server.log.batch_linger`
         self.pending_count = 0  # commands
         self.last_command: Request = ()  # the first two words of the last request
         self._connected_at = self._last_seen_at = turn.now

@@ -5,7 +5,7 @@ from typing import Final
 
 from leto.kv import find_command, unwrap_envelope
 from leto.resp import ErrorReply, Request
-from leto.server.clients.figures import CommandStats
+from leto.server.clients.command_stats import CommandStats
 from leto.server.host.turn import Turn
 
 _RATE_WINDOW_US: Final = 100_000  # Redis's

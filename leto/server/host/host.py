@@ -7,11 +7,11 @@ import attrs
 
 from leto.raft.types import Rng
 from leto.server.host.background import BackgroundJobs
-from leto.server.host.disk_lane import DiskQueue
+from leto.server.host.connection_table import ConnectionTable
+from leto.server.host.disk_queue import DiskQueue
+from leto.server.host.disk_space import DiskSpace
 from leto.server.host.randomness import SecureRandom
-from leto.server.host.room import DiskSpace
 from leto.server.host.secret import ClusterSecret
-from leto.server.host.switchboard import ConnectionTable
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.settings import Settings

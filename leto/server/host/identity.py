@@ -7,7 +7,7 @@ peer can dial this node.
 
 import attrs
 
-from leto.log_words import COMMAND_LEVEL
+from leto.control_commands import COMMAND_LEVEL
 from leto.raft.types import NodeId
 from leto.server.addresses import Address, parse_address
 from leto.server.settings import Settings
@@ -19,7 +19,7 @@ class NodeIdentity:
     """The identity of this node.
 
     `cluster_id` is written by boot, by joining and by a division, `observed_host` by `learn_host`,
-    `other_cluster_id` by `leto.server.log.members.other_cluster`, the last two fields by `leto.server.groups`.
+    `other_cluster_id` by `leto.server.log.members.cluster_mismatch`, the last two fields by `leto.server.sharding`.
     """
 
     settings: Settings

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
-from leto.server.host.switchboard import Endpoint
+from leto.server.host.connection_table import Endpoint
 from leto.wire import LONG_STRING_OFFSETS, FrameReader, Hello, PeerMessage, Unreadable, decode
 
 if TYPE_CHECKING:

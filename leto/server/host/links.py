@@ -1,7 +1,7 @@
 """Links: the connections between this node and its peers.
 
 Responsible for the handshake, for noticing dead links, and for dropping messages that cannot leave: Raft repeats
-whatever it needs. `leto.server.host.routes` decides when a member is dialled, and `leto.server.host.link` decodes
+whatever it needs. `leto.server.host.dialer` decides when a member is dialled, and `leto.server.host.link` decodes
 the bytes.
 
 A link carries messages in both directions once both sides have accepted the other's `Hello`. Two nodes may have dialled
@@ -26,12 +26,12 @@ from leto.raft.types import Micros, NodeId
 from leto.ropes import Body, join_short
 from leto.server.addresses import Address, parse_address
 from leto.server.host.client_addresses import ClientAddresses
+from leto.server.host.connection_table import DialFailureCallback, Endpoint
+from leto.server.host.dialer import PeerDialer, Route
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.link import HandshakeCallback, Link, LinkOwner
-from leto.server.host.releases import PeerVersions
-from leto.server.host.routes import PeerDialer, Route
-from leto.server.host.switchboard import DialFailureCallback, Endpoint
+from leto.server.host.peer_versions import PeerVersions
 from leto.server.host.timers import Timer
 from leto.server.world import (
     ConnectionAccepted,

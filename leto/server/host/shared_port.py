@@ -7,7 +7,7 @@ the endpoint that serves the connection from then on.
 from collections.abc import Callable
 from typing import TypeAlias
 
-from leto.server.host.switchboard import Endpoint
+from leto.server.host.connection_table import Endpoint
 from leto.server.world import ConnectionAccepted
 from leto.wire import FRAME_MAGIC
 

@@ -2,13 +2,13 @@
 
 Reading order:
 
-- `declarations` (the commands), `door` (connects all of these), `key_clients` (the connections), `routing` (sends each request to the log or the state
-  machine), `transactions`, `waiting` (BLPOP and similar commands), `tracking` (client-side caches), `long_writes`,
-  `through_leader` (serves clients while the disk of this node is full)
-- `gate` (CLIENT PAUSE and MONITOR), `client_command` (the subcommands of CLIENT for these), `slow_commands` and
-  `latencies` with `recordings` (SLOWLOG and LATENCY)
-- `acl_command` (ACL), `early_users` (the users of a node that does not know a leader yet), `settings` (CONFIG SET for the
+- `declarations` (the commands), `frontend` (connects all of these), `key_clients` (the connections), `routing` (sends each request to the log or the state
+  machine), `transactions`, `blocked_clients` (BLPOP and similar commands), `tracking` (client-side caches), `large_writes`,
+  `leader_proxy` (serves clients while the disk of this node is full)
+- `interceptors` (CLIENT PAUSE and MONITOR), `client_command` (the subcommands of CLIENT for these), `slowlog` and
+  `latencies` with `slowlog_command` (SLOWLOG and LATENCY)
+- `acl_command` (ACL), `boot_acl` (the users of a node that does not know a leader yet), `cluster_config` (CONFIG SET for the
   whole cluster)
-- `comparison` (compares the data of all nodes), `memory_room` (the limit of the data's size), `key_info` and `key_figures`
+- `consistency_check` (compares the data of all nodes), `memory_limit` (the limit of the data's size), `keyspace_info` and `keyspace_stats`
   (the fields about keys in INFO)
 """

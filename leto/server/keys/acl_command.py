@@ -7,12 +7,9 @@ hashes. So no password gets into the log, not even one that was typed in the pla
 from collections.abc import Iterable
 from typing import Final
 
+from leto.control_commands import CONTROL_COMMANDS_LEVEL, control_command
 from leto.kv import CHANGE_USERS, errors, help_or_error
-from leto.kv.commands.categories import CATEGORIES, commands_in_category
-from leto.kv.commands.table import find_command
-from leto.kv.errors import PATTERN_TOO_LONG
-from leto.kv.keys.glob import PATTERN_BYTES_MAX
-from leto.kv.users import (
+from leto.kv.acl import (
     BOOTSTRAP_USER,
     DEFAULT_USER,
     User,
@@ -21,10 +18,13 @@ from leto.kv.users import (
     hash_passwords_in_rules,
     level_of_rules,
 )
-from leto.log_words import CONTROL_COMMANDS_LEVEL, control_command
+from leto.kv.commands.categories import CATEGORIES, commands_in_category
+from leto.kv.commands.table import find_command
+from leto.kv.errors import PATTERN_TOO_LONG
+from leto.kv.generic.glob import PATTERN_BYTES_MAX
 from leto.resp import OK, Double, ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
-from leto.server.clients.access import AclLogEntry
+from leto.server.clients.auth import AclLogEntry
 from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.timers import Timers

@@ -9,11 +9,11 @@ from typing import Final
 from leto.kv import errors, help_or_error
 from leto.resp import NULL_ARRAY, OK, ErrorReply, MapReply, Reply, Request, SetReply, parse_integer
 from leto.server.clients import client_command
-from leto.server.clients.access import AccessControl
+from leto.server.clients.auth import AccessControl
+from leto.server.clients.connection_state import TrackingState
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.session import TrackingState
+from leto.server.keys.blocked_clients import UNBLOCKED
 from leto.server.keys.key_clients import KeyValueClientTable
-from leto.server.keys.waiting import UNBLOCKED
 from leto.server.world import ConnectionId
 
 _CACHING_NEEDS_TRACKING: Final = ErrorReply(

@@ -3,16 +3,16 @@
 from collections.abc import Callable, Sequence
 
 from leto.resp import Reply, Request
-from leto.server.adjustable import RuntimeConfig
-from leto.server.clients.channels import PubSub
-from leto.server.clients.clients import ClientTable
+from leto.server.clients.client_table import ClientTable
 from leto.server.clients.connections import ClientConnection
-from leto.server.groups.passing import ShardProxy
+from leto.server.clients.pubsub import PubSub
 from leto.server.host.host import Host
-from leto.server.keys.gate import Interceptors
+from leto.server.keys.interceptors import Interceptors
 from leto.server.keys.routing import Router
 from leto.server.keys.tracking import ClientTracking
-from leto.server.log.slots import PendingRead, PendingReply
+from leto.server.log.pending import PendingRead, PendingReply
+from leto.server.runtime_config import RuntimeConfig
+from leto.server.sharding.proxy import ShardProxy
 from leto.server.world import ConnectionId
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from leto.raft.types import Micros
 from leto.resp import MapReply, Reply
-from leto.server.adjustable import RuntimeConfig
+from leto.server.runtime_config import RuntimeConfig
 
 _EVENT: Final = b"command"  # the only one of Redis's events that Leto has
 _SPIKES_MAX: Final = 160  # Redis's

@@ -17,6 +17,13 @@ from functools import partial
 from operator import itemgetter
 from typing import Final
 
+from leto.control_commands import (
+    COMMAND_LEVEL,
+    CONTROL_COMMANDS_LEVEL,
+    LEVEL,
+    SESSION_OWNERS_LEVEL,
+    control_command,
+)
 from leto.kv import (
     AS_USER,
     FORWARDED,
@@ -33,17 +40,10 @@ from leto.kv import (
     required_command_level,
     unwrap_envelope,
 )
+from leto.kv.acl import DEFAULT_USER
 from leto.kv.errors import too_many_arguments, unknown_command, unknown_subcommand
-from leto.kv.outcomes import has_script
 from leto.kv.requests.sessions import with_user
-from leto.kv.users import DEFAULT_USER
-from leto.log_words import (
-    COMMAND_LEVEL,
-    CONTROL_COMMANDS_LEVEL,
-    LEVEL,
-    SESSION_OWNERS_LEVEL,
-    control_command,
-)
+from leto.kv.script_effects import has_script
 from leto.raft.types import Micros, Term
 from leto.resp import (
     ErrorReply,
@@ -54,22 +54,21 @@ from leto.resp import (
     encode_requests,
 )
 from leto.ropes import Body
-from leto.server.clients.channels import PubSub
-from leto.server.clients.commands import CommandDispatcher
+from leto.server.clients.client_modes import READ_ONLY, ClientMode, error_for_client
+from leto.server.clients.connection_state import TransactionQueue
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.personas import READ_ONLY, ClientMode, error_for_client
-from leto.server.clients.session import TransactionQueue
+from leto.server.clients.dispatch import CommandDispatcher
+from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
-from leto.server.groups.groups import ShardManager
 from leto.server.host.host import Host
 from leto.server.host.secret import is_inter_node_command
-from leto.server.keys.long_writes import LargeWrites
-from leto.server.keys.through_leader import LeaderProxy
-from leto.server.keys.waiting import BlockedClients
+from leto.server.keys.blocked_clients import BlockedClients
+from leto.server.keys.large_writes import LargeWrites
+from leto.server.keys.leader_proxy import LeaderProxy
 from leto.server.log import errors
 from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.slots import (
+from leto.server.log.pending import (
     InternalRequester,
     PendingRead,
     PendingReply,
@@ -77,6 +76,7 @@ from leto.server.log.slots import (
     ReplyTransform,
 )
 from leto.server.settings import ReadMode
+from leto.server.sharding.manager import ShardManager
 from leto.steps import ELEMENTS_AT_ONCE
 
 _COMMAND_NAME_OF: Final = itemgetter(0)

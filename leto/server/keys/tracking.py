@@ -26,9 +26,9 @@ from leto.kv import (
     unwrap_envelope,
 )
 from leto.resp import RESP3, Push, Reply, Request, encode_reply
-from leto.server.adjustable import RuntimeConfig
+from leto.server.clients.connection_state import TrackingState
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.session import TrackingState
+from leto.server.runtime_config import RuntimeConfig
 from leto.server.world import ConnectionId
 
 _INVALIDATION_CHANNEL: Final = b"__redis__:invalidate"

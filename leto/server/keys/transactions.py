@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from itertools import repeat
 from typing import Final
 
+from leto.control_commands import DATABASE, control_command
 from leto.kv import (
     DATABASE_COUNT,
     TRANSACTION,
@@ -24,18 +25,17 @@ from leto.kv import (
     may_grow,
 )
 from leto.kv.requests.transactions import WatchTokens, encode_transaction_in_steps
-from leto.log_words import DATABASE, control_command
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
-from leto.server.clients.access import recheck_permissions
+from leto.server.clients.auth import recheck_permissions
+from leto.server.clients.connection_state import CheckedRequest, TransactionQueue
 from leto.server.clients.connections import ClientConnection, CommandHandler
-from leto.server.clients.session import CheckedRequest, TransactionQueue
-from leto.server.groups.groups import ShardManager
 from leto.server.host.background import BackgroundJobs
+from leto.server.keys.cluster_config import ClusterConfig
 from leto.server.keys.routing import Router
-from leto.server.keys.settings import ClusterConfig
 from leto.server.log import errors
-from leto.server.log.objections import AdmissionControl
-from leto.server.log.slots import unchanged
+from leto.server.log.admission import AdmissionControl
+from leto.server.log.pending import unchanged
+from leto.server.sharding.manager import ShardManager
 from leto.steps import ELEMENTS_AT_ONCE, Steps
 
 _NESTED_MULTI: Final = ErrorReply("ERR MULTI calls can not be nested")

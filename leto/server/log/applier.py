@@ -19,8 +19,8 @@ from leto.resp import NULL_ARRAY, Reply, Request, RequestParser, is_large_reply
 from leto.server.log.batches import Batch, WriteBatcher
 from leto.server.log.entries import PARSE_CHUNK_BYTES, batch_spans, decode_requests, decode_stamp
 from leto.server.log.machine import CannotApply, Execute, LoggedMachine
+from leto.server.log.pending import PendingRead, Requester
 from leto.server.log.reads import with_acl_recheck
-from leto.server.log.slots import PendingRead, Requester
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
 ReplyObserver: TypeAlias = Callable[[Request, Reply], None]

@@ -31,9 +31,9 @@ from leto.resp import ErrorReply, encode_requests
 from leto.ropes import Body, Rope
 from leto.server.host.turn import Turn
 from leto.server.log import errors
+from leto.server.log.batch_linger import WRITES, BatchLinger
 from leto.server.log.entries import encode_ticket
-from leto.server.log.returning import WRITES, BatchLinger
-from leto.server.log.slots import PendingRead, PendingReply, PendingWrite, Requester
+from leto.server.log.pending import PendingRead, PendingReply, PendingWrite, Requester
 from leto.server.settings import Limits
 
 FAR_FUTURE_US: Final = 1 << 62

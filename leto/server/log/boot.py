@@ -17,7 +17,7 @@ import attrs
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, Member
 from leto.raft.entries import Restored, SnapshotMark
 from leto.raft.types import NodeId, Rng
-from leto.server.host.disk_lane import DiskJobs
+from leto.server.host.disk_queue import DiskJobs
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.randomness import generate_id
 from leto.server.host.turn import Turn

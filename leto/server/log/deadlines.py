@@ -13,7 +13,7 @@ from leto.raft.types import Micros
 from leto.server.host.timers import Timer, Timers
 from leto.server.log import errors
 from leto.server.log.batches import WriteBatcher
-from leto.server.log.slots import PendingReply, Requester
+from leto.server.log.pending import PendingReply, Requester
 
 COMPLETED_KEPT_MAX: Final = 100
 """Answered slots that are kept even if no slot is open."""

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 import attrs
 
 from leto.raft.events import ReadPolicy
+from leto.server.log.admission import AdmissionControl
 from leto.server.log.applier import Applier, ReplyObserver
 from leto.server.log.batches import WriteBatcher
-from leto.server.log.commit_times import CommitLatency
+from leto.server.log.commit_latency import CommitLatency
 from leto.server.log.deadlines import ReplyDeadlines
-from leto.server.log.objections import AdmissionControl
+from leto.server.log.log_clock import LogClock
 from leto.server.log.reads import ReadBatcher
-from leto.server.log.timekeeping import LogClock
 from leto.server.settings import ReadMode
 
 if TYPE_CHECKING:

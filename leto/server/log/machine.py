@@ -48,7 +48,7 @@ class LoggedMachine(Protocol):
         """An estimate of the memory that the content takes; 0 if the machine does not know."""
         ...
 
-    # --- command levels: see `leto.log_words` -------------------------------------------------
+    # --- command levels: see `leto.control_commands` -------------------------------------------------
 
     @property
     def command_level(self) -> int:
@@ -84,7 +84,7 @@ class LoggedMachine(Protocol):
 
     @property
     def correction_ms(self) -> int:
-        """The difference between Unix time and stamps; see `leto.server.log.timekeeping`."""
+        """The difference between Unix time and stamps; see `leto.server.log.log_clock`."""
         ...
 
     @property

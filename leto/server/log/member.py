@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
-from leto.log_words import CONTROL_COMMANDS_LEVEL, clock_command, level_command
+from leto.control_commands import CONTROL_COMMANDS_LEVEL, clock_command, level_command
 from leto.raft.actions import AnnounceRole, Committed, Outcome, Refused, RoleName, Transferred
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry
@@ -23,21 +23,21 @@ from leto.server.host.host import EXIT_BAD_DATA, EXIT_FAILED, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import LinkListener, Links
 from leto.server.host.timers import Timer
-from leto.server.log.consensus import ClusterView
+from leto.server.log.cluster_view import ClusterView
 from leto.server.log.entries import encode_entry
 from leto.server.log.forwarder import Forwarder
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.members.hints import PeerDiscovery
-from leto.server.log.members.joining import Joiner
+from leto.server.log.log_clock import CLOCK_CHECK_INTERVAL_US
+from leto.server.log.members.address_changes import AddressChanges
+from leto.server.log.members.cluster_mismatch import ClusterMismatch
+from leto.server.log.members.discovery import PeerDiscovery
+from leto.server.log.members.joiner import Joiner
 from leto.server.log.members.membership import Membership
-from leto.server.log.members.other_cluster import ClusterMismatch
 from leto.server.log.members.own_membership import OwnMembership
-from leto.server.log.members.relocation import AddressChanges
+from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.server.log.proposer import Proposer
-from leto.server.log.replica import RaftDriver
-from leto.server.log.slots import InternalRequester, PendingWrite
+from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
-from leto.server.log.timekeeping import CLOCK_CHECK_INTERVAL_US
 from leto.wal import Opened
 from leto.wire import (
     AdminCommandResponse,
@@ -165,7 +165,7 @@ class LocalMember(LinkListener):
         self.start_consistency_check: Callable[[Callable[[Reply], None]], None] = (
             _reject_consistency_check  # see `KeyValueFrontend`
         )
-        # Given by `leto.server.groups`.
+        # Given by `leto.server.sharding`.
         self.serve_shard_command: Callable[[Request, Callable[[Reply], None]], None] = (
             _reject_shard_command
         )

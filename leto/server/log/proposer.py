@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from leto.checksums import Part
-from leto.log_words import level_command
+from leto.control_commands import level_command
 from leto.raft.actions import Committed, Outcome, Refusal, Refused
 from leto.raft.types import Micros, NodeId, Term
 from leto.resp import ErrorReply
@@ -32,8 +32,8 @@ from leto.server.log import errors
 from leto.server.log.batches import APPEND_TIMEOUT_MS, Batch
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.replica import RaftDriver
-from leto.server.log.slots import InternalRequester, PendingWrite
+from leto.server.log.pending import InternalRequester, PendingWrite
+from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
 from leto.steps import Steps
 from leto.wire import BatchRejected, ForwardedBatch, RejectionCode

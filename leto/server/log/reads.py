@@ -23,10 +23,10 @@ from leto.ropes import LONG_BYTES
 from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
+from leto.server.log.batch_linger import READS, BatchLinger
+from leto.server.log.log_clock import LogClock
 from leto.server.log.machine import Execute, LoggedMachine
-from leto.server.log.returning import READS, BatchLinger
-from leto.server.log.slots import InternalRequester, PendingRead
-from leto.server.log.timekeeping import LogClock
+from leto.server.log.pending import InternalRequester, PendingRead
 from leto.steps import Incremental, Steps
 
 if TYPE_CHECKING:

@@ -27,8 +27,8 @@ from leto.raft.actions import (
 from leto.raft.entries import SnapshotMark
 from leto.raft.events import EntriesRead, Event, SnapshotChunkRead, SnapshotRestored, Written
 from leto.raft.types import EntryId, Micros
-from leto.server.host.disk_lane import DiskQueue
-from leto.server.host.room import DiskSpace
+from leto.server.host.disk_queue import DiskQueue
+from leto.server.host.disk_space import DiskSpace
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log.machine import LoggedMachine

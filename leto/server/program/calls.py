@@ -22,7 +22,7 @@ from leto.replicated import Call
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.program.failures import GivenUp, NotDone, Refused, Unknown, error_from_reply
 from leto.server.program.program import ResultCallback
-from leto.server.program.shared_machine import (
+from leto.server.program.replicated_machine import (
     CALL,
     CALL_HEADER,
     NAMED,

@@ -18,14 +18,18 @@ from leto.raft.configuration import MemberRole
 from leto.raft.events import ReadPolicy
 from leto.raft.types import Micros
 from leto.resp import ErrorReply, Reply, Request, encode_requests
-from leto.server.admin.door import AdminFrontend
+from leto.server.admin.frontend import AdminFrontend
 from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.batches import FAR_FUTURE_US
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.log.slots import InternalRequester, PendingWrite
-from leto.server.program.comparison import ChecksumExchange, ResultChecksum, is_check_supported
+from leto.server.log.pending import InternalRequester, PendingWrite
+from leto.server.program.consistency_check import (
+    ChecksumExchange,
+    ResultChecksum,
+    is_check_supported,
+)
 from leto.server.program.failures import NotDone, Refused, error_from_outcome, error_from_reply
 from leto.server.program.watchers import Watchers
 

@@ -35,6 +35,7 @@ from leto.raft.messages import (
 )
 from leto.raft.types import EntryId, Index, Micros, NodeId
 from leto_sim.checkers.configuration import ConfigurationChecker
+from leto_sim.checkers.coverage import CoverageCounter, CoveragePoint
 from leto_sim.checkers.election import ElectionChecker, TermChecker
 from leto_sim.checkers.leases import LeaseChecker
 from leto_sim.checkers.log import (
@@ -45,16 +46,15 @@ from leto_sim.checkers.log import (
     check_committed,
     check_monotonic,
 )
-from leto_sim.checkers.observed import ObservedNode
+from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.checkers.recovery import ForcedRecovery, ForcedRecoveryChecker
 from leto_sim.checkers.requests import RequestChecker, RequestEvent
-from leto_sim.checkers.situations import CoverageCounter, CoveragePoint
 from leto_sim.checkers.state_machine import DeterminismChecker, StateMachineSafety
 
 if TYPE_CHECKING:
     from leto_sim.checkers.log import StatusSummary
     from leto_sim.checkers.memory import ObservedCore
-    from leto_sim.world.log_on_disk import DurableState
+    from leto_sim.world.durable_log import DurableState
     from leto_sim.world.time import Clock
 
 SendListener: TypeAlias = Callable[[ObservedNode, Send], None]

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, Self
 from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, Member, MemberRole
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId
-from leto_sim.checkers.observed import ObservedNode, node_violation
-from leto_sim.world.log_on_disk import DurableState, LogImage
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
+from leto_sim.world.durable_log import DurableState, LogImage
 
 if TYPE_CHECKING:
     from leto.raft.entries import Entry, SnapshotMark

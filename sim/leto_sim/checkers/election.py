@@ -25,7 +25,7 @@ from leto.raft.types import BEFORE_LOG
 from leto_sim.checkers.configuration import has_quorum
 from leto_sim.checkers.log import BOOTSTRAP_ENTRY
 from leto_sim.checkers.memory import core_container_sizes
-from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.world.time import format_duration
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from leto.raft.types import EntryId, Micros, NodeId, Term
     from leto_sim.checkers.memory import ObservedCore
     from leto_sim.checkers.recovery import ForcedRecovery
-    from leto_sim.world.log_on_disk import DurableState
+    from leto_sim.world.durable_log import DurableState
 
 ONE_LEADER: Final = "a term has at most one leader"
 ONE_VOTE: Final = "a node votes once in a term"

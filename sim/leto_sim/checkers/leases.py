@@ -20,9 +20,9 @@ from leto.raft.messages import (
 )
 from leto.raft.types import Micros, NodeId, Term
 from leto_sim.checkers.configuration import ConfigurationChecker, has_quorum
-from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.result import PropertyViolated
-from leto_sim.world.log_on_disk import DurableState
+from leto_sim.world.durable_log import DurableState
 from leto_sim.world.time import Clock, format_duration
 
 PROMISES_KEPT: Final = "a node that has promised a lease votes for no other leader"

@@ -14,13 +14,13 @@ from leto.raft.configuration import Configuration
 from leto.raft.messages import AppendEntriesResponse, InstallSnapshotResponse
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId, Term
 from leto_sim.checkers.configuration import has_quorum
-from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
 
 if TYPE_CHECKING:
     from leto.raft.actions import Send
     from leto.raft.entries import Entry, HardState
     from leto_sim.checkers.recovery import ForcedRecovery
-    from leto_sim.world.log_on_disk import DurableState, LogImage
+    from leto_sim.world.durable_log import DurableState, LogImage
 
 LOG_MATCHING: Final = "logs that share an entry are equal up to it"
 APPEND_ONLY: Final = "a leader only appends to its log"

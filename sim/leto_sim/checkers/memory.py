@@ -12,7 +12,7 @@ import attrs
 
 from leto.raft import Node
 from leto.raft.configuration import Configuration
-from leto_sim.checkers.observed import ObservedNode
+from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.result import PropertyViolated
 
 BOUNDED_MEMORY: Final = "what a node holds is bounded"

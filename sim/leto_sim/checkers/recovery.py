@@ -13,13 +13,13 @@ from leto.raft.configuration import Configuration
 from leto.raft.events import ConfigurationForced
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Term
 from leto_sim.checkers.configuration import has_quorum
-from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from leto_sim.checkers.election import ElectionChecker
-    from leto_sim.world.log_on_disk import DurableState
+    from leto_sim.world.durable_log import DurableState
 
 ONLY_WITHOUT_QUORUM: Final = "a configuration is forced only where no quorum is alive"
 FORCED_AS_ORDERED: Final = "a forced configuration is the one that an operator ordered"

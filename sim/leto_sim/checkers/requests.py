@@ -22,7 +22,7 @@ from leto.raft.events import (
 )
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Term
 from leto_sim.checkers.configuration import ConfigurationChecker, has_quorum
-from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.world.time import format_duration
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import attrs
 from leto.machine import StateMachine
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index, NodeId
-from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.result import PropertyViolated
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from leto_sim.scenario_files import (
     SystemNotFound,
     read_scenario,
 )
-from leto_sim.screen import COLUMNS
+from leto_sim.text_report import COLUMNS
 
 DEFAULT_LEVEL: Final = "node"
 DEFAULT_EVENTS: Final = 10_000

@@ -24,7 +24,7 @@ from leto_sim.campaign import (
 )
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.workers import WorkerPool, sigterm_as_interrupt
+from leto_sim.process_pool import WorkerPool, sigterm_as_interrupt
 
 EXIT_INTERRUPTED = 130
 SAVE_EVERY_SECONDS = 10.0

@@ -18,8 +18,8 @@ import attrs
 
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.mutants.hunting import MutantOutcome, SearchResult, run_mutant
-from leto_sim.mutants.planted import Mutant, MutantCatalog, MutantError, read_catalog
+from leto_sim.mutants.catalog import Mutant, MutantCatalog, MutantError, read_catalog
+from leto_sim.mutants.runner import MutantOutcome, SearchResult, run_mutant
 from leto_sim.result import JsonObject
 
 EXIT_INTERRUPTED: Final = 130

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.run import Run
-from leto_sim.screen import render_replay
+from leto_sim.text_report import render_replay
 
 
 def add_flags(parser: ArgumentParser) -> None:

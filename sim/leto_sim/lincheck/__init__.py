@@ -2,7 +2,7 @@
 
 A library of its own; nothing in it knows Leto. Reading order: `model` (what an operation is),
 `search` (the checker), `register` and `strings` (the objects), `witness` (a violation, small and
-readable), `history` (our own format), `events`, `edn` and `tables` (those of others), `files`.
+readable), `history` (our own format), `events`, `edn` and `csv_history` (those of others), `files`.
 """
 
 from leto_sim.lincheck.files import HistoryFile, read_file

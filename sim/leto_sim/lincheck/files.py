@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias, cast
 import attrs
 
 from leto_sim.lincheck.append import Transaction
+from leto_sim.lincheck.csv_history import records_in_table
 from leto_sim.lincheck.events import (
     events_in_edn,
     events_in_log,
@@ -36,7 +37,6 @@ from leto_sim.lincheck.model import Model, Operation
 from leto_sim.lincheck.objects import OBJECT_MODELS, CallDialect
 from leto_sim.lincheck.register import Register, RegisterDialect
 from leto_sim.lincheck.strings import KeyDialect, StringKey, Verb
-from leto_sim.lincheck.tables import records_in_table
 
 MODELS: Final = ("kv", "register", *OBJECT_MODELS)
 _WORKBOOK: Final = b"PK\x03\x04"  # a zip file

@@ -1,1 +1,1 @@
-"""Whether a state machine may be replicated: `trial`, `elsewhere`, `classes` with commands, then `check`: all of it."""
+"""Whether a state machine may be replicated: `trial`, `other_processes`, `classes` with commands, then `check`: all of it."""

@@ -28,11 +28,11 @@ from leto_sim.machine_check.classes import (
     as_class_factory,
     call_strategy,
 )
-from leto_sim.machine_check.elsewhere import HashSeedProcesses, locate_factory
+from leto_sim.machine_check.other_processes import HashSeedProcesses, locate_factory
 from leto_sim.machine_check.trial import Factory, Finding, RuleBroken, Trial
 from leto_sim.result import RunResult
-from leto_sim.screen import render
 from leto_sim.simulation import simulate, simulated
+from leto_sim.text_report import render
 from leto_sim.workloads import CommandWorkload, check_commands
 
 SEEDS = range(10)

@@ -1,1 +1,1 @@
-"""The simulator is tested by breaking what it simulates: `planted`, then `hunting`."""
+"""The simulator is tested by breaking what it simulates: `catalog`, then `runner`."""

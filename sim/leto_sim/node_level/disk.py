@@ -11,7 +11,7 @@ import attrs
 
 from leto.raft.actions import Write
 from leto.raft.types import Micros, Seq
-from leto_sim.world.log_on_disk import DurableState, ImpossibleWrite
+from leto_sim.world.durable_log import DurableState, ImpossibleWrite
 from leto_sim.world.randomness import DRAW_BITS, Draws, Roll, exponential_us
 from leto_sim.world.time import Scheduler
 

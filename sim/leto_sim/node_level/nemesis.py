@@ -10,7 +10,7 @@ from leto.raft import events as ev
 from leto.raft.actions import RoleName
 from leto.raft.types import Micros, NodeId
 from leto_sim import faults as f
-from leto_sim.checkers.situations import CoveragePoint
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.faults import CoreFault, Fault
 from leto_sim.nemesis import nemesis
 from leto_sim.node_level.cluster import Cluster, Host

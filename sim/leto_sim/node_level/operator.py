@@ -26,7 +26,7 @@ from leto.raft.configuration import (
 from leto.raft.events import ChangeRequested, ConfigurationForced, ReadRequested
 from leto.raft.leases import LEASE_MAX_US
 from leto.raft.types import Micros, NodeId
-from leto_sim.checkers.situations import CoveragePoint
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.faults import Impossible, Victim
 from leto_sim.nemesis.operator import MEMBERS_MAX, MachineState, Operator, Survivor, can_lead
 from leto_sim.node_level.cluster import Cluster, Host, make_member

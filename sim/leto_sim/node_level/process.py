@@ -29,14 +29,14 @@ from leto.raft.events import (
 from leto.raft.messages import Message
 from leto.raft.traces import describe
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId
-from leto_sim.checkers.observed import node_violation
+from leto_sim.checkers.coverage import CoveragePoint
+from leto_sim.checkers.observed_node import node_violation
 from leto_sim.checkers.requests import RequestEvent
-from leto_sim.checkers.situations import CoveragePoint
 from leto_sim.checkers.state_machine import call_checked, restore_checked
 from leto_sim.node_level.disk import Disk
 from leto_sim.result import PropertyViolated, describe_exception
 from leto_sim.trace import canonical, describe_event
-from leto_sim.world.log_on_disk import DurableState, LogImage
+from leto_sim.world.durable_log import DurableState, LogImage
 from leto_sim.world.randomness import Draws, exponential_us, stream
 from leto_sim.world.time import NEVER, Clock, Processor
 

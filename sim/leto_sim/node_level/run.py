@@ -11,11 +11,11 @@ from leto.raft.actions import Committed, Outcome, Readable, Refused
 from leto.raft.events import CommandsProposed, Proposal, ReadPolicy, ReadRequested
 from leto.raft.types import NodeId
 from leto_sim import clients
+from leto_sim.checkers.liveness import LivenessChecker, has_converged
 from leto_sim.checkers.memory import IdleMemoryCheck, check_busy_memory, make_idle_check
-from leto_sim.checkers.stability import LivenessChecker, has_converged
+from leto_sim.client_profile import ClientProfile
 from leto_sim.clients import OpenRequest
 from leto_sim.faults import LEADER, Reshape
-from leto_sim.habits import ClientProfile
 from leto_sim.levels import Level
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.nemesis import Nemesis
@@ -23,9 +23,9 @@ from leto_sim.node_level.network import CALM_NETWORK
 from leto_sim.node_level.operator import NodeOperator
 from leto_sim.node_level.process import OutcomeListener, Process
 from leto_sim.node_level.scenario import Scenario, draw_scenario
-from leto_sim.parts import REGISTERS, SystemUnderTest
 from leto_sim.run import WorkloadRun
 from leto_sim.simulated_cluster import Answer, MaybeApplied, NotApplied
+from leto_sim.system_under_test import REGISTERS, SystemUnderTest
 from leto_sim.workloads import HistoryEntry, Propose, Query
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS

@@ -10,8 +10,8 @@ import attrs
 
 from leto.raft import Config
 from leto.raft.types import Micros
+from leto_sim.client_profile import ClientProfile
 from leto_sim.faults import PlannedFault
-from leto_sim.habits import ClientProfile
 from leto_sim.nemesis.plan import PlanBounds, draw_plan
 from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import CALM_NETWORK, NetworkConditions

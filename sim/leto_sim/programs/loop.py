@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from collections import deque
     from socket import AddressFamily, SocketKind
 
+    from leto_sim.programs.fakes import Handler
     from leto_sim.programs.process import Process
-    from leto_sim.programs.stand_ins import Handler
 
 _TURNS_TO_UNWIND: Final = 10
 _EXIT_INTERRUPTED: Final = 130  # as shells have it

@@ -14,10 +14,10 @@ from typing import Any, Final, NoReturn, Protocol
 
 from leto.raft.types import Micros
 from leto.server import world
+from leto_sim.programs.fakes import Handler, OutsideTheWorld, run_as
 from leto_sim.programs.loop import Loop
-from leto_sim.programs.memory import IsolatedModules
+from leto_sim.programs.module_isolation import IsolatedModules
 from leto_sim.programs.servers import Servers
-from leto_sim.programs.stand_ins import Handler, OutsideTheWorld, run_as
 from leto_sim.server_level.network import Sockets
 from leto_sim.server_level.process import FIRST_UNIX_MS
 

@@ -12,18 +12,18 @@ import attrs
 from leto.raft import Config
 from leto.raft.config import KIB
 from leto.server import Limits, WriteMode
-from leto.wal import steps
+from leto.wal import disk_ops
 from leto_sim.checkers import Checkers
 from leto_sim.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
 from leto_sim.result import PropertyViolated, SimulationFailed, Violation
-from leto_sim.screen import ClientOperation
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.key_value_run import KeyValueRun
-from leto_sim.server_level.promises import ReplyChecker
-from leto_sim.server_level.requests import Workload
+from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog
+from leto_sim.server_level.workloads import Workload
+from leto_sim.text_report import ClientOperation
 from leto_sim.view.document import build_document, render_page
 from leto_sim.world.time import MS, SECOND
 
@@ -141,11 +141,11 @@ class Servers(ClusterView):
     def _drop_unsynced_data(self, machine: ServerMachine) -> None:
         directory = machine.directory
         for file in directory.listing():
-            directory.perform(steps.Delete(file.name))
+            directory.perform(disk_ops.Delete(file.name))
         for name, content in self._synced_files.items():
-            directory.perform(steps.WriteAt(name, 0, content))
-            directory.perform(steps.SyncFile(name))
-        directory.perform(steps.SyncDirectory())
+            directory.perform(disk_ops.WriteAt(name, 0, content))
+            directory.perform(disk_ops.SyncFile(name))
+        directory.perform(disk_ops.SyncDirectory())
         # What Leto promises is not asked of a server that was told to forget.
         cluster = self._cluster
         cluster.checker_set, cluster.reply_checker = Checkers(), ReplyChecker(lambda _: ())

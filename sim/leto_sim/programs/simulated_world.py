@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from leto.raft.types import Micros
 from leto.server.world import BytesReceived, ConnectionClosed, ConnectionId, Fact
 from leto_sim.programs.calls import CallFault, CallPhase, CallTracker, ConnectionState
-from leto_sim.programs.copies import Packed, copy_across, pack_each, rebind_error_class
-from leto_sim.programs.memory import IsolatedModules
+from leto_sim.programs.fakes import OutsideTheWorld, install_fakes, seeded_random
+from leto_sim.programs.marshalling import Packed, copy_across, pack_each, rebind_error_class
+from leto_sim.programs.module_isolation import IsolatedModules
 from leto_sim.programs.process import TURN_US, Process
 from leto_sim.programs.servers import Servers
-from leto_sim.programs.stand_ins import OutsideTheWorld, install_fakes, seeded_random
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, Final, cast, get_args
 import attrs
 
 from leto_sim.programs.calls import Call, Victim
+from leto_sim.programs.fakes import install_fakes
+from leto_sim.programs.fault_search import Failure, Trial, search_for_failure
 from leto_sim.programs.real_world import RealWorld
 from leto_sim.programs.report import add_failure_note
 from leto_sim.programs.servers import KEEPS
 from leto_sim.programs.simulated_world import TEST, Program, World
-from leto_sim.programs.stand_ins import install_fakes
-from leto_sim.programs.trials import Failure, Trial, search_for_failure
 
 if TYPE_CHECKING:
     import pytest

@@ -9,7 +9,7 @@ from leto.server import Limits
 from leto.server.host.timers import CANCELLED_ENTRIES_MAX
 from leto.server.log.deadlines import COMPLETED_KEPT_MAX
 from leto.wal import SegmentReader, has_file, parse_received_name, segment_number, snapshot_name
-from leto.wal.read_back import TRANSFERS_MAX
+from leto.wal.snapshot_verifier import TRANSFERS_MAX
 from leto.wire import FRAME_BYTES_MAX
 from leto_sim.checkers import memory
 from leto_sim.checkers.memory import (

@@ -14,7 +14,7 @@ from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Reply, ReplyParser, Request, RequestParser
 from leto.server import Limits, world
 from leto_sim.checkers import Checkers
-from leto_sim.checkers.observed import ObservedNode, node_violation
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.server_level.redis_client import is_push
 from leto_sim.server_level.server_log import UNLIMITED

@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from leto.log_words import COMMAND_LEVEL
+from leto.control_commands import COMMAND_LEVEL
 from leto.raft.actions import RoleName
 from leto.raft.types import Micros, NodeId
 from leto.resp import OK, Reply, Request
@@ -15,19 +15,19 @@ from leto.server.log.machine import LoggedMachine
 from leto.server.program import ObjectMachine
 from leto.server.world import DiskSpaceMeasured, Port, Stop
 from leto_sim.checkers import Checkers
-from leto_sim.parts import SystemUnderTest
 from leto_sim.server_level.disk import DiskQueue, FreeSpace, InjectedDamage, SimulatedDirectory
 from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.server_level.network import StreamNetwork
 from leto_sim.server_level.observer import ServerIncarnation
-from leto_sim.server_level.own_machine import ReferenceUserMachine, UserMachine, commands_in
+from leto_sim.server_level.old_versions import CommandLevelChecker, rewrite_hello_level
 from leto_sim.server_level.process import FactHandler, HostClock, Process, ProcessObserver
-from leto_sim.server_level.promises import ReplyChecker
 from leto_sim.server_level.redis_client import ClientBehaviour, RedisClient, RequestSupplier
-from leto_sim.server_level.releases import CommandLevelChecker, rewrite_hello_level
+from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog, ReferenceKeyValueMachine
 from leto_sim.server_level.trace import EventRecorder, FrameRecorder
+from leto_sim.server_level.user_machine import ReferenceUserMachine, UserMachine, commands_in
+from leto_sim.system_under_test import SystemUnderTest
 from leto_sim.trace import DOWN, Journal, StateLabels, format_state_label
 from leto_sim.view.recording import Recording
 from leto_sim.world.randomness import stream

@@ -16,7 +16,7 @@ import attrs
 from leto.raft.status import Status
 from leto.raft.types import Micros
 from leto.server import world
-from leto.wal import SegmentReader, has_file, segment_number, snapshot_name, steps
+from leto.wal import SegmentReader, disk_ops, has_file, segment_number, snapshot_name
 from leto_sim.faults import DiskDamage
 from leto_sim.result import PropertyViolated
 from leto_sim.world.time import Scheduler
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from leto_sim.server_level.cluster import ServerMachine
 
 SECTOR_BYTES = 512
-_RENAME_OR_DELETE: Final = steps.Rename | steps.Delete
+_RENAME_OR_DELETE: Final = disk_ops.Rename | disk_ops.Delete
 RETRY_US: Final = 100_000  # how soon a step that found no room is tried again
 
 
@@ -113,35 +113,35 @@ class SimulatedDirectory:
     def read(self, name: str) -> bytes:
         return bytes(self._file(name).content)
 
-    def perform(self, step: steps.Step) -> bytes | None:
+    def perform(self, step: disk_ops.Step) -> bytes | None:
         """A read returns what it read."""
         match step:
-            case steps.WriteAt(file=name, offset=offset, data=data):
+            case disk_ops.WriteAt(file=name, offset=offset, data=data):
                 self._open_or_create(name).write_at(offset, data)
-            case steps.SyncFile(file=name):
+            case disk_ops.SyncFile(file=name):
                 file = self._file(name)
                 file.sync()
                 self.most_synced[name] = max(file.synced_size, self.most_synced.get(name, 0))
-            case steps.SyncDirectory():
+            case disk_ops.SyncDirectory():
                 for change in self._unsynced:
                     self._make_durable(change)
                 self._unsynced.clear()
-            case steps.ReadAt(file=name, offset=offset, size_bytes=size_bytes):
+            case disk_ops.ReadAt(file=name, offset=offset, size_bytes=size_bytes):
                 return bytes(self._file(name).content[offset : offset + size_bytes])
-            case steps.Truncate(file=name, size_bytes=size_bytes):
+            case disk_ops.Truncate(file=name, size_bytes=size_bytes):
                 self._file(name).resize(size_bytes)
-            case steps.Rename(file=name, to=to):
+            case disk_ops.Rename(file=name, to=to):
                 self._set_name(to, self._file(name))
-            case steps.Delete(file=name):
+            case disk_ops.Delete(file=name):
                 if name in self._names:
                     self._set_name(name, None)
             case _:
                 assert_never(step)
         return None
 
-    def perform_partly(self, step: steps.Step, rng: Random) -> None:
+    def perform_partly(self, step: disk_ops.Step, rng: Random) -> None:
         """Begins a step that a crash interrupts: of a write, a prefix arrives."""
-        if isinstance(step, steps.WriteAt):
+        if isinstance(step, disk_ops.WriteAt):
             data = step.data[: rng.randint(0, len(step.data))]
             if data:
                 self._open_or_create(step.file).write_at(step.offset, data)
@@ -198,10 +198,10 @@ class DiskTiming:
     sync_least_us: int = 200
     sync_tail_us: int = 600
 
-    def duration_us(self, step: steps.Step, rng: Random) -> Micros:
-        if isinstance(step, steps.SyncFile | steps.SyncDirectory):
+    def duration_us(self, step: disk_ops.Step, rng: Random) -> Micros:
+        if isinstance(step, disk_ops.SyncFile | disk_ops.SyncDirectory):
             return self.sync_least_us + int(rng.expovariate(1 / self.sync_tail_us))
-        return self.step_us + (self.search_us if isinstance(step, steps.ReadAt) else 0)
+        return self.step_us + (self.search_us if isinstance(step, disk_ops.ReadAt) else 0)
 
 
 @attrs.define(eq=False)
@@ -274,8 +274,8 @@ class DiskQueue:
             self._finish_times.popleft()
             self._deliver(self._perform(self._queue.popleft()))
 
-    def _is_out_of_space(self, step: steps.Step) -> bool:
-        return self.free_space is FreeSpace.NONE and isinstance(step, steps.WriteAt)
+    def _is_out_of_space(self, step: disk_ops.Step) -> bool:
+        return self.free_space is FreeSpace.NONE and isinstance(step, disk_ops.WriteAt)
 
     def _perform(self, job: world.DiskJob) -> world.Fact:
         steps_done = self._rng.randint(0, len(job.steps)) if self._failing else len(job.steps)
@@ -291,8 +291,8 @@ class DiskQueue:
         self._queue.clear()
         return world.DiskJobFailed(job.job, reason)
 
-    def _perform_step(self, step: steps.Step) -> bytes | None:
-        if self.cannot_read and isinstance(step, steps.ReadAt):
+    def _perform_step(self, step: disk_ops.Step) -> bytes | None:
+        if self.cannot_read and isinstance(step, disk_ops.ReadAt):
             raise StepFailed(f"input/output error while reading {step.file}")
         return self._directory.perform(step)
 

@@ -11,7 +11,12 @@ import attrs
 from leto.raft.types import Index, Micros
 from leto_sim.lincheck.model import Operation
 from leto_sim.lincheck.strings import KeyCommand, KeyOperation, KeyReply, Verb
-from leto_sim.server_level.promises import RecoveryPoint, ReplyChecker, RequestOutcome, token_of
+from leto_sim.server_level.reply_checker import (
+    RecoveryPoint,
+    ReplyChecker,
+    RequestOutcome,
+    token_of,
+)
 
 
 class History:

@@ -7,13 +7,13 @@ from typing import Final
 
 import attrs
 
+from leto.control_commands import DATABASE
 from leto.kv import TRANSACTION, KeyValueMachine, unwrap_envelope
-from leto.log_words import DATABASE
 from leto.machine import SnapshotUnreadable
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import RESP3, Reply, Request, RequestParser, encode_reply
-from leto_sim.checkers.observed import ObservedNode
+from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.checkers.state_machine import DeterminismChecker, format_bytes, format_bytes_diff
 from leto_sim.server_level.server_log import UNLIMITED, ReferenceKeyValueMachine, requests_in
 

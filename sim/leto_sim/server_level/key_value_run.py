@@ -15,28 +15,28 @@ from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
 from leto_sim.faults import LEADER, ChangeKey, JumpClock, ResetStreams
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.any_command import CommandFuzzer
-from leto_sim.server_level.applications.lifetimes import TTLS_MS
-from leto_sim.server_level.applications.roster import Applications
-from leto_sim.server_level.applications.rules import USERS_REPLICATED
-from leto_sim.server_level.audit import (
+from leto_sim.server_level.applications.acl_rules import USERS_REPLICATED
+from leto_sim.server_level.applications.command_fuzzer import CommandFuzzer
+from leto_sim.server_level.applications.expiry import TTLS_MS
+from leto_sim.server_level.applications.registry import Applications
+from leto_sim.server_level.cluster import OLD_VERSION_NODE
+from leto_sim.server_level.final_reads import (
     WRITE_SHORT_LIVED_KEY,
     FinalReader,
     check_expiry_and_counters,
 )
-from leto_sim.server_level.cluster import OLD_VERSION_NODE
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.nemesis import CORRUPTED_KEY
-from leto_sim.server_level.promises import FINAL_AFTER_US, PROGRESS_KEY
 from leto_sim.server_level.redis_client import ClientBehaviour, RequestSource, RequestSupplier
-from leto_sim.server_level.requests import (
+from leto_sim.server_level.reply_checker import FINAL_AFTER_US, PROGRESS_KEY
+from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerLevelRun
+from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US
+from leto_sim.server_level.workloads import (
     RandomRequests,
     ReplicaReader,
     SessionRequests,
     replica_behaviour,
 )
-from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerLevelRun
-from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND, detect_stalled_time
 

@@ -5,7 +5,15 @@ from typing import Final
 import attrs
 
 from leto_sim.levels import Level
-from leto_sim.parts import (
+from leto_sim.run import Run
+from leto_sim.server_level.applications.command_fuzzer import command_variants
+from leto_sim.server_level.key_value_run import KeyValueRun
+from leto_sim.server_level.program_runs import MachineRun, ObjectRun
+from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
+from leto_sim.server_level.sharding.run import SplitRun
+from leto_sim.server_level.sharding.scenario import draw_split_scenario
+from leto_sim.server_level.workloads import Workload
+from leto_sim.system_under_test import (
     KEYS_AND_VALUES,
     REGISTERS,
     REPLICATED_OBJECT,
@@ -13,14 +21,6 @@ from leto_sim.parts import (
     keys_and_values,
     replicated_object,
 )
-from leto_sim.run import Run
-from leto_sim.server_level.applications.any_command import command_variants
-from leto_sim.server_level.groups.run import SplitRun
-from leto_sim.server_level.groups.scenario import draw_split_scenario
-from leto_sim.server_level.key_value_run import KeyValueRun
-from leto_sim.server_level.program_runs import MachineRun, ObjectRun
-from leto_sim.server_level.requests import Workload
-from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
 
 
 def _default_system(scenario: ServerScenario) -> SystemUnderTest:

@@ -13,16 +13,16 @@ from leto.replicated import Machine, ReadOnly, command, decode_response
 from leto.replicated.converters import CURRENT_LEVEL
 from leto.server.program import NodeStopped, NotDone
 from leto.server.program.calls import CallSubmitter
-from leto.server.program.shared_machine import ReplicatedMachine
+from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.world import ClockTicked, Stop
 from leto.steps import run_to_end
-from leto_sim.checkers.observed import node_violation
+from leto_sim.checkers.observed_node import node_violation
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.observer import ServerIncarnation
 from leto_sim.server_level.program_clients import outcome_of_result
-from leto_sim.server_level.promises import RequestOutcome
+from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.server_level.server_log import stamp_of
 from leto_sim.world.time import MS
 

@@ -14,18 +14,18 @@ from leto.raft.messages import InstallSnapshotResponse, Message
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.server import Server, WriteMode, world
-from leto.wal import Record, SegmentReader, has_file, segment_number, steps
+from leto.wal import Record, SegmentReader, disk_ops, has_file, segment_number
 from leto.wire import FrameReader, decode
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.log import check_hard_state_written
-from leto_sim.checkers.observed import node_violation
-from leto_sim.checkers.situations import CoveragePoint
+from leto_sim.checkers.observed_node import node_violation
 from leto_sim.server_level.client_sockets import ClientConnectionChecker
 from leto_sim.server_level.disk import check_damage_detected
 from leto_sim.server_level.key_comparison import ReplyComparer
-from leto_sim.server_level.own_machine import UserMachine
 from leto_sim.server_level.process import Process
 from leto_sim.server_level.server_log import read_record
-from leto_sim.world.log_on_disk import DurableState, ImpossibleWrite, LogImage
+from leto_sim.server_level.user_machine import UserMachine
+from leto_sim.world.durable_log import DurableState, ImpossibleWrite, LogImage
 
 if TYPE_CHECKING:
     from leto_sim.server_level.cluster import ServerCluster, ServerMachine
@@ -134,7 +134,7 @@ class ServerIncarnation:
                     if isinstance(send.message, InstallSnapshotResponse):
                         is_under_way = send.message.next_offset and not send.message.match_index
                         self.chunks_received = self.chunks_received + 1 if is_under_way else 0
-            case world.DiskJob(steps=(steps.ReadAt(file=file),)) if self.has_started:
+            case world.DiskJob(steps=(disk_ops.ReadAt(file=file),)) if self.has_started:
                 if segment_number(file) is not None:
                     self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
             case world.DiskJob():
@@ -202,7 +202,7 @@ class ServerIncarnation:
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
         for step in job.steps:
-            if isinstance(step, steps.WriteAt):
+            if isinstance(step, disk_ops.WriteAt):
                 if step.file != self._log_file[0]:
                     number = segment_number(step.file)
                     if number is None:

@@ -13,20 +13,20 @@ from typing import Final
 
 import attrs
 
-from leto.log_words import COMMAND_LEVEL
+from leto.control_commands import COMMAND_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.events import ConfigurationForced
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.world import Stop
-from leto_sim.checkers.situations import CoveragePoint
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.faults import DiskDamage
 from leto_sim.nemesis.operator import MachineState, Operator, Survivor
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.disk import inject_damage
-from leto_sim.server_level.promises import RequestOutcome
 from leto_sim.server_level.redis_client import ClientBehaviour, ClientRequest, request_outcome_of
+from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 

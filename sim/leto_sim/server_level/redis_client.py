@@ -23,7 +23,7 @@ from leto.resp import (
 )
 from leto.server import world
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.promises import RequestOutcome
+from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.server_level.server_log import UNLIMITED
 from leto_sim.world.time import SECOND
 

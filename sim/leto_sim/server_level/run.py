@@ -17,10 +17,8 @@ from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.lincheck.history import write_history
 from leto_sim.lincheck.strings import KeyDialect, StringKey
 from leto_sim.lincheck.witness import describe_operation
-from leto_sim.parts import KEYS_AND_VALUES, SystemUnderTest, keys_and_values, replicated_object
 from leto_sim.result import PropertyViolated
 from leto_sim.run import Run
-from leto_sim.screen import ClientOperation
 from leto_sim.server_level.bounds import check_busy_memory, make_idle_check
 from leto_sim.server_level.client_sockets import blocking_timeout_us
 from leto_sim.server_level.cluster import ServerCluster
@@ -29,10 +27,17 @@ from leto_sim.server_level.key_comparison import describe_key_changes, format_re
 from leto_sim.server_level.nemesis import ServerNemesis
 from leto_sim.server_level.objects import new_object
 from leto_sim.server_level.operator import ServerOperator, is_acknowledged, is_not_rejected
-from leto_sim.server_level.promises import PROGRESS_KEY, ReplyChecker
 from leto_sim.server_level.redis_client import ClientBehaviour, RedisClient, RequestSource
-from leto_sim.server_level.requests import RandomRequests, counter_keys
+from leto_sim.server_level.reply_checker import PROGRESS_KEY, ReplyChecker
 from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US, ServerScenario
+from leto_sim.server_level.workloads import RandomRequests, counter_keys
+from leto_sim.system_under_test import (
+    KEYS_AND_VALUES,
+    SystemUnderTest,
+    keys_and_values,
+    replicated_object,
+)
+from leto_sim.text_report import ClientOperation
 from leto_sim.trace import KEY_PATTERN
 from leto_sim.workloads import check_linearizable
 from leto_sim.world.time import SECOND

@@ -22,11 +22,11 @@ from leto_sim.nemesis.plan import (
 )
 from leto_sim.scenario import AnyScenario, Choices, draw_config, draw_fields, evolve_nested
 from leto_sim.server_level.disk import DiskTiming
-from leto_sim.server_level.groups.divisions import PlannedSplit
 from leto_sim.server_level.network import StreamConditions
 from leto_sim.server_level.process import HostClock
 from leto_sim.server_level.redis_client import ClientBehaviour
-from leto_sim.server_level.requests import Workload
+from leto_sim.server_level.sharding.splits import PlannedSplit
+from leto_sim.server_level.workloads import Workload
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 

@@ -7,8 +7,8 @@ from typing import Final
 
 from leto import wal
 from leto.kv import KeyValueMachine
-from leto.kv.outcomes import ScriptEffects
 from leto.kv.requests.envelope import OUTCOME
+from leto.kv.script_effects import ScriptEffects
 from leto.raft.actions import Write
 from leto.raft.config import MIB
 from leto.raft.types import EntryId, Index, NodeId
@@ -19,7 +19,7 @@ from leto.wal.records import NOWHERE, decode_record
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.disk import SimulatedDirectory
-from leto_sim.world.log_on_disk import DurableState
+from leto_sim.world.durable_log import DurableState
 
 DURABLE_IS_RECOVERED: Final = "what is durable is found again, and nothing else"
 SCRIPT_EFFECTS_MATCH: Final = "a script does what it does to the state at its place in the log"

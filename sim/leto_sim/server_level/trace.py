@@ -9,11 +9,11 @@ import attrs
 from leto.raft.messages import Message
 from leto.resp import ErrorReply, Reply, ReplyParser, Request, RequestParser, Simple
 from leto.server import world
-from leto.wal import steps
+from leto.wal import disk_ops
 from leto.wire import Frame, FrameReader, Ping, Unreadable, decode
-from leto_sim.screen import pluralize
 from leto_sim.server_level.network import Pipe
 from leto_sim.server_level.process import Process
+from leto_sim.text_report import pluralize
 from leto_sim.trace import CanonicalValue, Journal, canonical, describe_message
 from leto_sim.view.recording import Arrival, MessageFlight, Recording
 
@@ -109,14 +109,14 @@ def _describe_value(value: Request | Reply) -> str:
 _RESP_TYPE_BYTES: Final = frozenset(bytes([one]) for one in b"*+-:$_%,>~#=(")
 _DISPLAY_CHARS_MAX: Final = 100
 
-_DISK_OP_NAMES: Final[Mapping[type[steps.Step], str]] = {
-    steps.ReadAt: "read",
-    steps.WriteAt: "write",
-    steps.SyncFile: "sync",
-    steps.SyncDirectory: "sync directory",
-    steps.Rename: "rename",
-    steps.Truncate: "truncate",
-    steps.Delete: "delete",
+_DISK_OP_NAMES: Final[Mapping[type[disk_ops.Step], str]] = {
+    disk_ops.ReadAt: "read",
+    disk_ops.WriteAt: "write",
+    disk_ops.SyncFile: "sync",
+    disk_ops.SyncDirectory: "sync directory",
+    disk_ops.Rename: "rename",
+    disk_ops.Truncate: "truncate",
+    disk_ops.Delete: "delete",
 }
 
 _FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] = {

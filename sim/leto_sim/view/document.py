@@ -26,7 +26,7 @@ from typing import Final, cast
 from leto_sim.lincheck.history import Json
 from leto_sim.result import Evidence, RunResult
 from leto_sim.run import Run
-from leto_sim.screen import ClientOperation
+from leto_sim.text_report import ClientOperation
 from leto_sim.view.recording import Recording
 
 _WORLD_COLUMN: Final = -1

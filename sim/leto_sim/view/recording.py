@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from leto_sim.result import TraceLine
-from leto_sim.screen import NodeSummary
+from leto_sim.text_report import NodeSummary
 
 
 @attrs.frozen

@@ -1,1 +1,1 @@
-"""What both levels of simulation are built on: `time`, `randomness`, `log_on_disk`."""
+"""What both levels of simulation are built on: `time`, `randomness`, `durable_log`."""

@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from leto.kv.storage import buckets as module
 from leto.kv.storage.buckets import BucketedDict
-from leto.kv.storage.chance import Prng
+from leto.kv.storage.prng import Prng
 
 KEYS = st.integers(0, 40).map(lambda number: b"%d" % number)
 CHANGES = st.lists(st.tuples(KEYS, st.none() | st.integers()), max_size=60)

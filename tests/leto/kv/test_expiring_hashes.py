@@ -1,8 +1,8 @@
 import pytest
 
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
-from leto.kv.outcomes import ScriptEffects
-from leto.log_words import LEVEL, control_command
+from leto.kv.script_effects import ScriptEffects
 from leto.resp import OK, MapReply
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, run_steps
 

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from leto.kv import KeyValueMachine
 from leto.kv.errors import PATTERN_TOO_LONG
-from leto.kv.keys.glob import PATTERN_BYTES_MAX, compile_glob
+from leto.kv.generic.glob import PATTERN_BYTES_MAX, compile_glob
 
 
 def fits(pattern, key):

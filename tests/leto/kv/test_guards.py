@@ -6,11 +6,11 @@ import random
 import lupa.lua51
 import pytest
 
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
 from leto.kv.lua import Sandbox, interpreter
 from leto.kv.lua.patterns import PATTERNS
-from leto.kv.outcomes import ScriptEffects
-from leto.log_words import LEVEL, control_command
+from leto.kv.script_effects import ScriptEffects
 from leto.resp import ErrorReply
 from leto.steps import Incremental, run_steps, run_to_end
 

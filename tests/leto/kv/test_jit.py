@@ -3,11 +3,13 @@
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.kv.lua import runtime
+from leto.kv.lua import lupa_loader
 from leto.resp import ErrorReply, SetReply
 from leto.steps import run_to_end
 
-pytestmark = pytest.mark.skipif(not runtime.has_jit(), reason="lupa has no LuaJIT for this machine")
+pytestmark = pytest.mark.skipif(
+    not lupa_loader.has_jit(), reason="lupa has no LuaJIT for this machine"
+)
 
 
 def run(text, *, is_jit=True):

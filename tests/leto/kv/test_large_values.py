@@ -4,8 +4,8 @@ from itertools import chain, islice
 
 import pytest
 
+from leto.control_commands import CLOCK, DATABASE
 from leto.kv import KeyValueMachine
-from leto.log_words import CLOCK, DATABASE
 from leto.resp import RESP3, encode_parts, encode_reply
 from leto.steps import run_steps
 

@@ -3,7 +3,7 @@
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.kv.lua import runtime
+from leto.kv.lua import lupa_loader
 from leto.resp import ErrorReply
 from leto.steps import run_to_end
 
@@ -18,7 +18,7 @@ READER = """
 @pytest.fixture(params=["Lua 5.1", "LuaJIT"])
 def run(request):
     is_jit = request.param == "LuaJIT"
-    if is_jit and not runtime.has_jit():
+    if is_jit and not lupa_loader.has_jit():
         pytest.skip("lupa has no LuaJIT for this machine")
 
     def run(text):

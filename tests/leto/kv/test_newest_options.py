@@ -2,9 +2,9 @@
 
 import pytest
 
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine, required_command_level
-from leto.kv.outcomes import ScriptEffects
-from leto.log_words import LEVEL, control_command
+from leto.kv.script_effects import ScriptEffects
 from leto.resp import ErrorReply
 from leto.steps import run_steps
 from tests.support.newest_commands import BEFORE, COMMANDS, OPTIONS

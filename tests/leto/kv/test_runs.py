@@ -2,8 +2,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.kv.storage import runs as module
-from leto.kv.storage.runs import ChunkedList
+from leto.kv.storage import chunked_list as module
+from leto.kv.storage.chunked_list import ChunkedList
 
 ELEMENTS = st.lists(st.binary(max_size=2), max_size=9)
 CHANGES = st.lists(

@@ -2,7 +2,7 @@ import pytest
 
 from leto.kv import errors
 from leto.kv.errors import call_or_error_reply
-from leto.kv.keys.scan import scan
+from leto.kv.generic.scan import scan
 from leto.kv.storage.keyspace import Keyspace
 
 KEYS = [b"user:%d" % number for number in range(100)] + [b"", b"*"]

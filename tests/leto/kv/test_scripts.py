@@ -2,10 +2,10 @@
 
 import pytest
 
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
-from leto.kv.lua import runtime
-from leto.kv.outcomes import ScriptEffects
-from leto.log_words import LEVEL, control_command
+from leto.kv.lua import lupa_loader
+from leto.kv.script_effects import ScriptEffects
 from leto.resp import ErrorReply
 from leto.steps import run_steps
 
@@ -312,7 +312,9 @@ MANY_STRINGS = {
     "arguments": "return #ARGV",
     "JSON": "return #cjson.decode(KEYS[1])",
 }
-needs_jit = pytest.mark.skipif(not runtime.has_jit(), reason="lupa has no LuaJIT for this machine")
+needs_jit = pytest.mark.skipif(
+    not lupa_loader.has_jit(), reason="lupa has no LuaJIT for this machine"
+)
 
 
 @pytest.fixture

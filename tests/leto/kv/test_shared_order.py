@@ -5,7 +5,7 @@ import random
 import pytest
 from sortedcontainers import SortedList
 
-from leto.kv.storage.shared_order import CowSortedList
+from leto.kv.storage.cow_sorted_list import CowSortedList
 
 
 @pytest.mark.parametrize("load", [4, 8, 1000])

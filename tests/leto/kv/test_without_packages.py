@@ -57,7 +57,7 @@ def test_the_table_of_commands_is_complete_without_the_door_for_keys():
 import leto.server
 from leto.kv import COMMANDS
 names = [command.name for command in COMMANDS]
-import leto.server.keys.door
+import leto.server.keys.frontend
 assert "multi" in names and names == [command.name for command in COMMANDS]
 """
     subprocess.run([sys.executable, "-c", program], check=True)

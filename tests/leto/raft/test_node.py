@@ -228,7 +228,7 @@ some_message = st.one_of(
         offset=st.integers(-1, 3),
         next_offset=st.integers(-1, 5),
         data=st.sampled_from([b"", b"a", b"abc", b"1"]),
-        read=rounds,
+        read_id=rounds,
         index=st.none() | indexes,
     ),
 )

@@ -17,8 +17,8 @@ from leto.resp.replies import (
     Verbatim,
     encode_reply,
 )
-from leto.resp.reply_cutter import ReplySplitter, decode_reply
 from leto.resp.reply_parser import ReplyLimits, ReplyParser
+from leto.resp.reply_splitter import ReplySplitter, decode_reply
 
 SMALL = ReplyLimits(
     line_bytes_max=20, bulk_bytes_max=10, members_max=8, nesting_max=2, reply_bytes_max=15

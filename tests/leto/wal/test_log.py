@@ -9,11 +9,11 @@ from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, HardState, SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.types import EntryId, NodeId
 from leto.wal.chain import Segment
+from leto.wal.disk_ops import Delete, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto.wal.frames import END_MARKER, SPARE_NAME, SegmentReader, segment_name, segment_number
 from leto.wal.log import create_log, open_log
 from leto.wal.records import Owner, Position, SegmentHead
 from leto.wal.recovery import Recovered
-from leto.wal.steps import Delete, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto.wire.values import ClusterId
 
 IDENTITY = Owner(NodeId(1), "id1")

@@ -22,13 +22,13 @@ from leto.raft.entries import Command, Entry, HardState, SnapshotChunk, Snapshot
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 from leto.wal.chain import Segment
 from leto.wal.corruption import UPGRADE_REMEDY, Corrupt
+from leto.wal.disk_ops import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
+from leto.wal.entry_reader import extract_entries
 from leto.wal.frames import SPARE_NAME, SegmentReader, encode_frame, segment_name, segment_number
 from leto.wal.log import create_log, open_log
-from leto.wal.old_entries import extract_entries
 from leto.wal.records import NOWHERE, ClusterJoined, Owner, Position, SegmentHead
 from leto.wal.recovery import Recovered, Recovery
 from leto.wal.snapshots import SnapshotReader, has_file
-from leto.wal.steps import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto.wire.values import NO_CLUSTER, ClusterId
 
 SECTOR = 512
@@ -421,7 +421,7 @@ def test_every_entry_is_read_back_from_where_it_was_written(lives, seed):
     disk = Disk()
     memories = [Memory()]
 
-    with mock.patch("leto.wal.old_entries.INDEX_INTERVAL_BYTES", dice.choice((1, 500, 5_000))):
+    with mock.patch("leto.wal.entry_reader.INDEX_INTERVAL_BYTES", dice.choice((1, 500, 5_000))):
         for life_acts in lives:
             start, memory = boot(disk, dice, memories)
             life = LifeInCluster(disk, start, memory, dice)

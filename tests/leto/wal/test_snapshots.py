@@ -8,8 +8,8 @@ from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.types import EntryId
 from leto.wal.corruption import Corrupt
+from leto.wal.disk_ops import Delete, Rename, SyncDirectory, SyncFile, WriteAt
 from leto.wal.snapshots import SnapshotFiles, SnapshotReader, is_snapshot_file, parse_received_name
-from leto.wal.steps import Delete, Rename, SyncDirectory, SyncFile, WriteAt
 
 LAST = EntryId(2, 5)
 TAKEN = "snapshot-5-2.partial"

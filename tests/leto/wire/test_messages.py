@@ -25,7 +25,7 @@ any_message = values.any_message(
     offset=values.counters,
     next_offset=values.counters,
     data=st.binary(),
-    read=values.long_words,
+    read_id=values.long_words,
     index=st.none() | values.counters,
 )
 

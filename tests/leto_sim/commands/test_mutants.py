@@ -9,9 +9,9 @@ import pytest
 
 from leto_sim import command_line
 from leto_sim.commands.mutants import MATRIX_BEGIN, MATRIX_END
-from leto_sim.mutants import hunting
-from leto_sim.mutants.hunting import CORE_ASSERTION_PROPERTY, run_mutant
-from leto_sim.mutants.planted import LevelSettings, MutantError, read_catalog
+from leto_sim.mutants import runner
+from leto_sim.mutants.catalog import LevelSettings, MutantError, read_catalog
+from leto_sim.mutants.runner import CORE_ASSERTION_PROPERTY, run_mutant
 from leto_sim.node_level.process import CORE_ASSERTIONS_HOLD
 from leto_sim.result import RunResult, Violation
 from tests.support.counting import write_bug, write_bugs, write_source
@@ -214,15 +214,15 @@ def dawdle(seed, nodes, events):
 @pytest.mark.parametrize(
     "first_seed,seconds,seeds,violated",
     [
-        (0, 60.0, 3, hunting.RUN_COMPLETES),  # a run that stumbles is red
+        (0, 60.0, 3, runner.RUN_COMPLETES),  # a run that stumbles is red
         (7, 60.0, 2, "small"),
         (4, 0.05, 1, None),  # a seed that takes too long is broken off
         (5, 1e-6, 0, None),
     ],
 )
 def test_a_hunt_ends_with_the_first_red_seed_or_in_time(first_seed, seconds, seeds, violated):
-    finding = hunting.run_seeds(
-        hunting.SearchJob(
+    finding = runner.run_seeds(
+        runner.SearchJob(
             level=LEVEL, packages=(), within="/", first_seed=first_seed, seconds=seconds
         )
     )
@@ -232,7 +232,7 @@ def test_a_hunt_ends_with_the_first_red_seed_or_in_time(first_seed, seconds, see
 
 @pytest.mark.parametrize("package", ["leto", "no_such_package"])
 def test_a_package_from_elsewhere_is_an_error(package, tmp_path):
-    orders = hunting.SearchJob(level=LEVEL, packages=(package,), within=str(tmp_path), seconds=60.0)
+    orders = runner.SearchJob(level=LEVEL, packages=(package,), within=str(tmp_path), seconds=60.0)
 
     with pytest.raises(SystemExit, match=f"{package} would be imported from"):
-        hunting.main(json.dumps(attrs.asdict(orders)))
+        runner.main(json.dumps(attrs.asdict(orders)))

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.raft.types import EntryId, NodeId
 from leto_sim import SimulatedCluster
-from leto_sim.checkers.situations import CoveragePoint
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.faults import ForceInVain, LoseDisk, LoseQuorum
 from leto_sim.levels import LEVELS
 from leto_sim.nemesis.operator import Survivor, can_lead, lost_members

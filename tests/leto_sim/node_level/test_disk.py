@@ -4,7 +4,7 @@ import pytest
 
 from leto.raft.actions import Write
 from leto_sim.node_level.disk import Disk, DiskSpeed
-from leto_sim.world.log_on_disk import DurableState
+from leto_sim.world.durable_log import DurableState
 from leto_sim.world.randomness import Draws
 from leto_sim.world.time import Scheduler
 from tests.support.observed import entry

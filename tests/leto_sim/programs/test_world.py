@@ -16,8 +16,8 @@ from redis.exceptions import ConnectionError as NotConnected
 from leto.server.world import ConnectionClosed, ConnectionDialled, ConnectionId
 from leto_sim.programs import simulated_world
 from leto_sim.programs.calls import CallFault, CallPhase
+from leto_sim.programs.fakes import OutsideTheWorld
 from leto_sim.programs.simulated_world import TookTooLong, World
-from leto_sim.programs.stand_ins import OutsideTheWorld
 
 
 async def worker(url):

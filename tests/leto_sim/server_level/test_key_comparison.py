@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from leto.control_commands import control_command
 from leto.kv import TRANSACTION, encode_transaction
-from leto.log_words import control_command
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import encode_requests

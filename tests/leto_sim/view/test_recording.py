@@ -10,9 +10,9 @@ from leto_sim import CommandWorkload, Invariant
 from leto_sim.faults import Crash, TakeSnapshotNow
 from leto_sim.levels import level_named
 from leto_sim.node_level.faults import PlannedFault
-from leto_sim.parts import SystemUnderTest
 from leto_sim.result import TraceLine
-from leto_sim.screen import NodeSummary
+from leto_sim.system_under_test import SystemUnderTest
+from leto_sim.text_report import NodeSummary
 from leto_sim.view.document import build_document
 from leto_sim.view.recording import Recording, SummaryChange
 from leto_sim.world.time import MS

@@ -14,12 +14,12 @@ from typing import ClassVar, Final, Self, TypeAlias
 from leto.kv import errors
 from leto.kv.commands.options import read_count, read_multi_pop
 from leto.kv.commands.table import CommandGroup
-from leto.kv.keys.scan import scan_elements
+from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
-from leto.kv.storage.chance import Prng, read_sample_size
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
+from leto.kv.storage.cow_sorted_list import CowSortedList
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.storage.shared_order import CowSortedList
+from leto.kv.storage.prng import Prng, read_sample_size
 from leto.resp import (
     NULL_ARRAY,
     Double,

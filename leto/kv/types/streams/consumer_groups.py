@@ -15,7 +15,6 @@ from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import apply_to_ids, entry_reply, read_bounds
-from leto.kv.types.streams.reading import XreadOptions
 from leto.kv.types.streams.records import (
     AFTER_LAST_ID,
     FIRST_ID,
@@ -27,6 +26,7 @@ from leto.kv.types.streams.records import (
     read_id,
 )
 from leto.kv.types.streams.value import UNKNOWN, ConsumerGroup, Delivery, Stream
+from leto.kv.types.streams.xread import XreadOptions
 from leto.resp import NULL_ARRAY, OK, MapReply, Reply, Request
 from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, collect, run_or_defer
 

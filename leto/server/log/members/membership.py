@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from leto.server.host.identity import NodeIdentity
     from leto.server.host.links import Links
     from leto.server.log.machine import LoggedMachine
-    from leto.server.log.replica import RaftDriver
+    from leto.server.log.raft_driver import RaftDriver
     from leto.wire import Hello
 
 _REQUEST_TIMEOUT_US: Final = 3_600_000  # less than the 4 s of a slot, whose error would say less
@@ -95,7 +95,7 @@ class Membership:
         self._status: Status = raft_driver.status
         self._links = links
         self._identity = identity
-        # Whether an operator may remove a dividing member; given by `leto.server.groups`.
+        # Whether an operator may remove a dividing member; given by `leto.server.sharding`.
         self.may_remove_splitting_member: Callable[[NodeId], bool] = lambda _node_id: False
 
     # --- JOIN --------------------------------------------------------------------

@@ -18,7 +18,7 @@ from leto.resp import ErrorReply, Reply
 from leto.server.host.host import EXIT_NOT_A_MEMBER, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.timers import Timer
-from leto.server.log.members.joining import Joiner
+from leto.server.log.members.joiner import Joiner
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId, Hello
 
@@ -73,7 +73,7 @@ class OwnMembership:
         return () if self._joiner is None else self._joiner.bootstrap.excluded_targets
 
     def bootstrap_without(self, named: Iterable[str], answer: Callable[[Reply], None]) -> None:
-        """RAFT FOUND WITHOUT: see `leto.server.log.members.founding`."""
+        """RAFT FOUND WITHOUT: see `leto.server.log.members.bootstrap`."""
         if self._joiner is None:
             text = "this node belongs to a cluster: only a node without data founds one"
             answer(ErrorReply(f"ERR {text}; nothing was changed"))

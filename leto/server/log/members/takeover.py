@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from leto.resp import OK
-from leto.server.log.members.inquiry import Probe, parse_probe_result
+from leto.server.log.members.probe import Probe, parse_probe_result
 
 if TYPE_CHECKING:
     from leto.raft.types import Micros

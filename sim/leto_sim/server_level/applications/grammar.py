@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.kv.types.matching import digest_of
+from leto.kv.types.conditions import digest_of
 from leto.resp import Request
 
 _TYPES: Final = (

@@ -4,9 +4,9 @@ import pytest
 
 from leto.resp import OK
 from leto.server.admin.health import CHECK_INTERVAL_US, LAG_MAX, health_warnings, spare_voter_count
-from leto.server.host.filling import PERIOD_US, DiskForecast
+from leto.server.host.disk_forecast import PERIOD_US, DiskForecast
 from leto.server.world import DiskSpaceMeasured, FilesRead, ProcessUsage
-from leto_adapters.http.document import not_ready_reason, urgent_warning
+from leto_adapters.http.status_document import not_ready_reason, urgent_warning
 
 _FILLED_AND_EMPTIED = [*[100] * 10, 60, 30, 0, 0, 100]
 DAY_MS = 86_400_000

@@ -12,7 +12,7 @@ from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.batches import FAR_FUTURE_US, WriteBatcher
 from leto.server.log.entries import HEADER
-from leto.server.log.slots import InternalRequester, PendingRead, PendingWrite
+from leto.server.log.pending import InternalRequester, PendingRead, PendingWrite
 from leto.server.world import BytesReceived
 
 PATIENT = Config(election_timeout_min_us=10_000_000, election_timeout_max_us=20_000_000)

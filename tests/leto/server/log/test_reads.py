@@ -11,9 +11,9 @@ from leto.server import ReadMode, WriteMode
 from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
+from leto.server.log.log_clock import LogClock
+from leto.server.log.pending import InternalRequester, PendingRead
 from leto.server.log.reads import ReadBatcher
-from leto.server.log.slots import InternalRequester, PendingRead
-from leto.server.log.timekeeping import LogClock
 from leto.server.settings import Limits
 
 

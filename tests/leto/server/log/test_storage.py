@@ -15,8 +15,8 @@ from leto.raft.events import SnapshotRestored
 from leto.raft.types import EntryId, NodeId
 from leto.resp import OK, ErrorReply, encode_request
 from leto.server import Limits, WriteMode
-from leto.server.host.disk_lane import DiskQueue
-from leto.server.host.room import DiskSpace
+from leto.server.host.disk_queue import DiskQueue
+from leto.server.host.disk_space import DiskSpace
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log.storage import Storage

@@ -10,7 +10,7 @@ from leto.resp import OK
 from leto.server.log import errors
 from leto.server.program import GivenUp, Refused, Unknown
 from leto.server.program.calls import CallSubmitter
-from leto.server.program.shared_machine import VERSION, ReplicatedMachine
+from leto.server.program.replicated_machine import VERSION, ReplicatedMachine
 from leto.server.world import ClockTicked, DiskSpaceMeasured, Port
 from leto.sessions.table import SESSION_TTL_MS
 

@@ -4,10 +4,10 @@ import enum
 
 import pytest
 
-from leto.log_words import LEVEL, control_command
+from leto.control_commands import LEVEL, control_command
 from leto.replicated import Machine, ReadOnly, command
 from leto.replicated.calls import decode_response
-from leto.server.program.shared_machine import CALL, CALL_HEADER, NAMED, ReplicatedMachine
+from leto.server.program.replicated_machine import CALL, CALL_HEADER, NAMED, ReplicatedMachine
 from leto.sessions import reply_of
 
 

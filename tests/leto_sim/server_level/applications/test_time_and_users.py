@@ -4,14 +4,14 @@ from random import Random
 
 import pytest
 
+from leto.control_commands import COMMAND_LEVEL, DATABASE, LEVEL
 from leto.kv import KeyValueMachine
-from leto.kv.outcomes import ScriptEffects
-from leto.log_words import COMMAND_LEVEL, DATABASE, LEVEL
+from leto.kv.script_effects import ScriptEffects
 from leto.resp import OK, encode_requests
 from leto.steps import run_steps
 from leto_sim.result import PropertyViolated
-from leto_sim.server_level.applications.lifetimes import ExpiringKeys, ExpiryRequests
-from leto_sim.server_level.applications.secrets import GuestRequests, Owner
+from leto_sim.server_level.applications.acl_revocation import GuestRequests, Owner
+from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryRequests
 from leto_sim.server_level.server_log import ReferenceKeyValueMachine
 
 SCRIPT = (b"EVAL", b"return {ARGV[1], redis.call('INCR', 'n')}", b"0", b"<script.0>")

@@ -206,7 +206,7 @@ class Bench:
         (change,) = changes
         self.changes.append((change, then))
 
-    def introduce(self, address, on_handshake):
+    def handshake_with(self, address, on_handshake):
         self.introduced.append(on_handshake)
 
     def is_up(self, node_id):

@@ -1,0 +1,206 @@
+"""The commands on keys of whatever value: DEL, RENAME, EXISTS, expiry, TYPE, KEYS, FLUSHALL.
+
+Responsible for what each does to the keyspace and answers. Writes count relative times from `stamp_ms`,
+the log's time; reads tell how much time is left at the reader's stamp, which may be later.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from leto.kv import errors
+from leto.kv.commands.options import read_integer
+from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.times import MILLIS, SECONDS, UNIX_MILLIS, UNIX_SECONDS, TimeFormat
+from leto.kv.errors import CommandError
+from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_by_glob
+from leto.kv.storage.keyspace import Keyspace, Value
+from leto.kv.storage.prng import Prng
+from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, Simple
+from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, iter_chunks
+
+command = CommandGroup("generic", level=1)
+server_command = CommandGroup("server", level=1)
+
+_NO_KEY: Final = -2
+_NO_EXPIRY: Final = -1
+_STRING: Final = Simple("string")
+_NONE: Final = Simple("none")
+
+
+@command("DEL key ...", "write; RM delete; 1.0.0", "Delete keys")
+@command("DELETE key ...", "write; RM delete; 0.1.0", "Delete keys")
+@command(
+    "UNLINK key ...", "write fast; RM delete; 4.0.0", "Delete keys and free their memory later"
+)
+def del_(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    return sum([keyspace.remove(key) for key in arguments[1:]])
+
+
+@command("RENAME key newkey", "write; access delete, OW update; 1.0.0", "Rename a key")
+def rename(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    _, key, new_key = arguments
+    due_ms = keyspace.expires_at_ms(key)
+    value = keyspace.pop(key)
+    if value is None:
+        raise CommandError(errors.NO_SUCH_KEY)
+    keyspace.put(new_key, value)
+    if due_ms is not None:
+        keyspace.expire_at(new_key, due_ms)
+    return OK
+
+
+@command(
+    "RENAMENX key newkey",
+    "write fast; access delete, OW insert; 1.0.0",
+    "Rename a key unless the name exists",
+)
+def renamenx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    _, key, new_key = arguments
+    if keyspace.get(key) is not None and keyspace.get(new_key) is not None:
+        return 0
+    rename(keyspace, arguments, stamp_ms)
+    return 1
+
+
+@command("EXISTS key ...", "readonly fast; RO; 1.0.0", "Count which of the keys exist")
+@command("TOUCH key ...", "readonly fast; RO; 3.2.1", "Count existing keys and reset idle times")
+def exists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    return sum([keyspace.get(key) is not None for key in arguments[1:]])
+
+
+@command(
+    "EXPIRE key seconds [NX | XX | GT | LT]", "write fast; update; 1.0.0", "Set a time to live"
+).with_argument(SECONDS)
+@command(
+    "PEXPIRE key milliseconds [NX | XX | GT | LT]",
+    "write fast; update; 2.6.0",
+    "Set an expiry in ms",
+).with_argument(MILLIS)
+@command(
+    "EXPIREAT key unix-time-seconds [NX | XX | GT | LT]",
+    "write fast; update; 1.2.0",
+    "Set an expiry as a Unix time",
+).with_argument(UNIX_SECONDS)
+@command(
+    "PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]",
+    "write fast; update; 2.6.0",
+    "Set an expiry as a Unix time in ms",
+).with_argument(UNIX_MILLIS)
+def expire(form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    options = arguments[3:]
+    conditions = _read_conditions(options) if options else []
+    time = read_integer(arguments[2])
+    due_ms = form.to_unix_ms(time, stamp_ms)
+    if time * form.unit_ms < INTEGER_MIN or due_ms > INTEGER_MAX:
+        return errors.invalid_expire_time(arguments[0].lower())
+    key = arguments[1]
+    if keyspace.get(key) is None:
+        return 0
+    for condition in conditions:
+        if not EXPIRE_CONDITIONS[condition](keyspace.expires_at_ms(key), due_ms):
+            return 0
+    keyspace.expire_at(key, due_ms)
+    return 1
+
+
+# By option: may a key due then (None: never) become due at the new time? A key
+# that never expires counts as due later than any other.
+EXPIRE_CONDITIONS: Final[dict[bytes, Callable[[int | None, int], bool]]] = {
+    b"NX": lambda old_ms, _: old_ms is None,
+    b"XX": lambda old_ms, _: old_ms is not None,
+    b"GT": lambda old_ms, due_ms: old_ms is not None and due_ms > old_ms,
+    b"LT": lambda old_ms, due_ms: old_ms is None or due_ms < old_ms,
+}
+
+
+def _read_conditions(words: Request) -> list[bytes]:
+    conditions = [word.upper() for word in words]
+    for word, condition in zip(words, conditions, strict=True):
+        if condition not in EXPIRE_CONDITIONS:
+            raise CommandError(errors.unsupported_option(word))
+    if b"NX" in conditions and any(condition != b"NX" for condition in conditions):
+        raise CommandError(errors.NX_WITH_OTHERS)
+    if b"GT" in conditions and b"LT" in conditions:
+        raise CommandError(errors.GT_WITH_LT)
+    return conditions
+
+
+@command("PERSIST key", "write fast; update; 2.2.0", "Remove a key's expiry")
+def persist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    return int(keyspace.persist(arguments[1]))
+
+
+@command("TTL key", "readonly fast; 1.0.0", "Return the seconds until a key expires").with_argument(
+    SECONDS
+)
+@command(
+    "PTTL key", "readonly fast; 2.6.0", "Return the milliseconds until a key expires"
+).with_argument(MILLIS)
+@command(
+    "EXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time when a key expires"
+).with_argument(UNIX_SECONDS)
+@command(
+    "PEXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time in ms when a key expires"
+).with_argument(UNIX_MILLIS)
+def ttl(form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    if keyspace.get(arguments[1]) is None:
+        return _NO_KEY
+    due_ms = keyspace.expires_at_ms(arguments[1])
+    return _NO_EXPIRY if due_ms is None else form.from_unix_ms(due_ms, stamp_ms, form.unit_ms // 2)
+
+
+@command("TYPE key", "readonly fast; RO; 1.0.0", "Return the type of a value")
+def type_(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    return type_of(keyspace.get(arguments[1]))
+
+
+def type_of(value: Value | None) -> Simple:
+    """Name the type of a key's value."""
+    if value is None:
+        return _NONE
+    return _STRING if isinstance(value, bytes) else value.type_name
+
+
+@server_command("DBSIZE", "readonly fast @keyspace; 1.0.0", "Count the keys")
+def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    if keyspace.key_filter is None:
+        return keyspace.key_count
+    return keyspace.run_steps(_count_visible_keys(keyspace.view()), keyspace.key_count)
+
+
+def _count_visible_keys(keyspace: Keyspace) -> Steps[Reply]:
+    """Count the keys without those of other groups, which are not all deleted yet."""
+    count = 0
+    for piece in iter_chunks(iter(keyspace)):
+        count += len(piece)
+        yield
+    return count
+
+
+@command("RANDOMKEY", "readonly; 1.0.0", "Return a random key").with_prng
+def randomkey(keyspace: Keyspace, _arguments: Request, chance: Prng) -> Reply:
+    return keyspace.random_key(chance)
+
+
+@command(
+    "KEYS pattern",
+    "readonly @dangerous; 1.0.0",
+    "Return the keys that match a pattern",
+)
+def keys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    if len(arguments[1]) > PATTERN_BYTES_MAX:
+        return errors.PATTERN_TOO_LONG
+    keyspace.charge_work(10 * keyspace.key_count)
+    if keyspace.key_count <= ELEMENTS_AT_ONCE:
+        return filter_by_glob(arguments[1], keyspace)
+    return Incremental(_match_keys_in_steps(keyspace.view(), arguments[1]))
+
+
+def _match_keys_in_steps(keyspace: Keyspace, pattern: bytes) -> Steps[Reply]:
+    found: list[bytes] = []
+    cursor = -1
+    while cursor:
+        cursor, some = keyspace.scan(max(cursor, 0), ELEMENTS_PER_STEP)
+        found += filter_by_glob(pattern, some)
+        yield
+    return tuple(found)

@@ -1,5 +1,0 @@
-"""Several groups of nodes share the keys: which group owns which key.
-
-Reading order: `slots` (the slot of a key and of a request), `table` (the groups and their slots), `changes` (the requests of the
-log that change the table). `leto.server.groups` decides when these requests are written.
-"""

@@ -1,0 +1,258 @@
+"""The door for clients that read and write keys and values.
+
+Responsible for connecting the parts in this folder with those of every node (`leto.server.admin.frontend`).
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import TYPE_CHECKING
+
+from leto.raft.actions import RoleName
+from leto.server.admin.frontend import AdminFrontend
+from leto.server.clients.auth import AccessControl
+from leto.server.clients.connections import ClientConnection
+from leto.server.clients.pubsub import PubSub
+from leto.server.clients.statistics import Statistics
+from leto.server.keys.acl_command import AclCommands
+from leto.server.keys.blocked_clients import UNBLOCKED_NOT_LEADER, BlockedClients
+from leto.server.keys.boot_acl import BootAcl
+from leto.server.keys.client_command import client
+from leto.server.keys.cluster_config import ClusterConfig
+from leto.server.keys.consistency_check import ConsistencyCheck
+from leto.server.keys.interceptors import Interceptors
+from leto.server.keys.key_clients import KeyValueClientTable
+from leto.server.keys.keyspace_info import KeyspaceInfo
+from leto.server.keys.keyspace_stats import KeyspaceStats
+from leto.server.keys.leader_proxy import PROXIED_REQUEST
+from leto.server.keys.memory_limit import MemoryLimit
+from leto.server.keys.routing import Router
+from leto.server.keys.slowlog import SlowLog
+from leto.server.keys.slowlog_command import diagnostics_reply
+from leto.server.keys.tracking import ClientTracking
+from leto.server.keys.transactions import Transactions
+from leto.server.runtime_config import RuntimeConfig
+from leto.server.sharding.manager import ShardManager
+from leto.wire import CheckMessage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from leto.kv import KeyValueMachine
+    from leto.raft.types import Micros, NodeId
+    from leto.resp import ErrorReply
+    from leto.server.host.host import Host
+    from leto.server.log.log import ReplicatedLog
+    from leto.server.log.member import FrontendMessage, LocalMember
+    from leto.server.world import ConnectionId, ProcessUsage
+    from leto.steps import Steps
+    from leto.wal import Opened
+
+
+class KeyValueFrontend(AdminFrontend):
+    """Serves clients of keys and values."""
+
+    def __init__(
+        self,
+        host: Host,
+        log: ReplicatedLog,
+        machine: KeyValueMachine,
+        process_use: Callable[[], ProcessUsage] | None,
+        clock: Callable[[], Micros] | None,
+    ) -> None:
+        turn, timers, limits = host.turn, host.timers, host.settings.limits
+        self._host = host
+        self._log = log
+        self._machine = machine
+        self._consistency_check: ConsistencyCheck | None = (
+            None  # once the node has booted, as is the next line
+        )
+        self._boot_acl: BootAcl | None = None
+        self._is_freeing = False  # memory, in the background
+        self._keyspace_events = ""  # the classes of keyspace events that this node publishes
+        self._shard_manager = groups = ShardManager(host, log, machine)
+        self._blocked_clients = BlockedClients(
+            timers,
+            machine,
+            log.batches,
+            log.reads.after_read_barrier,
+            limits.reply_within_us,
+            groups,
+        )
+        runtime_config = RuntimeConfig.from_limits(limits)
+        connected: dict[ConnectionId, ClientConnection] = {}
+        channels = PubSub()
+        statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
+        statistics.script_calls = machine.script_calls
+        router = Router(host, log, machine, self._blocked_clients, channels, statistics, groups)
+        self._slowlog = slow = SlowLog(turn, runtime_config, clock)
+        self._interceptors = Interceptors(host, router, slow, machine, log.deadlines)
+        self._tracking = ClientTracking(runtime_config, connected, machine)
+        access = AccessControl(host, connected, machine.users)
+        clients = KeyValueClientTable(
+            host,
+            runtime_config,
+            connected,
+            router,
+            channels,
+            access.assign_default_user,
+            self._interceptors,
+            self._tracking,
+            groups.proxy,
+        )
+        super().__init__(host, log, runtime_config, clients, access, process_use)
+        self._register_status_hooks(machine)
+        self._memory_limit = MemoryLimit(turn, self.status)
+        self._acl = AclCommands(self.status, timers, router, host.secure_random)
+        settings = ClusterConfig(self.status, machine, timers, log.admission, router, self._acl)
+        router.handlers.update(
+            Transactions(router, log.admission, host.background, groups, settings).handlers
+        )
+        router.handlers.update(self._acl.handlers)
+        router.handlers["config"] = settings.serve_config
+        router.handlers["join"] = groups.wrap_join_handler(router.handlers["join"])
+        router.handlers["raft"] = groups.wrap_raft_handler(router.handlers["raft"])
+        groups.set_clients_paused = self._interceptors.set_split_pause
+        groups.on_slots_changed = self._on_slots_changed
+        router.handlers["monitor"] = self._interceptors.start_monitor
+        router.immediate_handlers["client"] = lambda one, request: client(
+            clients, access, one, request
+        )
+        for name in ("slowlog", "latency", "module"):
+            router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slow)
+        router.leader_proxy.send_to_leader = self.leader_commands.send_to_leader
+        self.leader_commands.extra_handlers[PROXIED_REQUEST] = router.leader_proxy.serve
+        log.admission.users_fingerprint = lambda: machine.users.fingerprint
+        log.admission.available_memory_bytes = self._memory_limit.available_bytes
+        log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)
+        log.applier.set_empty_pop_hook(self._blocked_clients.on_remote_empty_pop)
+        machine.set_flush_hook(self._on_flush)
+        machine.set_client_hooks(
+            channels.publish, self._on_users_changed, settings.on_settings_changed
+        )
+
+    def _register_status_hooks(self, machine: KeyValueMachine) -> None:
+        """Add the keys to the node's status and to INFO."""
+        status, info = self.status, KeyspaceInfo(machine, self._tracking)
+        groups = self._shard_manager.create_info(status)
+        status.store, status.shard_fields, status.extra_warnings = (
+            machine,
+            groups.shard_fields,
+            groups.warnings,
+        )
+        status.extra_info_fields = lambda section: chain(
+            info.info_fields(section), groups.info_fields(section)
+        )
+        self.topology.own_slots = lambda: groups.own_slots
+        self.topology.other_shards = groups.other_shards
+        status.on_config_change = self._on_config_change
+
+        def reset() -> None:
+            info.reset()
+            self._slowlog.latencies.reset_histograms()
+
+        status.on_stats_reset = reset
+
+    def _on_config_change(self) -> None:
+        """Use the values that CONFIG SET has changed."""
+        events = self.status.runtime_config.keyspace_events
+        if events != self._keyspace_events:
+            self._keyspace_events = events
+            self._log.applier.set_target(self._machine.configure_keyspace_events(events))
+        self._tracking.enforce_key_limit()
+        self._interceptors.refresh_hooks()
+
+    # --- the node ----------------------------------------------------------------------------
+
+    def on_boot(self, member: LocalMember, opened: Opened) -> None:
+        host, log, restored = self._host, self._log, opened.restored
+        self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
+        member.start_consistency_check = self._consistency_check.start
+        self._shard_manager.on_boot(member, restored.entries)
+        users = self._machine.users
+        self._boot_acl = BootAcl(host, self.access_control, users, member.cluster_view, restored)
+        host.background.add(self._boot_acl.scan_log(restored.entries))
+        self._acl.bootstrap_default_password()
+        self._acl.warn_if_open()
+
+    def on_stall(self) -> None:
+        self._log.admission.on_stall()
+
+    def on_disk_measured(self) -> None:
+        self._memory_limit.update()
+        super().on_disk_measured()
+
+    def wants_snapshot(self) -> bool:
+        raft = self.status.raft
+        return raft is not None and self._memory_limit.wants_snapshot(raft.log_memory_bytes)
+
+    def reject_all(self, error: ErrorReply) -> None:
+        self._interceptors.end_pause()
+        self._blocked_clients.unblock_all(error)
+        self._shard_manager.proxy.unblock_all(error)
+
+    def end_turn(self) -> None:
+        if self._slowlog.pending:
+            self._slowlog.record_completed()
+        self._command_stats.end_turn(self._turn.now)
+
+    # --- the log -------------------------------------------------------------------------------
+
+    def on_applied(self) -> None:
+        self._blocked_clients.serve_ready_keys()
+        if self._machine.has_unfreed_values and not self._is_freeing:
+            self._is_freeing = True
+            self._host.background.add(self._lazy_free())
+
+    def _lazy_free(self) -> Steps[None]:
+        """Free the memory of large deleted values."""
+        yield from self._machine.free_in_steps()
+        self._is_freeing = False
+
+    def on_restored(self) -> None:
+        self._blocked_clients.serve_ready_keys()
+        self._tracking.send_invalidations(None)
+        if self._boot_acl is not None:
+            self._boot_acl.on_restored()
+
+    def on_role_change(self) -> None:
+        raft = self.status.raft
+        if not self._log.admission.forwards_writes and raft and raft.role is not RoleName.LEADER:
+            self._blocked_clients.unblock_all(UNBLOCKED_NOT_LEADER)
+        if self._consistency_check is not None:
+            self._consistency_check.on_role_change()
+        self._shard_manager.on_role_change()
+        super().on_role_change()
+
+    def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
+        if not isinstance(word, CheckMessage):
+            super().on_peer_message(sender, word)
+        elif self._consistency_check is not None:
+            self._consistency_check.on_message(sender, word)
+
+    def _on_slots_changed(self) -> None:
+        """No change of another group's key will be seen here: clients must not wait for one, or keep its value."""
+        self._blocked_clients.unblock_moved_keys()
+        self._tracking.dirty_keys[None] = None
+        self._tracking.send_invalidations(None)
+
+    def _on_users_changed(self, stamp_ms: int | None) -> None:
+        """The log has changed users at that time; None: the users come from a snapshot."""
+        if self._boot_acl is not None:
+            self._boot_acl.switch_if_caught_up()
+        self.access_control.on_users_changed(stamp_ms)
+        self._log.batches.on_users_changed()
+        if stamp_ms is None:
+            self.clients.pubsub.close_all_subscribers()
+
+    def _on_flush(self, command: str, key_count: int) -> None:
+        """A command has deleted all keys: log which client has sent it."""
+        author = self._log.applier.current_requester
+        if isinstance(author, ClientConnection):
+            user = author.identity.name.decode("utf-8", "backslashreplace")
+            self._host.turn.info(
+                f"{command} has deleted all keys",
+                keys=key_count,
+                user=user,
+                client=author.remote_address,
+            )

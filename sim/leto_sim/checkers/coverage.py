@@ -1,0 +1,105 @@
+"""Rare situations, which are counted: a campaign that never sees them proves little."""
+
+from collections import Counter
+from collections.abc import Mapping
+from enum import Enum
+from typing import TYPE_CHECKING
+
+from leto.raft.actions import RoleName, Send, Write
+from leto.raft.configuration import Configuration
+from leto.raft.messages import InstallSnapshot
+from leto_sim.checkers.observed_node import ObservedNode
+
+if TYPE_CHECKING:
+    from leto.raft.types import NodeId
+
+_BOTH_LEVELS = ("node", "server")
+_NODE_LEVEL = ("node",)
+_SPLIT_RUNS = ("divided",)  # only some seeds of whole servers divide
+
+
+class CoveragePoint(Enum):
+    LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES = (
+        "a leader ends with entries not committed yet",
+        _BOTH_LEVELS,
+    )
+    LOG_TRUNCATED = "a follower drops entries that its leader does not have", _BOTH_LEVELS
+    CONFIGURATION_ROLLED_BACK = "what is dropped was a configuration in effect", _BOTH_LEVELS
+    SNAPSHOT_INSTALLED = "a snapshot from a leader is named", _BOTH_LEVELS
+    SNAPSHOT_RESUMED = "a transfer skips what the follower received in an earlier one", _BOTH_LEVELS
+    RESTARTED_FROM_SNAPSHOT = "a node starts from a snapshot and the log behind it", _BOTH_LEVELS
+    OLD_ENTRIES_READ = "a leader reads entries for a follower that only its disk has", _BOTH_LEVELS
+    LEADERSHIP_HANDED_OVER = "a leader asks another node to campaign at once", _BOTH_LEVELS
+    LEASE_READ = "a lease suffices to read", _NODE_LEVEL
+    CRASHED_WHILE_WRITING = "a node dies in the middle of a write", _NODE_LEVEL
+    DAMAGE_NOTICED = "a node refuses to go on, since what was synced is damaged", _BOTH_LEVELS
+    CORE_ALONE_HEALED = "a quorum must go on while everything else stays broken", _BOTH_LEVELS
+    QUORUM_GIVEN_UP = "survivors of a lost quorum go on, on an operator's word", _BOTH_LEVELS
+    FORCING_REFUSED = "an operator's word is refused, for a quorum may be alive", _BOTH_LEVELS
+    NODE_MOVED = "the write in which a node changes groups is durable", _SPLIT_RUNS
+    MOVE_INTERRUPTED = "a node dies before that write is durable", _SPLIT_RUNS
+    LOG_CUT_BY_A_MOVE = "that write drops entries of the old group", _SPLIT_RUNS
+    MOVED_LATE = "a node moves to a group that has a leader already", _SPLIT_RUNS
+    DIVISION_UNDONE = "dividing members become learners again", _SPLIT_RUNS
+    WRITE_OVERTAKEN = "a write enters the log, and its slot has moved by then", _SPLIT_RUNS
+    JOINED_NEW_GROUP = "an empty node joins a group that a division has made", _SPLIT_RUNS
+
+    def __init__(self, sentence: str, levels: tuple[str, ...]) -> None:
+        self.description = sentence
+        self.levels = levels
+
+    @property
+    def title(self) -> str:
+        """Its name for people, such as `log truncated`."""
+        return self.name.lower().replace("_", " ")
+
+
+def coverage_points_of(level: str) -> tuple[CoveragePoint, ...]:
+    return tuple(situation for situation in CoveragePoint if level in situation.levels)
+
+
+class CoverageCounter:
+    def __init__(self) -> None:
+        self._counts = Counter[str]()  # by title
+        # The commands that clients have sent, and how (`applications.any_command`).
+        self.commands = Counter[str]()
+        self._chunks: dict[tuple[NodeId, NodeId], tuple[int, int]] = {}  # transfer, and its end
+
+    @property
+    def counts(self) -> Mapping[str, int]:
+        """By title, in the order of the list; what never occurred is left out."""
+        titles = [situation.title for situation in CoveragePoint]
+        return {title: self._counts[title] for title in titles if title in self._counts}
+
+    def record(self, situation: CoveragePoint) -> None:
+        self._counts[situation.title] += 1
+
+    def on_node_started(self, node: ObservedNode) -> None:
+        mark = node.durable_state.snapshot
+        if mark is not None and mark.last_included.index:
+            self.record(CoveragePoint.RESTARTED_FROM_SNAPSHOT)
+
+    def on_node_ended(self, node: ObservedNode) -> None:
+        is_leader = node.status.role is RoleName.LEADER
+        if is_leader and node.memory_log.last.index > node.status.commit_index:
+            self.record(CoveragePoint.LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES)
+
+    def on_write_issued(self, node: ObservedNode, write: Write) -> None:
+        """A node truncates its log, or names a snapshot; `node.memory` is as before."""
+        index, last = write.truncate_from, node.memory_log.last.index
+        if index is not None and index <= last:
+            self.record(CoveragePoint.LOG_TRUNCATED)
+            dropped = node.memory_log.entries_between(index - 1, last)
+            if any(isinstance(entry.payload, Configuration) for entry in dropped):
+                self.record(CoveragePoint.CONFIGURATION_ROLLED_BACK)
+        mark = write.snapshot
+        if mark is not None and mark.last_included.index > node.status.last_applied:
+            self.record(CoveragePoint.SNAPSHOT_INSTALLED)
+
+    def on_snapshot_chunk_sent(self, node: ObservedNode, send: Send) -> None:
+        link, chunk = (node.node_id, send.to), send.message
+        assert type(chunk) is InstallSnapshot, "only those are shown here"
+        transfer, end = self._chunks.get(link, (0, 0))
+        if transfer == chunk.transfer and chunk.offset > end:
+            self.record(CoveragePoint.SNAPSHOT_RESUMED)
+        self._chunks[link] = (chunk.transfer, chunk.offset + len(chunk.data))

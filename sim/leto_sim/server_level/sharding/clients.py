@@ -1,0 +1,106 @@
+"""Clients of a cluster that divides. The keys of each transaction and script have one hash tag."""
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.resp import Reply
+from leto_sim.result import PropertyViolated
+from leto_sim.server_level.applications.blocking_workers import POPPED_ONCE, jobs_in
+from leto_sim.server_level.applications.list_append import ListAppendHistory, Steps
+from leto_sim.server_level.history import History
+from leto_sim.server_level.redis_client import ClientRequest, RequestSource, request_outcome_of
+from leto_sim.server_level.reply_checker import RequestOutcome
+from leto_sim.server_level.workloads import SessionRequests, Workload
+from leto_sim.world.time import MS, SECOND
+
+SESSION_IDS_UNIQUE: Final = "no two sessions have one number"
+_TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the slots
+QUEUES: Final = tuple(f"{tag}queue".encode() for tag in _TAGS[:2])
+_POP_TIMEOUTS_US: Final = (20 * MS, 300 * MS)
+_HALF: Final = 0.5
+
+
+class TaggedListHistory(ListAppendHistory):
+    def draw(self, rng: Random) -> Steps:
+        tag = rng.choice(_TAGS)
+        return [(tag + key, value) for key, value in super().draw(rng)]
+
+
+class SessionForKey(SessionRequests):
+    """Counts one key up, in sessions of the group that owns the key."""
+
+    def __init__(
+        self, name: str, workload: Workload, history: History, rng: Random, ids: set[int]
+    ) -> None:
+        super().__init__(name, workload, history, rng)
+        self._counter_keys = [rng.choice(self._counter_keys)]
+        self._ids = ids  # of all sessions
+
+    def __call__(self) -> Sequence[ClientRequest]:
+        return [self._route_by_key(question) for question in super().__call__()]
+
+    def _route_by_key(self, question: ClientRequest) -> ClientRequest:
+        def heard(reply: Reply) -> None:
+            if isinstance(reply, int):
+                if reply in self._ids:
+                    raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {reply} is opened again")
+                self._ids.add(reply)
+            question.on_reply(reply)
+
+        if question.arguments[1] == b"PERFORM":
+            return question
+        return ClientRequest((*question.arguments, b"FOR", self._counter_keys[0]), heard)
+
+
+@attrs.define
+class Jobs:
+    """What all workers know of their queues."""
+
+    count: int = 0
+    pushed: list[bytes] = attrs.field(factory=list[bytes])  # with an answer
+    rejected: list[bytes] = attrs.field(factory=list[bytes])
+    popped: list[bytes] = attrs.field(factory=list[bytes])
+    unknown_pops: int = 0  # each may have taken a job
+
+    def check(self, left: Sequence[bytes]) -> None:
+        found = Counter([*self.popped, *left])
+        wrong = [job for job, times in found.items() if times > 1 or job in self.rejected]
+        gone = [job for job in self.pushed if job not in found]
+        if wrong or len(gone) > self.unknown_pops:
+            what = f"{wrong} were refused or found twice; {gone} are gone"
+            raise PropertyViolated(POPPED_ONCE, f"{what}, after {self.unknown_pops} unknown pops")
+
+
+@attrs.define(eq=False)
+class Worker(RequestSource):
+    """Pushes a job, or waits for one."""
+
+    _jobs: Jobs
+    _rng: Random
+
+    def __call__(self) -> Sequence[ClientRequest]:
+        key = self._rng.choice(QUEUES)
+        if self._rng.random() < _HALF:
+            wait_us = self._rng.choice(_POP_TIMEOUTS_US)
+            return [
+                ClientRequest((b"BLPOP", key, b"%.3f" % (wait_us / SECOND)), self._on_pop_reply)
+            ]
+        self._jobs.count += 1
+        job = b"job%d" % self._jobs.count
+        return [ClientRequest((b"RPUSH", key, job), partial(self._on_push_reply, job))]
+
+    def _on_push_reply(self, job: bytes, reply: Reply) -> None:
+        fate = request_outcome_of(reply)
+        if fate is not RequestOutcome.UNKNOWN:
+            (self._jobs.rejected if fate is RequestOutcome.REJECTED else self._jobs.pushed).append(
+                job
+            )
+
+    def _on_pop_reply(self, reply: Reply) -> None:
+        self._jobs.popped += jobs_in(reply)
+        self._jobs.unknown_pops += request_outcome_of(reply) is RequestOutcome.UNKNOWN

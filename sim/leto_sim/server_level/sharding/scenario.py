@@ -1,0 +1,158 @@
+"""How a seed draws a scenario with divisions.
+
+The storm is short, and most faults wait for a moment of a division. Settings are those of the seed's
+ordinary scenario, without the extremes that only make each request take many events.
+"""
+
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.kv.sharding.slots import SLOT_COUNT, slot_of
+from leto.server import WriteMode
+from leto_sim import faults as f
+from leto_sim.nemesis.plan import PlanBounds, draw_fault
+from leto_sim.scenario import evolve_nested
+from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
+from leto_sim.server_level.sharding.splits import PhaseFaults, PlannedSplit, SplitPhase
+from leto_sim.server_level.workloads import Workload, persistent_keys
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS
+
+_EVENTS_DIVISOR: Final = 5  # an ordinary storm has this many times as many events
+_NODE_FAULT_KINDS: Final[Sequence[type[f.ServerFault]]] = (
+    *(f.Crash, f.Crash, f.CutPower, f.CutPower, f.Pause, f.Isolate, f.StallDisk, f.FailDisk),
+    *(f.StopServer, f.ResetStreams, f.TakeSnapshotNow, f.TransferLeadership, f.FillDisk),
+)
+_FAULT_KINDS: Final = (*_NODE_FAULT_KINDS, f.CutLinks, f.ClogLinks, f.SlowLinks, f.Freeze, f.Revolt)
+_ADMIN_COMMANDS: Final = (
+    "RAFT ROLE {} VOTER",
+    "RAFT ROLE {} LEARNER",
+    "RAFT TRANSFER {}",
+    "LEAVE {}",
+)
+_DELAYS_US: Final = (0, 0, 100, MS, 10 * MS)
+_CHUNK_BYTES: Final = 2_000  # at least
+_SHARE_OF_SECOND_SPLITS: Final = 0.2
+_SHARE_AT_THAT_NODE: Final = 0.6
+
+
+def draw_split_scenario(
+    seed: int, *, nodes: int | None = None, events_max: int = 10_000
+) -> ServerScenario:
+    rng = stream(seed, "division")
+    size = rng.choice((1, 2, 3, 3))
+    usual = draw_server_scenario(
+        seed, nodes=nodes or size, events_max=events_max // _EVENTS_DIVISOR
+    )
+    workload = attrs.evolve(
+        Workload(),
+        clients=3,
+        keys=rng.choice((2, 4, 8)),
+        reads=usual.workload.reads,
+        ordered=rng.choice((0.0, 0.1)),
+        counters=rng.randint(0, 2),
+        tallies=2,
+        lists=rng.choice((0, 2)),
+        queues=rng.choice((0, 2)),
+    )
+    slots = [slot_of(key) + rng.randrange(2) for key in persistent_keys(workload)]
+    first_slot = rng.choice((SLOT_COUNT // 2, rng.choice(slots), rng.randrange(2, SLOT_COUNT - 1)))
+    named = tuple(range(rng.choice((1, 2, 3, 3, 3))))
+    parts = [(first_slot, named)]
+    if rng.random() < _SHARE_OF_SECOND_SPLITS:
+        # The old group divides again, or a founder of the new group founds the next one.
+        lower, upper = rng.randrange(1, first_slot), rng.randrange(first_slot + 1, SLOT_COUNT)
+        parts.append(rng.choice([(lower, (len(named),)), *[(upper, (one,)) for one in named[1:]]]))
+    machines = usual.nodes + 1 + max(max(some) for _, some in parts)
+    stage = PlanBounds(
+        nodes=machines, election_timeout_us=usual.config.election_timeout_max_us, duration_us=0
+    )
+    divisions = tuple(
+        PlannedSplit(
+            after_us=rng.randrange(rng.choice((20, 100, 300)) * MS),
+            first_slot=slot,
+            nodes=some,
+            cues=tuple(
+                _draw_phase_faults(rng, stage, [usual.nodes + one for one in some], len(parts) == 1)
+            ),
+        )
+        for slot, some in parts
+    )
+    times_us = sorted(
+        rng.randrange(2 * stage.election_timeout_us) for _ in range(rng.choice((0, 1, 3)))
+    )
+    plan = [
+        f.PlannedServerFault(at, draw_fault(rng, stage, rng.choice(_FAULT_KINDS)))
+        for at in times_us
+    ]
+    return evolve_nested(
+        usual,
+        {
+            "divisions": divisions,
+            "plan": tuple(plan),
+            "duration_us": 10 * stage.election_timeout_us,
+            "workload": workload,
+            "writes": rng.choice((WriteMode.REFUSE, WriteMode.MOVED, *[WriteMode.FORWARD] * 3)),
+            "replicates_registers": False,
+            "older_level": 0,
+            "joins_all": False,
+            "manners": {
+                "think_us": rng.choice((5, 20)) * MS,
+                "retry_us": 20 * MS,
+                "idle_us": 50 * MS,
+            },
+            "weather": {"window_bytes": max(usual.weather.window_bytes, _CHUNK_BYTES)},
+            "config": {
+                "snapshot_chunk_bytes": _CHUNK_BYTES,
+                "snapshot_bytes_in_flight_max": 3 * _CHUNK_BYTES,
+                "snapshot_after_entries": max(usual.config.snapshot_after_entries, 20),
+                "snapshot_after_bytes": max(usual.config.snapshot_after_bytes, _CHUNK_BYTES),
+            },
+            "limits": {"snapshot_chunk_bytes": _CHUNK_BYTES, "snapshot_piece_bytes": _CHUNK_BYTES},
+        },
+    )
+
+
+def _draw_phase_faults(
+    rng: Random,
+    stage: PlanBounds,
+    named: Sequence[int],
+    may_meddle: bool,  # noqa: FBT001
+) -> Iterator[PhaseFaults]:
+    for _ in range(rng.choice((0, 1, 2, 2, 3, 4))):
+        moment, at_us = (
+            rng.choice((*SplitPhase, SplitPhase.MOVING)),
+            rng.randint(0, rng.choice(_DELAYS_US)),
+        )
+        nth = rng.choice((1, rng.randint(1, len(named))))
+        fault = draw_fault(rng, stage, rng.choice(_NODE_FAULT_KINDS))
+        hits_that_node = rng.random() < _SHARE_AT_THAT_NODE
+        faults: list[f.ServerFault] = [fault]
+        match rng.randrange(8):
+            case 0:  # all new nodes, or all nodes
+                victims = rng.choice((named, range(stage.nodes)))
+                faults, hits_that_node = [with_victim(fault, one) for one in victims], False
+            case 1:  # a learner sleeps through the entry, while the others want snapshots
+                away_us = rng.randint(1, 3 * stage.election_timeout_us)
+                away = rng.choice((f.Crash, f.Pause))(rng.choice(named), away_us)
+                snapshot = f.PlannedServerFault(away_us * 3 // 4, f.TakeSnapshotNow(f.LEADER))
+                yield PhaseFaults(
+                    moment=SplitPhase.WRITTEN, faults=(f.PlannedServerFault(0, away), snapshot)
+                )
+                continue
+            case 2 if may_meddle:
+                order = rng.choice(_ADMIN_COMMANDS).format(f"id{rng.choice(named) + 1}")
+                faults = [f.TypeCommand(tuple(order.split()))]
+            case 3:
+                faults = [draw_fault(rng, stage, rng.choice(_FAULT_KINDS))]
+            case _:
+                pass
+        planned = tuple(f.PlannedServerFault(at_us, one) for one in faults)
+        yield PhaseFaults(moment=moment, nth=nth, hits_that_node=hits_that_node, faults=planned)
+
+
+def with_victim(fault: f.ServerFault, victim: f.Victim) -> f.ServerFault:
+    return evolve_nested(fault, {"victim": victim})

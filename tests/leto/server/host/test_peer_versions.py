@@ -1,0 +1,248 @@
+"""Nodes of several versions in one cluster: no command reaches a node that would skip it."""
+
+import attrs
+import pytest
+
+from leto.control_commands import COMMAND_LEVEL
+from leto.resp import OK, ErrorReply, Simple
+from leto.server import WriteMode
+from leto.server.host.identity import NodeIdentity
+from tests.support.newest_commands import BEFORE, COMMANDS, OPTIONS
+
+LOADING = ErrorReply("LOADING Leto is loading the dataset in memory")
+
+
+class Names(set):
+    """The names of nodes that speak an older command level."""
+
+    level = 1
+
+
+@pytest.fixture
+def old(monkeypatch):
+    """Nodes speak the first command level, or another older one, as long as their names are in here."""
+    names = Names(["id2"])
+    hello = NodeIdentity.build_hello
+
+    def hello_of_its_version(self, *, blank):
+        level = names.level if self.settings.name in names else COMMAND_LEVEL
+        return attrs.evolve(hello(self, blank=blank), command_level=level)
+
+    monkeypatch.setattr(NodeIdentity, "build_hello", hello_of_its_version)
+    return names
+
+
+def needs(command):
+    return ErrorReply(f"ERR '{command}' needs every node to speak command level 2: upgrade id2")
+
+
+@pytest.mark.plain
+def test_a_newer_command_is_taken_once_every_member_knows_it(world, old):
+    first, second, third = world.cluster()
+    client = world.client(first)
+    session = client.execute("SESSION REGISTER")
+    assert needs("hset") == client.execute("HSET h f 1")
+    assert needs("session") == client.execute(f"SESSION PERFORM {session} 1 1 HSET h f 1")
+    assert needs("set") == client.execute("SET a 1 IFEQ 1")
+    assert 1 == client.execute(f"SESSION PERFORM {session} 1 1 INCR a")
+    client.send("SELECT 1", "SET a 1", "SELECT 0", "SET a 1", "MULTI", "SET a 2", "EXEC", "GET a")
+    world.run(100)
+    done = [OK, needs("select"), OK, OK, OK, Simple("QUEUED"), needs("exec"), b"1"]
+    assert done == client.received()
+
+    old.clear()
+    second.kill()
+    second.start()
+    world.run(1_000)
+
+    assert 1 == client.execute("HSET h f 1")
+    assert OK == client.execute("SNAPSHOT")
+    for machine in (second, first, third):  # the log itself says from now on what it needs
+        machine.kill()
+    first.start()
+    third.start()
+    assert 1 == world.client(world.leader((first, third))).execute("HSET h g 1")
+    old.add("id2")  # whoever goes back to the old version is left alone
+    second.start()
+    world.run(20_000)  # meanwhile it asks to join, too
+    assert "its Leto is too old for this log" in first.messages("peer refused")[-1]["reason"]
+    assert "refused_for=its Leto is too old for this log" in str(
+        world.client(first).execute("INFO raft")
+    )
+    assert 1 == world.client(world.leader((first, third))).execute("HSET h i 1")
+    world.run(5_000)
+    assert second.raft.last_applied < first.raft.last_applied
+
+
+@pytest.mark.plain
+def test_a_read_only_follower_passes_a_message_on_once_every_member_knows_publish(world, old):
+    first, second, third = world.cluster(writes=WriteMode.READONLY)
+    assert OK == world.client(first).execute("SET a 1")
+    client = world.client(third)
+    assert needs("publish") == client.execute("PUBLISH news hello")
+
+    old.clear()
+    second.kill()
+    second.start()
+    world.run(1_000)
+
+    assert 0 == client.execute("PUBLISH news hello")
+    assert 2 == first.node.status.machine.command_level
+
+
+@pytest.mark.plain
+def test_a_node_forgets_why_it_has_refused_a_member_that_has_left(world, old):
+    old.clear()
+    first, second, _ = world.cluster()
+    assert 1 == world.client(first).execute("HSET h f 1")
+    old.add("id2")
+    second.kill()
+    second.start()
+    world.run(2_000)
+    links = first.node.status.cluster_view.links
+    assert 1 == len(links.rejection_reasons)
+
+    assert OK == world.client(first).execute("LEAVE id2")
+
+    assert {} == links.rejection_reasons
+
+
+@pytest.mark.plain
+def test_an_old_node_is_not_admitted_where_the_log_has_newer_commands(world, old):
+    client = world.client(world.founded())
+    assert 1 == client.execute("HSET h f 1")
+    joiner = world.machine(2, join=1)
+
+    joiner.start()
+    world.run(1_000)
+
+    assert "id2 would not know every command of the log: upgrade it first" in joiner.stop.message
+
+
+@pytest.mark.parametrize("command", ["HOLDEXPIRY 1000", "SET a 1", "SET a 1 IFEQ 1"])
+def test_a_new_cluster_begins_with_the_newest_commands(world, command):
+    machine = world.founded()
+
+    assert not isinstance(world.client(machine).execute(command), ErrorReply)
+
+    assert COMMAND_LEVEL == machine.node.status.machine.command_level
+
+
+@pytest.mark.plain
+def test_so_does_one_whose_founder_was_restarted_before(world):
+    first = world.founded(writes=WriteMode.FORWARD)
+    first.kill()
+    first.holds_disk = True
+    first.start()
+    while first.server.status.member is None:
+        first.do_one_job()
+    client = world.client(first)
+    client.send("SELECT 1", "SET a 1")  # it does not lead yet, and has not read its log
+    first.release_disk()
+    world.run(1_000)
+
+    assert [OK, OK] == client.received()
+    assert COMMAND_LEVEL == first.node.status.machine.command_level
+
+
+@pytest.mark.plain
+def test_a_member_that_has_not_been_heard_is_not_said_to_be_old(world, old):
+    first, second, third = world.cluster()
+    assert OK == world.client(first).execute("SET a 1")
+    old.clear()
+    for machine in (second, first, third):
+        machine.kill()
+    first.start()
+    third.start()
+    client = world.client(world.leader((first, third)))
+
+    unheard = "CLUSTERDOWN id2 has not said yet which commands to expect, not applied"
+    assert ErrorReply(unheard) == client.execute("HSET h f 1")
+
+    second.start()
+    world.run(1_000)
+    assert 1 == client.execute("HSET h f 1")
+
+
+def test_a_node_that_starts_again_blames_no_other_for_what_it_has_not_read_yet(world):
+    founder, _, follower = world.cluster(writes=WriteMode.FORWARD)
+    assert 1 == world.client(founder).execute("RPUSH l 1")
+    follower.kill()
+    follower.start()
+    world.run_until(lambda: follower.raft is not None)
+    client = world.client(follower)
+
+    early = client.execute("RPUSH l 2")
+    world.run(1_000)
+
+    assert LOADING == early
+    assert 2 == client.execute("RPUSH l 2")
+
+
+@pytest.mark.plain
+def test_nothing_new_enters_the_log_before_every_member_knows_it(world, old):
+    old.level = 3
+    leader, second, _ = world.cluster()
+    client = world.client(leader)
+    for line in BEFORE:
+        assert not isinstance(client.execute(line), ErrorReply)
+    index = leader.raft.last_applied
+
+    for line in [*OPTIONS, *COMMANDS]:
+        name = line.split()[0].lower()
+        refusal = f"ERR '{name}' needs every node to speak command level 4: upgrade id2"
+        assert ErrorReply(refusal) == client.execute(line)
+    assert index == leader.raft.last_applied
+
+    old.clear()
+    second.kill()
+    second.start()
+    world.run(1_000)
+    assert "send RAFT UPGRADE first" in client.execute("INCREX number").message
+    assert OK == client.execute("RAFT UPGRADE")
+    for line in [*OPTIONS, *COMMANDS]:
+        assert not isinstance(client.execute(line), ErrorReply)
+    world.run(1_000)
+    assert "Equal: 3 of 3 nodes" in client.execute("RAFT COMPARE").text
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize(
+    "level, line, answer", [(3, "INCREX number", (1, 1)), (2, "CONFIG SET maxmemory 1gb", OK)]
+)
+def test_a_follower_that_is_behind_does_not_ask_for_an_upgrade_that_is_done(
+    world, old, level, line, answer
+):
+    old.level = level
+    leader, second, follower = world.cluster(writes=WriteMode.FORWARD)
+    operator, client = world.client(leader), world.client(follower)
+    assert OK == operator.execute("SET a 1")
+    old.clear()
+    second.kill()
+    second.start()
+    world.run(1_000)
+    follower.holds_disk = True  # so it applies no more entries
+    assert OK == operator.execute("RAFT UPGRADE")
+
+    client.send(line)
+    world.run(100)
+    follower.release_disk()
+    world.run(1_000)
+
+    assert [answer] == client.received()
+
+
+@pytest.mark.plain
+def test_a_follower_that_is_behind_resets_its_statistics_at_once_before_an_upgrade(world, old):
+    old.level = 2
+    leader, _, follower = world.cluster()
+    operator, client = world.client(leader), world.client(follower)
+    assert OK == operator.execute("SET a 1")
+    world.run(100)
+    follower.holds_disk = True  # so it applies no more entries
+    assert OK == operator.execute("SET a 2")
+
+    client.send("CONFIG RESETSTAT")
+    world.run(100)
+
+    assert [OK] == client.received()

@@ -1,0 +1,162 @@
+"""Hosts whose programs differ: those end that are in the minority, whichever leads."""
+
+import pytest
+
+from leto.replicated import Machine, command
+from leto.server.program import ObjectMachine
+from leto.server.program.calls import CallSubmitter
+from leto.server.program.consistency_check import OutcomesDiffer
+from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.world import ClockTicked
+
+from ..conftest import QUICK  # noqa: TID252 - the world of these tests
+
+
+class Register:
+    """A machine of bytes that multiplies what is added."""
+
+    def __init__(self, factor):
+        self.factor = factor
+        self.total = 0
+
+    def apply(self, command):
+        self.total += self.factor * int(command)
+        return b"%d" % self.total
+
+    def snapshot(self):
+        return b"%d" % self.total
+
+    def restore(self, content):
+        self.total = int(content)
+
+
+class Tally(Machine):
+    total: int = 0
+
+    @command
+    def add(self, number: int) -> int:
+        self.total += FACTORS[id(self)] * number
+        return self.total
+
+
+FACTORS = {}  # a command that differs between hosts, as one that was changed in place
+
+
+class Host:
+    def __init__(self, world, number, kind):
+        settings = {"listen": f":{number}379", "peer_bind": f":{number}379", "raft": QUICK}
+        self.machine = world.machine(number, join=1 if number > 1 else None, **settings)
+        self.kind = kind
+        self.world = world
+        self.error = None  # of which the process has died
+        self.told = []
+        handle = self.machine.handle
+
+        def handle_or_die(fact):
+            try:
+                handle(fact)
+            except OutcomesDiffer as error:
+                self.error = error
+                self.machine.kill()
+
+        self.machine.handle = handle_or_die
+
+    def open(self, factor):
+        self.error = None
+        if self.kind is Register:
+            self.program = Register(factor)
+            self.machine.content = ObjectMachine(self.program)
+        else:
+            self.program = Tally()
+            FACTORS[id(self.program)] = factor
+            self.machine.content = ReplicatedMachine(self.program)
+        self.machine.start()
+        return self
+
+    def add(self, number=1):
+        node = self.machine.node
+        if self.kind is Register:
+            node.program.propose(b"%d" % number, self.told.append)
+        else:
+            shared = self.machine.content
+            call = shared.commands.build_call("add", (number,), {})
+            CallSubmitter(node.program, shared).call(call, self.told.append)
+        self.machine.tell(ClockTicked())
+        self.world.run(1_000)
+
+
+@pytest.fixture(params=[Register, Tally])
+def hosts(request, world):
+    first = Host(world, 1, request.param).open(1)
+    world.run_until(lambda: first.machine.raft.is_ready)
+    others = [Host(world, number, request.param).open(1) for number in (2, 3)]
+    world.run_until(lambda: all(host.machine.node.program.is_ready for host in others))
+    world.run(500)
+    first.add()
+    return [first, *others]
+
+
+def restart(host, factor):
+    host.machine.kill()
+    host.open(factor)
+    host.world.run(2_000)
+
+
+def change(host, factor):
+    """Let a host run another program, as if it had always been there."""
+    if host.kind is Register:
+        host.program.factor = factor
+    else:
+        FACTORS[id(host.program)] = factor
+
+
+def test_a_leader_that_differs_from_both_others_ends_alone(hosts, world):
+    leader, *healthy = hosts
+    change(leader, 2)
+
+    healthy[0].add()
+    world.run(3_000)
+
+    assert "on a majority of the nodes" in str(leader.error)
+    assert [None, None] == [host.error for host in healthy]
+    healthy[1].add()
+    assert [3, 3] == [host.program.total for host in healthy]
+
+
+def test_what_a_wrong_leader_has_compared_harms_no_later_start(hosts, world):
+    leader, *healthy = hosts
+    change(leader, 2)
+    for _ in range(5):
+        healthy[0].add()
+    world.run(3_000)
+
+    for host in hosts:
+        restart(host, 1)
+    healthy[0].add()
+    world.run(3_000)
+
+    assert [None] * 3 == [host.error for host in hosts]
+    assert [7] * 3 == [host.program.total for host in hosts]
+
+
+def test_a_follower_that_differs_ends_alone(hosts, world):
+    *healthy, changed = hosts
+    change(changed, 2)
+
+    healthy[0].add()
+    world.run(3_000)
+
+    assert "than at the leader" in str(changed.error)
+    assert [None, None] == [host.error for host in healthy]
+
+
+def test_a_new_program_cannot_rewrite_what_is_in_the_log(hosts, world):
+    hosts[0].add()
+    for host in hosts:
+        host.machine.kill()
+    for host in hosts:
+        host.open(2)
+
+    world.run(5_000)
+
+    assert ["OutcomesDiffer"] * 3 == [type(host.error).__name__ for host in hosts]

@@ -1,0 +1,303 @@
+"""Clients that know only one address, at a node with `-writes forward`."""
+
+import pytest
+
+from leto.kv.sharding.shard_map import CROSS_SLOT
+from leto.resp import OK, Double, ErrorReply, Simple, encode_request
+from leto.server import WriteMode
+from leto.server.log import errors
+from leto.server.sharding.gossip import gossip_request
+from leto.server.world import DiskSpaceMeasured, Port
+
+QUEUED = Simple("QUEUED")
+
+
+@pytest.fixture
+def undivided(with_learners):
+    return with_learners(WriteMode.FORWARD, secret="shared by all nodes")
+
+
+@pytest.fixture
+def client(divided, world):
+    return world.client(divided.old[1])
+
+
+def ask(world, client, *commands):
+    client.send(*commands)
+    world.run(200)
+    return client.received()
+
+
+def test_a_pipeline_is_answered_in_order_by_both_groups(client, world):
+    replies = ask(
+        world, client, "SET a 1", "SET b 2", "INCR a", "PING", "GET b", "GET a", "MGET a b"
+    )
+
+    assert [OK, OK, 2, Simple("PONG"), b"2", b"2", CROSS_SLOT] == replies
+
+
+def test_the_other_group_knows_the_database_and_the_protocol(divided, client, world):
+    ask(world, client, "GET a", "SELECT 3", "HELLO 3")
+
+    assert [1, Double(1.5), None] == ask(world, client, "ZADD d 1.5 x", "ZSCORE d x", "GET a")
+    assert 0 == divided.execute(divided.new_leader, "EXISTS d")
+
+
+def test_a_script_may_do_only_what_its_user_may(divided, client, world):
+    for leader in (divided.leader, divided.new_leader):
+        assert OK == divided.execute(leader, "ACL SETUSER eve on >pw ~* +eval +get")
+    assert OK == client.execute("AUTH eve pw")
+
+    assert b"moves" == client.execute("GET a")
+    assert isinstance(client.execute("EVAL return(redis.call('DEL',KEYS[1])) 1 a"), ErrorReply)
+    assert b"moves" == client.execute("GET a")
+
+
+def test_a_script_that_was_loaded_here_runs_there(client, world):
+    digest = client.execute("SCRIPT LOAD return(redis.call('GET',KEYS[1]))").decode()
+    other = client.execute("SCRIPT LOAD return(7)").decode()
+
+    assert b"moves" == client.execute(f"EVALSHA {digest} 1 a")
+    assert (7,) == ask(world, client, "MULTI", f"EVALSHA {other} 1 a", "EXEC")[-1]
+    assert client.execute(f"EVALSHA {'0' * 40} 1 a").message.startswith("NOSCRIPT")
+
+
+def test_a_transaction_depends_on_the_keys_that_it_watches_there(divided, client, world):
+    assert [OK, OK, QUEUED, (OK,)] == ask(world, client, "WATCH a", "MULTI", "SET a 1", "EXEC")
+
+    assert OK == client.execute("WATCH a")
+    assert OK == divided.execute(divided.new_leader, "SET a other")
+
+    assert [OK, QUEUED, None, b"other"] == ask(world, client, "MULTI", "SET a 2", "EXEC", "GET a")
+
+
+def test_keys_that_are_not_watched_any_more_do_not_matter(divided, client, world):
+    assert [OK, OK] == ask(world, client, "WATCH a", "UNWATCH")
+    assert OK == divided.execute(divided.new_leader, "SET a other")
+
+    assert (OK,) == ask(world, client, "MULTI", "SET a 2", "EXEC")[-1]
+
+
+def test_a_transaction_fails_if_its_keys_were_watched_before_the_division(undivided, world):
+    client = world.client(undivided.leader)
+    assert OK == client.execute("WATCH a")
+    undivided.divide()
+    assert OK == undivided.execute(undivided.new_leader, "SET a other")
+
+    assert None is ask(world, client, "MULTI", "SET a 2", "EXEC")[-1]
+
+
+def test_a_transaction_fails_if_the_node_that_watches_its_keys_has_died(divided, client, world):
+    assert OK == client.execute("WATCH a")
+    divided.new_leader.kill()
+    assert OK == divided.execute(divided.new_leader, "SET a other")
+
+    assert None is ask(world, client, "MULTI", "SET a 2", "EXEC")[-1]
+
+
+def test_a_client_that_was_blocked_before_the_division_gets_its_element(undivided, world):
+    client = world.client(undivided.old[1])
+    assert OK == client.execute("SELECT 2")
+    client.send("BLPOP d 0", "PING")
+    undivided.divide()
+    world.run(10_000)
+    assert [] == client.received()
+
+    ask(world, world.client(undivided.new_leader), "SELECT 2", "RPUSH d job")
+
+    assert [(b"d", b"job"), Simple("PONG")] == client.received()
+
+
+def test_a_blocked_client_that_leaves_takes_no_element(divided, client, world):
+    client.send("BLPOP d 0")
+    world.run(100)
+
+    client.disconnect()
+    assert 1 == divided.execute(divided.new_leader, "RPUSH d job")
+    world.run(100)
+
+    assert 1 == divided.execute(divided.new_leader, "LLEN d")
+
+
+def test_an_element_that_was_taken_for_a_client_that_left_reaches_the_new_group(undivided, world):
+    follower = next(machine for machine in undivided.old if machine is not undivided.leader)
+    client = world.client(follower)
+    client.send("BLPOP d 0")
+    world.client(undivided.leader).end.other.receive(b"RPUSH d job\r\n")
+    world.step_until(lambda: follower.log.batches.has_in_flight)
+    follower.holds_disk = True  # its attempt is committed without it, and so is the division
+    world.run(30)
+    client.disconnect()
+    assert OK == undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    world.run(50)
+    assert 0 == undivided.execute(undivided.new_leader, "LLEN d")
+
+    follower.release_disk()
+    world.run(1_000)
+
+    assert (b"job",) == undivided.execute(undivided.new_leader, "LRANGE d 0 -1")
+
+
+def test_requests_that_are_under_way_at_the_division_are_passed_on(undivided, world):
+    follower = next(machine for machine in undivided.old if machine is not undivided.leader)
+    clients = [world.client(follower) for _ in range(4)]
+    follower.holds_disk = True  # so that it does not apply the division yet
+    assert OK == undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+
+    clients[0].send("INCR d", "INCR c", "GET d", "INCR d")
+    clients[1].send("GET a", "GET b")
+    clients[2].send("MULTI", "INCR {a}n", "EXEC")
+    clients[3].send("EVAL return(redis.call('GET',KEYS[1])) 1 a")
+    follower.release_disk()
+    world.run(500)
+
+    expected = [[1, 1, b"1", 2], [b"moves", b"stays"], [OK, QUEUED, (1,)], [b"moves"]]
+    assert expected == [client.received() for client in clients]
+
+
+def test_a_write_waits_for_the_next_leader_of_the_other_group(divided, client):
+    assert 1 == client.execute("INCR d")
+
+    divided.new_leader.kill()
+
+    assert 2 == client.execute("INCR d")
+
+
+def test_a_write_that_may_have_been_done_is_not_sent_again(divided, client, world):
+    assert 1 == client.execute("INCR d")
+    leader = divided.new_leader
+    leader.holds_disk = True
+    client.send("INCR d")
+    world.run(10)
+
+    leader.kill()
+    world.run(2_000)
+
+    assert [errors.UNKNOWN] == client.received()
+    assert b"2" == client.execute("GET d")
+
+
+def test_a_write_for_a_group_that_is_down_is_certainly_not_applied(divided, client):
+    for machine in divided.new:
+        machine.kill()
+
+    refusal = client.execute("SET a 1")
+
+    assert refusal.message.startswith(
+        "CLUSTERDOWN the group of slot 15495 does not answer, not applied"
+    )
+    assert b"stays" == client.execute("GET b")
+
+
+def test_clients_of_redis_cluster_and_clients_with_a_cache_are_sent_there(divided, world):
+    for first in ("CLUSTER SLOTS", "CLIENT TRACKING ON"):
+        client = world.client(divided.leader)
+        ask(world, client, "HELLO 3", first)
+
+        assert divided.moved_to(divided.new_leader, 15495) == client.execute("GET a")
+
+
+def test_a_node_that_stops_answers_the_clients_that_wait_at_another_group(divided, client, world):
+    client.send("BLPOP d 0")
+    world.run(100)
+
+    divided.old[1].ask_to_stop()
+
+    assert [errors.STOPPING] == client.received()
+
+
+def test_a_client_is_not_sent_to_a_leader_that_this_node_cannot_reach(divided, world, monkeypatch):
+    listening, leader, node = world.listening, divided.new_leader, divided.old[1]
+
+    def without_the_leader(address):
+        found = listening(address)
+        return None if found == (leader, Port.CLIENT) else found
+
+    monkeypatch.setattr(world, "listening", without_the_leader)
+    clients = [world.client(node) for _ in range(6)]
+    for client in clients:
+        client.send("SET a 1")
+        world.run(3)
+    world.run(4_000)
+
+    assert {"CLUSTERDOWN"} == {client.received()[0].message.split()[0] for client in clients}
+
+
+@pytest.mark.parametrize("timeout_s, within_ms", [(0.1, 4_100), (0, 6_000)])
+def test_a_client_does_not_wait_for_ever_on_a_connection_that_is_lost_in_silence(
+    client, divided, world, timeout_s, within_ms
+):
+    client.send(f"BLPOP d {timeout_s}")
+    world.run(10)
+    for end in divided.new_leader.ends.values():
+        if end.other is not None and end.other.machine in divided.old:
+            end.other.other = end.other = None
+
+    world.run(within_ms)
+
+    assert [errors.UNKNOWN] == client.received()
+
+
+def test_a_node_with_a_full_disk_does_not_return_the_moved_of_its_leader(undivided, world):
+    leader = undivided.leader
+    full = next(machine for machine in undivided.old if machine is not leader)
+    full.tell(DiskSpaceMeasured(0))
+    world.run(100)
+    undivided.order()
+    world.step_until(lambda: leader.node.status.machine.shard_map is not None)
+    for machine in undivided.new:
+        machine.server = None
+    for machine in undivided.new:
+        machine.kill()
+    world.run(2_000)
+
+    assert b"stays" == undivided.execute(full, "GET b")
+    assert undivided.execute(full, "GET a").message.startswith("CLUSTERDOWN")
+
+
+def test_a_waiting_client_is_passed_on_if_the_news_comes_before_the_entry(with_learners, world):
+    cluster = with_learners(WriteMode.FORWARD)
+    leader = cluster.leader
+    slow = next(machine for machine in cluster.old if machine is not leader)
+    waiting = world.client(slow)
+    waiting.send("BLPOP d 0")
+    slow.holds_disk = True
+    assert OK == cluster.execute(leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    world.run(100)
+    table = leader.node.status.machine.shard_map
+
+    world.client(slow).send_raw(encode_request(gossip_request(table.own_shard_id, table.rows)))
+    assert 1 == cluster.execute(cluster.new_leader, "RPUSH d job")
+    world.run(200)
+
+    assert [(b"d", b"job")] == waiting.received()
+
+
+@pytest.mark.parametrize("rules", ["~a +@all", "~* &* +@all"])
+def test_a_session_keeps_its_owner_in_the_other_group(undivided, world, rules):
+    assert OK == undivided.execute(undivided.leader, f"ACL SETUSER bank on >pw {rules}")
+    bank, other = world.client(undivided.old[1]), world.client(undivided.old[1])
+    assert OK == bank.execute("AUTH bank pw")
+    before = bank.execute("SESSION REGISTER")
+    undivided.divide()
+    after = bank.execute("SESSION REGISTER FOR a")
+    direct = world.client(undivided.new_leader)
+    assert OK == direct.execute("AUTH bank pw")
+
+    for session in before, after:
+        command = f"SESSION PERFORM {session} 1 1 SET a 1"
+        assert other.execute(command).message.startswith("NOSESSION")
+        assert OK == bank.execute(command)
+        assert OK == direct.execute(f"SESSION CLOSE {session}")
+
+
+def test_without_a_secret_only_the_default_users_sessions_are_passed_on(with_learners, world):
+    cluster = with_learners(WriteMode.FORWARD)
+    assert OK == cluster.execute(cluster.leader, "ACL SETUSER admin on >pw ~* &* +@all")
+    cluster.divide()
+    admin = world.client(cluster.leader)
+    assert OK == admin.execute("AUTH admin pw")
+
+    assert admin.execute("SESSION REGISTER FOR a").message.startswith("MOVED 15495 ")
+    assert b"moves" == admin.execute("GET a")
+    assert isinstance(cluster.execute(cluster.leader, "SESSION REGISTER FOR a"), int)

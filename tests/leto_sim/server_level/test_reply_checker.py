@@ -1,0 +1,155 @@
+"""For each promise to clients, the shortest history that breaks it."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from leto.raft.entries import Command, Entry
+from leto.raft.types import EntryId
+from leto_sim.lincheck.strings import KeyCommand, Verb
+from leto_sim.result import PropertyViolated
+from leto_sim.server_level.history import History
+from leto_sim.server_level.reply_checker import ClientOrderChecker, ReplyChecker, RequestOutcome
+
+WRITE, READ, STALE = "write", "read", "stale read"
+PLACES = {b"<a.1>": 0, b"<a.2>": 1}
+
+
+def entry(index, data=b"", stamp_ms=0, term=1):
+    data = b"\x01" + stamp_ms.to_bytes(8, "big") + data
+    return Entry(EntryId(term=term, index=index), Command(data))
+
+
+@pytest.fixture
+def promises():
+    """A client has asked for one write."""
+    promises = ReplyChecker()
+    promises.on_request(b"<a.1>")
+    return promises
+
+
+def test_acknowledged_write_that_is_in_no_log_is_lost(promises):
+    promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
+
+    with pytest.raises(PropertyViolated, match="acknowledged writes survive"):
+        promises.check_acknowledged_applied()
+
+
+def test_acknowledged_write_survives(promises):
+    promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
+    promises.on_applied([entry(1, b"SET k <a.1>", stamp_ms=7)])
+    promises.on_applied([entry(1, b"SET k <a.1>")])  # by another node
+
+    promises.check_acknowledged_applied()
+
+    assert 7 == promises.stamp_ms
+
+
+@pytest.mark.parametrize("is_told_first", [True, False])
+def test_refused_write_is_never_applied(promises, is_told_first):
+    steps = [
+        lambda: promises.on_outcome(b"<a.1>", RequestOutcome.REJECTED),
+        lambda: promises.on_applied([entry(1, b"<a.1>")]),
+    ]
+    first, second = steps if is_told_first else reversed(steps)
+    first()
+
+    with pytest.raises(PropertyViolated, match="refused writes are never applied"):
+        second()
+
+
+@pytest.mark.parametrize("seconds,is_late", [([14, 90], False), ([16, 90], True)])
+def test_a_write_is_late_by_the_slowest_clock(seconds, is_late):
+    promises, clocks = ReplyChecker(), [0, 0]
+    promises.clocks = lambda: list(clocks)
+    promises.on_request(b"<a.1>")
+    promises.on_outcome(b"<a.1>", RequestOutcome.UNKNOWN)
+    clocks[:] = [second * 1_000_000 for second in seconds]
+    promises.on_written([entry(1, b"<a.1>")])
+
+    with pytest.raises(PropertyViolated, match="16 s") if is_late else nullcontext():
+        promises.on_applied([entry(1, b"<a.1>")])
+
+
+def test_nothing_comes_from_clients_that_have_been_silent():
+    promises = ReplyChecker()
+    promises.final_after_index = 1
+    promises.on_applied([entry(1, b"INCR k\r\n"), entry(2, b"SET progress x\r\n")])
+
+    with pytest.raises(PropertyViolated, match="3@1, and all clients have been silent"):
+        promises.on_applied([entry(3, b"INCR k\r\n")])
+
+
+@pytest.mark.parametrize("data", [b"<b.1>", b"<a.1> <a.1>"])
+def test_only_what_was_asked_for_is_applied_and_once(promises, data):
+    with pytest.raises(PropertyViolated, match="only what was asked for is applied, once"):
+        promises.on_applied([entry(1, data)])
+
+
+def test_what_is_given_up_with_a_quorum_is_owed_to_no_client(promises):
+    promises.on_applied([entry(1, b"<a.1>")])
+    cut = promises.on_forced_recovery(agreed=0)
+    promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
+
+    promises.check_acknowledged_applied()
+
+    assert {b"<a.1>"} == cut.discarded == cut.applied
+    assert not promises.may_be_applied(b"<a.1>---")
+
+
+@pytest.mark.parametrize(
+    "acts",
+    [
+        [(WRITE, 1, b"<a.2>"), (WRITE, 1, b"<a.1>")],
+        [(WRITE, 1, b"<a.1>"), (READ, 2, None)],
+        [(READ, 1, b"<a.2>"), (READ, 2, b"<a.1>")],
+        [(READ, 1, b"<a.1>"), (WRITE, 1, b"<a.1>")],
+        [(STALE, 1, b"<a.2>"), (STALE, 1, b"<a.1>")],
+    ],
+)
+def test_a_client_never_sees_its_past_again(acts):
+    with pytest.raises(PropertyViolated, match="take effect in its order"):
+        order_of(acts).check(PLACES.get)
+
+
+@pytest.mark.parametrize(
+    "acts",
+    [
+        [(WRITE, 1, b"<a.1>"), (READ, 1, b"<a.2>")],
+        [(READ, 1, b"<a.2>"), (STALE, 2, b"<a.1>")],
+        [(READ, 1, b"<void>"), (READ, 1, None)],
+    ],
+)
+def test_a_client_may_see_what_is_new_and_stale_reads_what_is_old(acts):
+    order_of(acts).check(PLACES.get)
+
+
+def order_of(acts):
+    order = ClientOrderChecker("a")
+    for kind, connection, token in acts:
+        order.record_access(b"o0", kind, connection, token if kind == WRITE else None).on_outcome(
+            RequestOutcome.ACKNOWLEDGED, token
+        )
+    return order
+
+
+def test_a_forced_configuration_begins_another_history(promises):
+    history = History(promises)
+    for token in (b"<a.2>", b"<a.3>"):
+        promises.on_request(token)
+    kept, void = (
+        history.begin_operation(b"k", KeyCommand(Verb.SET, t)) for t in (b"<a.1>", b"<a.2>")
+    )
+    history.end_operation(kept, RequestOutcome.ACKNOWLEDGED, b"OK")
+    promises.on_applied([entry(1, b"<a.1>"), entry(2, b"<a.2>")])
+    seen = history.begin_operation(b"k", KeyCommand(Verb.GET))
+    history.end_operation(seen, RequestOutcome.ACKNOWLEDGED, b"<a.2>")
+    history.on_forced_recovery(agreed=1)
+    history.end_operation(void, RequestOutcome.UNKNOWN)
+    never = history.begin_operation(b"k", KeyCommand(Verb.SET, b"<a.3>"))
+    history.end_operation(never, RequestOutcome.UNKNOWN)
+
+    before, after = history.histories_to_check()
+
+    assert [kept, seen, void] == [one.invoked for one in before]
+    assert [kept] == [one.invoked for one in after]
