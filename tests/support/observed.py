@@ -36,7 +36,7 @@ class StandingStatus:
         return HardState(self.current_term, self.voted_for)
 
     @property
-    def standing(self):
+    def summary(self):
         return (self.role, self.current_term, self.commit_index, self.last_applied)
 
 

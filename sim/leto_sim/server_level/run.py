@@ -76,7 +76,7 @@ class ServerLevelRun(Run):
         promises = None if own or scenario.workload.clients else ReplyChecker(lambda _: ())
         made = new_object if parts.machine is replicated_object else None
         self.cluster = self._cluster_kind(
-            scenario, own, traced=traced, promises=promises, new_object=made
+            scenario, own, traced=traced, reply_checker=promises, new_object=made
         )
         self.server_operator = ServerOperator(self.cluster)
         nemesis = self._nemesis_kind(self.cluster, self.server_operator)

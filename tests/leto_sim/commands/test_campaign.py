@@ -24,7 +24,7 @@ SMALL = ("campaign", "--seeds", "1..4", "--events", "200", "--nodes", "2", "--jo
 class Threads(ThreadPoolExecutor):
     """As `WorkerPool`, but for what they are."""
 
-    def end(self):
+    def terminate(self):
         self.shutdown(cancel_futures=True)
 
 

@@ -22,7 +22,7 @@ def test_a_server_at_work_holds_less_than_anybody_could_ask_for(alone):
     leak(alone.machine, 1_001)
 
     with pytest.raises(
-        PropertyViolated, match=r"id1 holds 1001 in server\..*switchboard\._callers"
+        PropertyViolated, match=r"id1 holds 1001 in server\..*connection_table\._dial_callbacks"
     ):
         check_busy_memory(alone.machine, Limits())
 
@@ -32,7 +32,7 @@ def test_a_server_at_rest_holds_no_dial(alone):
     leak(alone.machine, 1)
     rest.poll()
 
-    with pytest.raises(PropertyViolated, match=r"_callers while nothing is to be done"):
+    with pytest.raises(PropertyViolated, match=r"_dial_callbacks while nothing is to be done"):
         rest.raise_violation()
 
 

@@ -49,7 +49,7 @@ class PlanBounds(Servers):
     """Three servers, and a client that asks when it is told to."""
 
     def __init__(self):
-        super().__init__(PARTS, accept_node=3)
+        super().__init__(PARTS, nodes=3)
         self.all = ProgramClientPool(self.cluster, PARTS, ClientProfile(patience_us=6 * SECOND))
         self.client = ProgramClient("p1", self.all)
         self.client.is_stopped = True

@@ -127,7 +127,7 @@ class Machine:
             on_reply(self.answer_to(words))
         return lambda: None
 
-    def owes(self, _name, _request):
+    def has_pending(self, _name, _request):
         return True
 
     def start_client(self, _name, _node, asking):
