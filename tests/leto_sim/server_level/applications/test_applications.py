@@ -122,7 +122,7 @@ class Machine:
     def answer_to(self, request):
         return self.machine.apply(request, NOW_MS)
 
-    def command(self, words, _name, on_reply):
+    def execute(self, words, _name, on_reply):
         if not words[0].startswith(b"B"):
             on_reply(self.answer_to(words))
         return lambda: None
@@ -136,7 +136,7 @@ class Machine:
             for question in asking():
                 question.on_reply(OK)
 
-    def pause(self):
+    def run_briefly(self):
         pass
 
     def after(self, _after_us, act):
