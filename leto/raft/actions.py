@@ -136,7 +136,7 @@ class Refusal(Enum):
     SPLIT_PENDING = "the cluster is being divided"
 
     # Names from earlier releases.
-    DIVISION_PENDING = SPLIT_PENDING
+    DIVISION_PENDING = "the cluster is being divided"  # noqa: PIE796 - an alias
 
 
 @attrs.define

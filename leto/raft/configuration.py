@@ -33,7 +33,7 @@ class MemberRole(Enum):
     SPLITTING = "dividing"
 
     # Names from earlier releases.
-    DIVIDING = SPLITTING
+    DIVIDING = "dividing"  # noqa: PIE796 - an alias
 
 
 @attrs.frozen(kw_only=True)

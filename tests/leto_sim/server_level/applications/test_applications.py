@@ -119,12 +119,12 @@ class Machine:
         self.later = []
         self.scheduler = self
 
-    def answer_to(self, request):
+    def execute(self, request):
         return self.machine.apply(request, NOW_MS)
 
-    def execute(self, words, _name, on_reply):
+    def command(self, words, _name, on_reply):
         if not words[0].startswith(b"B"):
-            on_reply(self.answer_to(words))
+            on_reply(self.execute(words))
         return lambda: None
 
     def has_pending(self, _name, _request):
