@@ -156,7 +156,7 @@ def test_a_worker_does_not_wait_beside_a_job():
 
 def test_a_worker_whose_connection_is_lost_waits_for_nothing():
     world = Machine()
-    world.owes = lambda _name, _request: False
+    world.has_pending = lambda _name, _request: False
     shift = WorkerRound(world, 0, Random(1), world.names)
     shift.schedule_jobs()
     for act in world.later:
