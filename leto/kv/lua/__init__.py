@@ -1,10 +1,20 @@
-"""Scripts in Lua 5.1.
+"""Lua 5.1 scripting: EVAL, FCALL and the sandbox in which they run.
 
-Reading order: `commands` (their declarations), `scripts` (EVAL and SCRIPT), `functions` (FCALL and FUNCTION),
-`script_cache` (what is kept of both), `sandbox` (which Lua runs them), `interpreter` (how one runs),
-`prelude` (what it finds there, in Lua), `guards` and `patterns` (bounds for Lua's functions in C),
-`luajit_fallback` (a second Lua for rare scripts), `conversion` (replies in Lua), `libraries` (cjson, cmsgpack, struct,
-bit), `registration` (the functions of a library for FCALL), `lupa_loader` (lupa, if it is installed).
+Modules, in reading order:
+
+- `commands`: declarations of the scripting commands.
+- `scripts`: EVAL, EVALSHA and SCRIPT.
+- `functions`: FCALL and FUNCTION.
+- `script_cache`: replicated storage for the source code of scripts and libraries.
+- `sandbox`: compiles scripts, and creates or reuses the interpreter that runs them.
+- `interpreter`: runs a script within limits on memory, steps and time.
+- `prelude`: Lua code that sets up the environment of a script.
+- `guards` and `patterns`: limits for the Lua built-ins that are written in C.
+- `luajit_fallback`: a second runtime for scripts that cause string hash collisions.
+- `conversion`: converts between Redis replies and Lua values.
+- `libraries`: cjson, cmsgpack, struct and bit.
+- `registration`: implements `redis.register_function`.
+- `lupa_loader`: imports lupa, the Python binding of Lua, on first use.
 """
 
 from leto.kv.lua.interpreter import TOO_MANY_COLLISIONS, LimitExceeded, ScriptResult

@@ -1,4 +1,4 @@
-"""The commands that run scripts and functions, as they are declared; `scripts` and `functions` do them."""
+"""Declarations of the scripting commands, which `scripts` and `functions` implement."""
 
 from leto.kv.commands.table import CommandGroup, Kind
 
@@ -66,7 +66,7 @@ command(
 )
 command("FUNCTION STATS", "allow_busy; 7.0.0", "Describe the running function")
 
-# What scripts are answered as well as connections.
+# Connection and server commands that also belong to scripting, or that scripts can call.
 connection_command = CommandGroup("connection", kind=Kind.CONNECTION)
 server_command = CommandGroup("server", kind=Kind.SERVER)
 CommandGroup("scripting", kind=Kind.CONNECTION)(

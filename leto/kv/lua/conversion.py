@@ -1,7 +1,7 @@
-"""Replies as a script sees them, and what a script returns as a reply.
+"""Conversion between Redis replies and Lua values, for RESP2 and RESP3.
 
-Responsible for both directions, in RESP2 and in RESP3. How much memory that takes is the business of
-`interpreter`.
+The module also measures replies and estimates string hash collisions. `interpreter` uses these
+numbers to enforce its limits.
 """
 
 from itertools import chain
@@ -29,19 +29,19 @@ from leto.resp.doubles import format_double
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-SAMPLED_BYTES: Final = 32  # Lua looks at all characters of a shorter string
+SAMPLED_BYTES: Final = 32  # Lua 5.1 hashes every character only of strings shorter than this
 _HASH_BUCKET_COUNT: Final = 65_536
-DEPTH_MAX: Final = 100  # of tables in a reply
+DEPTH_MAX: Final = 100  # maximum nesting of tables in a reply
 _SCALAR_TYPES: Final = frozenset({bytes, int})
 
 
 def measure_reply(reply: Reply) -> tuple[int, int]:
-    """How many bytes the strings of a reply have, and how many values there are."""
+    """Return the total size of a reply's strings in bytes, and its number of values."""
     match reply:
         case bytes():
             return len(reply), 1
         case tuple() if set(map(type, reply)) == {bytes}:
-            return sum(map(len, reply)), len(reply)  # type: ignore[arg-type]  # as was asked
+            return sum(map(len, reply)), len(reply)  # type: ignore[arg-type]  # all members are bytes
         case tuple():
             parts: Iterable[Reply] = reply
         case Push(members=parts) | SetReply(members=parts):
@@ -61,36 +61,42 @@ def measure_reply(reply: Reply) -> tuple[int, int]:
 
 
 class HashCollisionCounter:
-    """Counts the strings of a script that Lua 5.1 takes for alike.
+    """An estimate of the collisions in Lua 5.1's table of interned strings.
 
-    Lua 5.1 finds a string by its length and by 32 of its characters, at most. To make a string, it looks at
-    all others that have the same.
+    Lua 5.1 hashes a string by its length and at most 32 sampled characters. To create a string, Lua
+    compares it with every existing string that has the same hash.
     """
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
 
     def clear(self) -> None:
-        """Forget all strings."""
+        """Reset the counts for a new script."""
         self._counts.clear()
 
     def add(self, text: bytes, used_bytes: int) -> int:
-        """Count a string; return how many others Lua looks at.
+        """Record a new string, and return how many existing strings collide with it.
 
         Args:
-            text: has `SAMPLED_BYTES` or more.
-            used_bytes: all that Lua has. Strings beyond that are gone: the script has let go of them.
+            text: The new string, at least `SAMPLED_BYTES` long.
+            used_bytes: Lua's current memory use. It caps the result, because strings that would not
+                fit in that memory must have been garbage collected.
         """
         size = len(text)
-        # A few places are enough: a script has no memory for so many strings that it would matter.
-        place = crc32(text[:: -((size >> 5) + 1)], size) % _HASH_BUCKET_COUNT
-        count = min(self._counts.get(place, 0), used_bytes // size)
-        self._counts[place] = count + 1
+        # Sample the same characters as Lua. A small table is enough: a script lacks the memory for
+        # so many strings that accidental collisions would matter.
+        bucket_index = crc32(text[:: -((size >> 5) + 1)], size) % _HASH_BUCKET_COUNT
+        count = min(self._counts.get(bucket_index, 0), used_bytes // size)
+        self._counts[bucket_index] = count + 1
         return count
 
 
 def to_lua(lua: LuaContext, reply: Reply, *, is_resp3: bool) -> Value:
-    """What a script sees of a reply, in RESP2 or, if `is_new`, in RESP3."""
+    """Convert a command's reply to the Lua value that the script receives.
+
+    The conversion follows Redis's rules for RESP3 if `is_resp3` is set, and otherwise those for
+    RESP2.
+    """
     match reply:
         case bytes() | int():
             return reply
@@ -105,22 +111,23 @@ def to_lua(lua: LuaContext, reply: Reply, *, is_resp3: bool) -> Value:
         case Double():
             if is_resp3:
                 return lua.make_table({b"double": reply.number})
-            exact = None if lua.is_legacy_script else reply.text  # a log has it in fewer digits
-            return exact or format_double(reply.number)
+            # Legacy scripts must see the shorter format that earlier releases used.
+            exact_text = None if lua.is_legacy_script else reply.text
+            return exact_text or format_double(reply.number)
         case BigNumber(text=digits):
             return digits.encode()
-        case Verbatim(text=text_):
-            return text_
+        case Verbatim(text=verbatim_text):
+            return verbatim_text
         case MapReply(pairs=pairs, is_nested=True) if not is_resp3 and not lua.is_legacy_script:
             return lua.make_table([to_lua(lua, pair, is_resp3=False) for pair in pairs])
         case MapReply(pairs=pairs) if is_resp3:
             members = {
-                to_lua(lua, key, is_resp3=True): to_lua(lua, one, is_resp3=True)
-                for key, one in pairs
+                to_lua(lua, key, is_resp3=True): to_lua(lua, member, is_resp3=True)
+                for key, member in pairs
             }
             return lua.make_table({b"map": lua.make_table(members)})
         case SetReply(members=members_) if is_resp3:
-            members = {to_lua(lua, one, is_resp3=True): True for one in members_}
+            members = {to_lua(lua, member, is_resp3=True): True for member in members_}
             return lua.make_table({b"set": lua.make_table(members)})
         case PairsReply(pairs=pairs) if is_resp3:
             return lua.make_table([to_lua(lua, pair, is_resp3=True) for pair in pairs])
@@ -130,11 +137,14 @@ def to_lua(lua: LuaContext, reply: Reply, *, is_resp3: bool) -> Value:
         case SetReply(members=members_) | Push(members=members_):
             return to_lua(lua, tuple(members_), is_resp3=is_resp3)
         case tuple():
-            return lua.make_table([to_lua(lua, one, is_resp3=is_resp3) for one in reply])
+            return lua.make_table([to_lua(lua, member, is_resp3=is_resp3) for member in reply])
 
 
 def flat_array_bytes(members: tuple[Reply, ...]) -> int:
-    """How many bytes the strings of an array have; -1 if it has more than strings, numbers and nulls."""
+    """Return the total size of the strings in a flat array.
+
+    Return -1 if the array contains anything other than strings, integers and nulls.
+    """
     size_bytes = 0
     for member in members:
         if isinstance(member, bytes):
@@ -145,7 +155,7 @@ def flat_array_bytes(members: tuple[Reply, ...]) -> int:
 
 
 def to_reply(lua: LuaContext, value: Value, depth: int = 0) -> Reply:
-    """The reply that a script returns."""
+    """Convert a script's return value to a Redis reply; `depth` is the current nesting level."""
     match value:
         case bytes():
             return value
@@ -159,6 +169,11 @@ def to_reply(lua: LuaContext, value: Value, depth: int = 0) -> Reply:
 
 
 def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
+    """Convert a Lua table to a reply.
+
+    As in Redis, a field such as `err`, `ok`, `double`, `map` or `set` selects the reply type. Any
+    other table is an array.
+    """
     fields = dict(lua.items(table))
     error, status, double = fields.get(b"err"), fields.get(b"ok"), fields.get(b"double")
     if isinstance(error, bytes):
@@ -170,36 +185,36 @@ def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
     if not lua.is_legacy_script and b"big_number" in fields:
         return BigNumber(to_text(fields[b"big_number"]))
     if not lua.is_legacy_script and lua.is_table(fields.get(b"verbatim_string")):
-        parts = dict(lua.items(fields[b"verbatim_string"]))
-        text, form = parts.get(b"string"), parts.get(b"format")
-        if isinstance(text, bytes) and isinstance(form, bytes):
-            return Verbatim(text, form[:3].ljust(3))
+        verbatim_fields = dict(lua.items(fields[b"verbatim_string"]))
+        text, text_format = verbatim_fields.get(b"string"), verbatim_fields.get(b"format")
+        if isinstance(text, bytes) and isinstance(text_format, bytes):
+            return Verbatim(text, text_format[:3].ljust(3))
     if lua.is_table(fields.get(b"map")):
-        pairs = [(to_reply(lua, key, depth), one) for key, one in lua.items(fields[b"map"])]
-        return MapReply(tuple([(key, to_reply(lua, one, depth)) for key, one in pairs]))
+        pairs = [(to_reply(lua, key, depth), member) for key, member in lua.items(fields[b"map"])]
+        return MapReply(tuple([(key, to_reply(lua, member, depth)) for key, member in pairs]))
     if lua.is_table(fields.get(b"set")):
-        members = [to_reply(lua, one, depth) for one, _ in lua.items(fields[b"set"])]
+        members = [to_reply(lua, member, depth) for member, _ in lua.items(fields[b"set"])]
         return SetReply(tuple(members))
-    return to_array(lua, [fields.get(place) for place in range(1, len(fields) + 1)], depth)
+    return to_array(lua, [fields.get(index) for index in range(1, len(fields) + 1)], depth)
 
 
 def to_array(lua: LuaContext, members: list[Value], depth: int = 0) -> Reply:
-    """The reply of an array, which ends before the first nil."""
+    """Convert the members of a Lua array to an array reply, stopping at the first nil."""
     if None in members:
         del members[members.index(None) :]
-    return tuple([to_reply(lua, one, depth) for one in members])
+    return tuple([to_reply(lua, member, depth) for member in members])
 
 
 def to_integer(number: float) -> int:
-    """As C makes an integer of a double: cut, and the least one if it is out of range."""
-    # Compiled code would round INTEGER_MAX up to a float. NaN is in no range.
+    """Truncate a double to a 64-bit integer as C does; out of range, return `INTEGER_MIN`."""
+    # Use float bounds, because compiled code would round INTEGER_MAX up. NaN fails this test.
     if not -(2.0**63) <= number < 2.0**63:
         return INTEGER_MIN
     return int(number)
 
 
 def to_request(arguments: tuple[Value, ...]) -> Request | ErrorReply:
-    """The command that a script asks for."""
+    """Convert the arguments of `redis.call` to a request, or to an error if invalid."""
     if not arguments:
         return ErrorReply("ERR Please specify at least one argument for this redis lib call")
     request: list[bytes] = []
@@ -214,5 +229,5 @@ def to_request(arguments: tuple[Value, ...]) -> Request | ErrorReply:
 
 
 def to_text(value: Value) -> str:
-    """The text of a Lua string, or of what stands in its place."""
+    """Decode a Lua string, or format any other value with `str`."""
     return value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value)

@@ -1,8 +1,8 @@
-"""FUNCTION and FCALL: libraries of functions that the cluster keeps.
+"""FUNCTION and FCALL: replicated libraries of Lua functions.
 
-Responsible for which libraries there are, and for the words of FUNCTION. A library is kept as its
-source; what it registers follows from that, the same on every node. For each call
-the library registers its functions anew: its variables last for one call.
+Only the source code of a library is stored. Each node finds the library's functions by running that
+code, which gives the same result everywhere. The code runs again for every FCALL, so a library's
+variables last for only one call.
 """
 
 from collections.abc import Iterator, Mapping
@@ -25,7 +25,7 @@ from leto.resp.inline import split_inline
 from leto.steps import Incremental
 
 _SourcesByName: TypeAlias = Mapping[bytes, bytes]
-"""The sources of libraries, by name."""
+"""A mapping from a library's name to its source code."""
 
 _ENGINE: Final = b"LUA"
 
@@ -38,11 +38,12 @@ _WRITE_FLAG_IN_READ_ONLY_CALL: Final = ErrorReply(
 
 
 class Libraries:
-    """The libraries of one machine.
+    """The function libraries of one state machine, and the commands that use them.
 
     Args:
-        databases: which their functions change; their sources are kept there, too.
-        sandbox: runs them.
+        databases: The data that functions read and write. It also stores the libraries' source
+            code.
+        sandbox: The sandbox that runs the functions.
     """
 
     def __init__(self, databases: Databases, sandbox: Sandbox) -> None:
@@ -52,7 +53,7 @@ class Libraries:
 
     def run(
         self,
-        number: int,
+        db_index: int,
         command: Command,
         arguments: Request,
         stamp_ms: int,
@@ -60,26 +61,32 @@ class Libraries:
         *,
         is_legacy_script: bool,
     ) -> Reply | Incremental[Reply]:
-        """Answer FUNCTION, or FCALL and FCALL_RO, for a client whose database has that number."""
+        """Execute FUNCTION, FCALL or FCALL_RO for a client that has selected `db_index`.
+
+        `execute` runs the commands that the function calls. `is_legacy_script` means that the log
+        contains the FCALL itself instead of its effects, so every node runs it.
+        """
         if command.name == "function":
             return self._run_function_subcommand(arguments)
-        wanted = arguments[1].lower()
-        found = [
-            one for one in _iter_functions(self._sources.get_all()) if one[0].lower() == wanted
+        requested_name = arguments[1].lower()
+        matches = [
+            candidate
+            for candidate in _iter_functions(self._sources.get_all())
+            if candidate[0].lower() == requested_name
         ]
-        if not found:
+        if not matches:
             return _NO_FUNCTION
         key_count = read_key_count(arguments, _BAD_KEY_COUNT)
-        ((name, function, source),) = found
+        ((name, function, source),) = matches
         may_write = b"no-writes" not in function.flags
-        is_read = not is_legacy_script and self._databases.script_record is None
-        if may_write and (command.name == "fcall_ro" or is_read):
+        runs_as_read = not is_legacy_script and self._databases.script_record is None
+        if may_write and (command.name == "fcall_ro" or runs_as_read):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
         execute = apply_flags(self._databases, execute, function.flags)
-        keys, rest = arguments[3 : 3 + key_count], arguments[3 + key_count :]
-        running = ScriptContext(
+        keys, function_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
+        context = ScriptContext(
             self._databases,
-            number,
+            db_index,
             stamp_ms,
             execute,
             may_write=may_write,
@@ -87,47 +94,47 @@ class Libraries:
         )
         compiled = compile_script(_strip_shebang(source), LIBRARY_CHUNK_NAME)
         assert not isinstance(compiled, ErrorReply), "a library that fails is not kept"
-        run = partial(
+        run_function = partial(
             self._sandbox.run,
             Interpreter.run_function,
             compiled,
-            (name, stamp_ms, keys, rest, running),
+            (name, stamp_ms, keys, function_args, context),
             is_legacy_script=is_legacy_script,
         )
-        return running.run(self._sandbox, run)
+        return context.run(self._sandbox, run_function)
 
     def is_read_only(self, arguments: Request) -> bool:
-        """Whether the function of an FCALL says that it writes nothing."""
-        wanted = arguments[1].lower()
-        found = [
-            one
-            for name, one, _ in _iter_functions(self._sources.get_all())
-            if name.lower() == wanted
+        """Return whether the function that an FCALL request names has the `no-writes` flag."""
+        requested_name = arguments[1].lower()
+        matches = [
+            function
+            for name, function, _ in _iter_functions(self._sources.get_all())
+            if name.lower() == requested_name
         ]
-        return bool(found) and b"no-writes" in found[0].flags
+        return bool(matches) and b"no-writes" in matches[0].flags
 
     def counts(self) -> dict[str, int]:
-        """How many libraries and functions there are."""
+        """Return the numbers of functions and libraries, keyed by their INFO field names."""
         sources = self._sources.get_all()
-        functions = len(list(_iter_functions(sources)))
-        return {"number_of_functions": functions, "number_of_libraries": len(sources)}
+        function_count = len(list(_iter_functions(sources)))
+        return {"number_of_functions": function_count, "number_of_libraries": len(sources)}
 
     def _run_function_subcommand(self, arguments: Request) -> Reply:
-        """FUNCTION with its subcommand and that one's arguments."""
-        subcommand, words = arguments[1].upper(), arguments[2:]
-        match subcommand, words:
+        """Dispatch a FUNCTION request to its subcommand."""
+        subcommand, args = arguments[1].upper(), arguments[2:]
+        match subcommand, args:
             case b"LOAD", (*options, source):
                 return self._load(options, source)
             case b"DELETE", (name,):
                 return OK if self._sources.remove(name) else _NO_LIBRARY
             case b"LIST", _:
-                return self._list(words)
+                return self._list(args)
             case b"STATS", ():
                 return self._stats()
             case b"KILL", ():
                 return ErrorReply("NOTBUSY No scripts in execution right now.")
             case b"FLUSH", () | (_,):
-                if words and words[0].upper() not in {b"ASYNC", b"SYNC"}:
+                if args and args[0].upper() not in {b"ASYNC", b"SYNC"}:
                     return ErrorReply("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
                 self._sources.clear()
                 return OK
@@ -142,6 +149,7 @@ class Libraries:
         return help_or_error(arguments)
 
     def _load(self, options: list[bytes], source: bytes) -> Reply:
+        """Execute FUNCTION LOAD [REPLACE]: validate and store a library, and return its name."""
         for option in options:
             if option.upper() != b"REPLACE":
                 return ErrorReply(f"ERR Unknown option given: {_format_arg(option)}")
@@ -154,6 +162,10 @@ class Libraries:
         return name
 
     def _restore(self, payload: bytes, policy: bytes) -> Reply:
+        """Execute FUNCTION RESTORE: store the libraries of a FUNCTION DUMP payload.
+
+        `policy` is FLUSH, APPEND or REPLACE. Nothing changes unless all the libraries are valid.
+        """
         if policy not in {b"FLUSH", b"APPEND", b"REPLACE"}:
             return ErrorReply(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
@@ -176,9 +188,14 @@ class Libraries:
         return OK
 
     def _validate_libraries(self, added: _SourcesByName, sources: _SourcesByName) -> None:
-        """Make sure that these libraries can be added to the others, in place of those with their names."""
-        others = {name: source for name, source in sources.items() if name not in added}
-        taken = {name.lower() for name, _, _ in _iter_functions(others)}
+        """Raise `CommandError` unless the `added` libraries load and their function names are
+        unique.
+
+        An added library replaces the library of the same name in `sources`. Only the leader also
+        checks that loading stays within the time limit.
+        """
+        kept_sources = {name: source for name, source in sources.items() if name not in added}
+        used_names = {name.lower() for name, _, _ in _iter_functions(kept_sources)}
         is_leader = self._databases.script_record is not None
         for code in map(_strip_shebang, added.values()):
             rejection = self._sandbox.check_library(code) if is_leader else None
@@ -186,25 +203,25 @@ class Libraries:
             if isinstance(functions, ErrorReply):
                 raise CommandError(functions)
             for name in functions:
-                if name.lower() in taken:
+                if name.lower() in used_names:
                     raise CommandError(
                         ErrorReply(f"ERR Function {_format_arg(name)} already exists")
                     )
-            taken |= {name.lower() for name in functions}
+            used_names |= {name.lower() for name in functions}
 
-    def _list(self, words: Request) -> Reply:
-        """LIST [LIBRARYNAME pattern] [WITHCODE]."""
+    def _list(self, args: Request) -> Reply:
+        """Execute FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]."""
         pattern, with_code = None, False
-        rest = iter(words)
-        for word in rest:
-            if word.upper() == b"WITHCODE" and not with_code:
+        remaining = iter(args)
+        for arg in remaining:
+            if arg.upper() == b"WITHCODE" and not with_code:
                 with_code = True
-            elif word.upper() == b"LIBRARYNAME" and pattern is None:
-                pattern = next(rest, None)
+            elif arg.upper() == b"LIBRARYNAME" and pattern is None:
+                pattern = next(remaining, None)
                 if pattern is None:
                     return ErrorReply("ERR library name argument was not given")
             else:
-                return ErrorReply(f"ERR Unknown argument {_format_arg(word)}")
+                return ErrorReply(f"ERR Unknown argument {_format_arg(arg)}")
         sources = self._sources.get_all()
         names = filter_by_glob(pattern, sources) if pattern is not None else sources
         return tuple(
@@ -212,17 +229,18 @@ class Libraries:
         )
 
     def _stats(self) -> Reply:
-        known = self.counts()
+        """Build the reply to FUNCTION STATS."""
+        totals = self.counts()
         counts: dict[bytes, Reply] = {
-            b"libraries_count": known["number_of_libraries"],
-            b"functions_count": known["number_of_functions"],
+            b"libraries_count": totals["number_of_libraries"],
+            b"functions_count": totals["number_of_functions"],
         }
         engines = MapReply.of({_ENGINE: MapReply.of(counts)})
         return MapReply.of({b"running_script": None, b"engines": engines})
 
 
 def _iter_functions(sources: _SourcesByName) -> Iterator[tuple[bytes, FunctionInfo, bytes]]:
-    """List the functions of libraries that are kept: name, what is known of it, source."""
+    """Yield the name, metadata and library source of each function in the stored libraries."""
     for source in sources.values():
         functions = register_functions(_strip_shebang(source))
         assert not isinstance(functions, ErrorReply), "a library that fails is not kept"
@@ -231,39 +249,42 @@ def _iter_functions(sources: _SourcesByName) -> Iterator[tuple[bytes, FunctionIn
 
 
 def _parse_library_name(source: bytes) -> bytes:
-    """Read a library's name in its first line: #!lua name=library."""
+    """Return the library name from the first line, `#!lua name=<name>`, or raise `CommandError`."""
     if not source.startswith(b"#!"):
         raise CommandError(ErrorReply("ERR Missing library metadata"))
-    line, end, _ = source.partition(b"\n")
-    words = split_inline(line)
-    if not end or not words:
+    line, newline, _ = source.partition(b"\n")
+    tokens = split_inline(line)
+    if not newline or not tokens:
         raise CommandError(ErrorReply("ERR Invalid library metadata"))
     name = None
-    for word in words[1:]:
-        if not word.lower().startswith(b"name="):
-            raise CommandError(ErrorReply(f"ERR Invalid metadata value given: {_format_arg(word)}"))
+    for token in tokens[1:]:
+        if not token.lower().startswith(b"name="):
+            raise CommandError(
+                ErrorReply(f"ERR Invalid metadata value given: {_format_arg(token)}")
+            )
         if name is not None:
             raise CommandError(
                 ErrorReply("ERR Invalid metadata value, name argument was given multiple times")
             )
-        name = word[len(b"name=") :]
+        name = token[len(b"name=") :]
     if name is None:
         raise CommandError(ErrorReply("ERR Library name was not given"))
     rejection = check_name(name)
     if rejection is not None:
         raise CommandError(ErrorReply(f"ERR {rejection}"))
-    engine = words[0].removeprefix(b"#!")
+    engine = tokens[0].removeprefix(b"#!")
     if engine.upper() != _ENGINE:
         raise CommandError(ErrorReply(f"ERR Engine '{_format_arg(engine)}' not found"))
     return name
 
 
 def _strip_shebang(source: bytes) -> bytes:
-    """The source without its first line, which still counts."""
+    """Remove the `#!lua` line but keep its newline, so that errors report correct line numbers."""
     return source[source.index(b"\n") :]
 
 
 def _describe_library(name: bytes, source: bytes, *, with_code: bool) -> Reply:
+    """Build one library's entry in the reply to FUNCTION LIST."""
     functions = [
         MapReply.of(
             {
@@ -274,13 +295,14 @@ def _describe_library(name: bytes, source: bytes, *, with_code: bool) -> Reply:
         )
         for function_name, function, _ in _iter_functions({name: source})
     ]
-    parts: dict[bytes, Reply] = {
+    fields: dict[bytes, Reply] = {
         b"library_name": name,
         b"engine": _ENGINE,
         b"functions": tuple(functions),
     }
-    return MapReply.of({**parts, b"library_code": source} if with_code else parts)
+    return MapReply.of({**fields, b"library_code": source} if with_code else fields)
 
 
-def _format_arg(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
+def _format_arg(arg: bytes) -> str:
+    """Decode a request argument for use in an error message."""
+    return arg.decode("utf-8", "surrogateescape")

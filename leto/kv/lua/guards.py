@@ -1,13 +1,14 @@
-"""Guards for the functions of Lua that are written in C, and whose work has no useful bound.
+"""Lua wrappers for the built-ins that are written in C and can run for an unbounded time.
 
-Lua counts no steps inside such a function, and nothing can stop the function. Some of them end the process
-if their arguments are extreme.
+Lua counts no steps inside a C function, and cannot interrupt one. Some of these functions also
+crash the process when their arguments are extreme.
 
-Responsible for replacing these functions. A guard calls the original if that is safe. Otherwise the guard
-refuses the call, or does the work in Lua, where steps are counted. Results and errors stay those of Lua 5.1,
-with one exception: Lua forgets the line of a tail call (`return string.find(...)`) to a guard.
+Each guard replaces one such function, and calls the original when that is safe. Otherwise it
+rejects the call, or does the work in Lua, where steps are counted. Results and errors match Lua
+5.1, except that Lua loses the line number of a tail call to a guard (`return string.find(...)`).
 
-Other functions take time in proportion to the script's memory. For these, `prelude` watches the clock.
+The other built-ins take time in proportion to the script's memory. `prelude` limits those by
+checking the clock.
 """
 
 from typing import Final

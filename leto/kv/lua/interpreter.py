@@ -1,17 +1,17 @@
-"""One Lua, in which scripts and functions run one after the other.
+"""A Lua runtime that runs scripts and functions one at a time, within resource limits.
 
-Responsible for what goes into Lua and comes out, and for the bounds of a run: memory, steps and time. What a
-command does is known to the caller.
+The interpreter passes values between Python and Lua, and limits the memory, steps and time of a
+script. A `ScriptHost` executes the Redis commands that the script calls.
 
-Lua reports an error by a jump to the last protected call. If lupa makes a Lua value at that moment, the
-jump skips the end of lupa's functions: Python then waits forever for a lock that its own thread holds, or
-the process is aborted. So Lua must have no reason for an error while lupa works:
+Lua raises an error with a `longjmp` to the nearest protected call. If that happens while lupa is
+creating a Lua value, the jump skips lupa's cleanup, and Python deadlocks on its own lock or the
+process aborts. These invariants ensure that Lua never raises an error inside lupa:
 
-1. Lua has `_RESERVE_BYTES` more than a script may use. Each function of Python that Lua calls first checks
-   that the reserve is untouched. A value that may be larger than the reserve is compared with the memory
-   that is left, and made without a limit.
-2. The key of a table is never nil or NaN.
-3. The functions that Lua calls raise no exception. They return the error, and the prelude raises it.
+1. Lua's memory limit is `_RESERVE_BYTES` higher than the script's. Each Python callback first
+   checks that this reserve is unused. A value that could exceed the reserve is checked against the
+   free memory, and then created with the limit turned off.
+2. A table key is never nil or NaN.
+3. Python callbacks never raise exceptions. They return the error, and the Lua prelude raises it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -49,75 +49,77 @@ from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, 
 if TYPE_CHECKING:
     from lupa.lua51 import LuaRuntime
 
-MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # of a script
-# For scripts in logs that are older than outcomes: nodes of that time have this limit.
+MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # for one script
+# The limit for legacy scripts, which every node runs from the log. It must match earlier releases.
 _LEGACY_MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
-_REPLY_BYTES_MAX: Final = 64 * 1024 * 1024  # of the reply to one of its commands
-# Of strings that Python copies out of Lua for one command, function or result. A table may have one string
-# many times.
+_REPLY_BYTES_MAX: Final = 64 * 1024 * 1024  # for the reply to a command that a script calls
+# Limit on the strings that Python copies out of Lua for one command, library call or result. Lua's
+# memory limit is not enough, because a table can refer to the same string many times.
 _COPIED_BYTES_MAX: Final = 256 * 1024 * 1024
 _RESERVE_BYTES: Final = 1024 * 1024
-_SMALL_REPLY_BYTES_MAX: Final = (
-    _RESERVE_BYTES // 16
-)  # the reserve has room for strings of this size
-_REUSE_BYTES_MAX: Final = 4 * 1024 * 1024  # with more of them left, a Lua is not used again
+# A reply of this size always fits in the memory reserve.
+_SMALL_REPLY_BYTES_MAX: Final = _RESERVE_BYTES // 16
+_REUSE_BYTES_MAX: Final = 4 * 1024 * 1024  # an interpreter that retains more memory is not reused
 _CACHED_SCRIPTS_MAX: Final = 500
 
-STEPS_MAX: Final = 20_000_000  # instructions of Lua's without a pause: about 0.2 s
+STEPS_MAX: Final = 20_000_000  # Lua instructions without a pause: about 0.2 s
 _TOTAL_STEPS_MAX: Final = 50 * STEPS_MAX
 _STEPS_BETWEEN_PAUSES: Final = STEPS_MAX // 20
 _TICK_STEPS: Final = 10_000
-# Of the node's turn. Only scripts whose single steps are slow get this far, such as `..` of huge strings.
+# Limit on the duration of the node's turn. Only scripts with slow individual instructions reach it,
+# such as the concatenation of huge strings.
 TIME_MAX_US: Final = 4_000_000
-_SLOW_STEPS_PER_US: Final = 10  # what time counts for, when the leader decides to serve others
-_VALUE_STEPS: Final = 100  # what a library counts for, for each value in a table
+# Converts elapsed time to steps, which decide when the leader serves other clients.
+_SLOW_STEPS_PER_US: Final = 10
+_VALUE_STEPS: Final = 100  # steps charged for each value that a library such as cjson processes
 _BYTES_PER_STEP: Final = 8
-# Of strings that Lua takes for alike, a script may make so many that Lua looks at this number of others:
-# that takes about 0.5 s. Beyond that, see `jit`. Few strings do not count, since their command takes longer.
+# Limit on the string comparisons that hash collisions may cause in one script: about 0.5 s. Beyond
+# it, see `luajit_fallback`. Chains of up to `_FREE_COLLISIONS` strings are not counted, because the
+# command itself takes longer.
 _COLLISIONS_MAX: Final = 50_000_000
 _FREE_COLLISIONS: Final = 1_000
 
-_VALUE_OVERHEAD_BYTES: Final = 40  # that a short string takes, and its place, beside its bytes
-_VALUES_AT_ONCE: Final = 100  # lupa takes time with the square of their number
+_VALUE_OVERHEAD_BYTES: Final = 40  # Lua's overhead for a short string and its table slot
+_VALUES_AT_ONCE: Final = 100  # lupa's call time is quadratic in the number of arguments
 
-# What the prelude says of a script, before its values.
+# Status codes that the prelude returns when a script ends or pauses. The result follows the code.
 _DONE: Final = 1
-_FLAT_ARRAY: Final = 2  # an array of texts and numbers, one by one
+_FLAT_ARRAY: Final = 2  # an array of strings and numbers, returned as separate values
 _FAILED: Final = 3
 _PAUSED: Final = 4
 
-# What the prelude is told behind a value.
+# Control codes that a callback returns to the prelude, after the value.
 _PAUSE: Final = 1
 _ABORT: Final = 2
 _WAIT: Final = 3
 _MORE: Final = 4
-_ARRAY: Final = 5  # its members follow
-_STATUS: Final = 6  # the value is its text
+_ARRAY: Final = 5  # the members of an array follow
+_STATUS: Final = 6  # the value is the text of a status reply
 
 _OK: Final = (b"OK", _STATUS)
 
 
 class ScriptHost(Protocol):
-    """What a script that runs may ask for."""
+    """The environment of a running script: it executes commands and checks permissions."""
 
-    call_steps: int  # what the last command counts for
-    may_pause: bool  # others may be served before the script ends
+    call_steps: int  # steps to charge for the last command
+    may_pause: bool  # whether the script may pause so that other clients are served
 
     def call(self, request: Request) -> Reply | Incremental[Reply]:
-        """Execute a command of the script."""
+        """Execute a command that the script has called."""
         ...
 
     def allows(self, request: Request) -> bool:
-        """Tell if the script's user may do that."""
+        """Return whether ACL rules allow the script's user to run the request."""
         ...
 
     def count_steps(self, steps: int) -> None:
-        """Hear how much was done."""
+        """Record that the script has done `steps` more units of work."""
         ...
 
 
 class _NoScriptHost:
-    """Of a library that registers its functions: it sees no commands."""
+    """The host while no script runs, or while a library loads and cannot call commands."""
 
     call_steps = 0
     may_pause = False
@@ -137,7 +139,7 @@ _NO_SCRIPT_HOST: Final = _NoScriptHost()
 
 @attrs.frozen
 class LimitExceeded:
-    """The script needed more than one may have; what it has changed is to be undone."""
+    """The result of a script that exceeded a resource limit. Its changes must be rolled back."""
 
     reason: str
 
@@ -154,17 +156,21 @@ Result = TypeVar("Result")
 ScriptResult: TypeAlias = Reply | LimitExceeded
 
 Clock: TypeAlias = Callable[[], int]
-"""Tells for how many microseconds the node has been in its turn, and so has served no other clients."""
+"""A function that returns the microseconds since the node's current turn began.
+
+The node has served no other clients for that long.
+"""
 
 
 def _reject_attribute_access(_owner: object, _name: object, _is_setting: bool) -> str:  # noqa: FBT001 - lupa's
+    """Deny all access to attributes of Python objects from Lua (lupa's `attribute_filter`)."""
     raise AttributeError("a script sees nothing of Python's objects")
 
 
 def new_lua_runtime(
     memory_bytes_max: int = MEMORY_BYTES_MAX, *, is_jit: bool = False
 ) -> "LuaRuntime":
-    """Make a Lua that knows nothing of scripts yet."""
+    """Create a bare Lua runtime with a memory limit and no access to Python."""
     lua = lupa_loader.load_lupa(is_jit=is_jit).LuaRuntime(
         encoding=None,
         register_eval=False,
@@ -173,26 +179,27 @@ def new_lua_runtime(
         attribute_filter=_reject_attribute_access,
         max_memory=memory_bytes_max,
     )
-    # Lua notes which of its values Python refers to. These places are free from now on, so that a
-    # note takes no memory.
-    places = [lua.table() for _ in range(2 * _VALUES_AT_ONCE)]
-    del places
+    # lupa keeps a registry slot for each Lua value that Python refers to. Allocate and free some
+    # slots now, so that later references need no memory.
+    registry_slots = [lua.table() for _ in range(2 * _VALUES_AT_ONCE)]
+    del registry_slots
     lua.eval(b"function() end")(object())
-    lua.gccollect()  # frees the place for a Python object that Lua refers to
+    lua.gccollect()  # frees the slot for a Python object that Lua refers to
     return lua
 
 
 class Interpreter:
-    """A Lua with what scripts find in it.
+    """A Lua runtime with the sandboxed Redis scripting environment loaded.
 
     Args:
-        is_logged: the log has the scripts themselves, so they find all as in earlier releases.
-        is_jit: the Lua is LuaJIT, not Lua 5.1.
-        clock: without one, only steps and memory limit a script.
+        is_legacy_script: Whether the log contains the scripts themselves (command level 2 or less).
+            The environment must then behave exactly as in earlier releases.
+        is_jit: Whether to use LuaJIT instead of Lua 5.1.
+        clock: The clock for the time limit. Without one, only steps and memory are limited.
     """
 
-    # What `close` deletes; mypyc asks for the names.
-    __deletable__ = [  # noqa: RUF012 - mypyc reads a list and nothing else
+    # The attributes that `close` deletes. mypyc requires this declaration.
+    __deletable__ = [  # noqa: RUF012 - mypyc accepts only a list
         "_resume",
         "_lua",
         "_prepare",
@@ -213,36 +220,39 @@ class Interpreter:
         self.is_legacy_script = is_legacy_script
         self.is_jit = is_jit
         self._lupa = lupa_loader.load_lupa(is_jit=is_jit)
-        self.is_tainted = False  # a script has left something that the next one could notice
-        self.json_settings: dict[bytes, Value] = {}  # those that differ from the defaults
+        self.is_tainted = False  # a script left state that the next script could observe
+        self.json_settings: dict[bytes, Value] = {}  # cjson settings that the script has changed
         self.registration = Registration(self)
         self._bytes_max = _LEGACY_MEMORY_BYTES_MAX if is_legacy_script else MEMORY_BYTES_MAX
         self._lua = new_lua_runtime(self._bytes_max + _RESERVE_BYTES, is_jit=is_jit)
         self._used_bytes: Callable[[], int] = self._lua.get_memory_used
-        self._functions: dict[bytes, Value] = {}  # by their compiled code
-        # Of the script that runs:
+        self._functions: dict[bytes, Value] = {}  # loaded chunks, keyed by their bytecode
+        # State of the running script:
         self._name = self._source_name = ""
         self._host: ScriptHost = _NO_SCRIPT_HOST
         self._exceeded_limit: LimitExceeded | None = None
-        self._host_exception: BaseException | None = None  # raised by a command
+        # Raised by a command; raised again once Lua has returned.
+        self._host_exception: BaseException | None = None
         self._lua_steps = self._other_steps = 0  # since the last pause
         self._steps_before_pause = 0
-        self._last_clock_us = 0  # what the clock told last
+        self._last_clock_us = 0  # the previous reading of the clock
         self._copied_bytes = 0
         self._next_pause_steps = _STEPS_BETWEEN_PAUSES
         self._is_resp3 = False
-        self._command_steps: Iterator[None] = iter(())  # that takes several steps
+        # The remaining steps of an incremental command.
+        self._command_steps: Iterator[None] = iter(())
         self._collision_counter = HashCollisionCounter()
-        self._collision_count = 0  # at strings that are alike
-        self._reply_chunks: Iterator[tuple[Reply, ...]] = iter(())  # of a reply that is on its way
+        self._collision_count = 0  # string comparisons caused by hash collisions
+        # The rest of a long reply that is being passed to Lua.
+        self._reply_chunks: Iterator[tuple[Reply, ...]] = iter(())
         self._prng_state = 0
-        self._idle_bytes = 0  # that Lua has without a script
+        self._idle_bytes = 0  # Lua's memory use before any script runs
         self.null: object = self._lua.eval(b"newproxy()")
         ordered_next = self._lua.execute(JIT_PRELUDE) if is_jit else None
-        begin = self._lua.eval(b"loadstring(...)", PRELUDE)
+        run_prelude = self._lua.eval(b"loadstring(...)", PRELUDE)
         patterns = None if is_legacy_script else self._lua.execute(PATTERNS, name=b"=guards")
         add_guards = None if is_legacy_script else self._lua.compile(GUARDS, name=b"=guards")
-        functions = begin(
+        entry_points = run_prelude(
             self.make_table(self._prelude_bindings()), ordered_next, patterns, add_guards
         )
         self._idle_bytes = self._used_bytes()
@@ -252,10 +262,10 @@ class Interpreter:
             self._run_library,
             self._run_function,
             self._resume,
-        ) = functions
+        ) = entry_points
 
     def close(self) -> None:
-        """Free Lua's memory now, and not when Python finds out that nothing refers to it."""
+        """Free Lua's memory now, without waiting for Python's garbage collector."""
         self._functions.clear()
         del self._prepare, self._run_script, self._run_library, self._run_function, self._resume
         del self._lua, self._used_bytes, self.null
@@ -267,19 +277,23 @@ class Interpreter:
         seed: int,
         keys: Request,
         arguments: Request,
-        caller: ScriptHost,
+        host: ScriptHost,
     ) -> ScriptResult | Incremental[ScriptResult]:
-        """Run a compiled script to its end, or to the end of what it may use.
+        """Run a compiled script until it finishes or exceeds a limit.
 
         Args:
-            code: what `compile_script` has returned.
-            name: for errors: the script's digest.
-            seed: what `math.random` begins with.
-            keys: the script's KEYS.
-            arguments: its ARGV.
-            caller: executes its commands.
+            code: The bytecode from `compile_script`.
+            name: The script's SHA-1 digest, for error messages.
+            seed: The seed for `math.random`.
+            keys: The script's KEYS.
+            arguments: The script's ARGV.
+            host: Executes the commands that the script calls.
+
+        Returns:
+            The script's reply or the exceeded limit, wrapped in `Incremental` if the script has
+            paused.
         """
-        self._reset_for_run(name, "@user_script", seed, caller)
+        self._reset_for_run(name, "@user_script", seed, host)
         function = self._load_function(code, is_library=False)
         return self._run_with_args(self._run_script, (function,), keys, arguments)
 
@@ -290,25 +304,29 @@ class Interpreter:
         seed: int,
         keys: Request,
         arguments: Request,
-        caller: ScriptHost,
+        host: ScriptHost,
     ) -> ScriptResult | Incremental[ScriptResult]:
-        """Run a function that the library of this code registers; the rest is as for a script."""
-        self._reset_for_run(to_text(name), "@user_function", seed, caller)
+        """Load the library in `code`, and call its function `name`.
+
+        The other arguments and the result are as for `run_script`.
+        """
+        self._reset_for_run(to_text(name), "@user_function", seed, host)
         self.registration = Registration(self)
         function = self._load_function(code, is_library=True)
         return self._run_with_args(self._run_function, (function, name), keys, arguments)
 
     def run_library(self, code: bytes) -> ScriptResult | Incremental[ScriptResult]:
-        """Let a library register its functions: see `registration`."""
+        """Run a library's top-level code, which adds its functions to `self.registration`."""
         self._reset_for_run("", "@user_function", 0, _NO_SCRIPT_HOST)
         self.registration = Registration(self)
         return self._call_lua(self._run_library, (self._load_function(code, is_library=True),))
 
-    # --- a run ---------------------------------------------------------------------------
+    # Running a script.
 
-    def _reset_for_run(self, name: str, source_name: str, seed: int, caller: ScriptHost) -> None:
+    def _reset_for_run(self, name: str, source_name: str, seed: int, host: ScriptHost) -> None:
+        """Reset the step counters, the protocol version and the random seed for a new script."""
         self._name, self._source_name = name, source_name
-        self._host, self._exceeded_limit = caller, None
+        self._host, self._exceeded_limit = host, None
         self._lua_steps = self._other_steps = self._steps_before_pause = self._collision_count = 0
         self._collision_counter.clear()
         self._next_pause_steps = _STEPS_BETWEEN_PAUSES
@@ -316,7 +334,7 @@ class Interpreter:
         self._seed(seed)
 
     def _load_function(self, code: bytes, *, is_library: bool) -> Value:
-        """What Lua has made of compiled code."""
+        """Return the Lua function for this bytecode, loading it unless it is cached."""
         function = self._functions.get(code)
         if function is None:
             if len(self._functions) >= _CACHED_SCRIPTS_MAX:
@@ -326,65 +344,76 @@ class Interpreter:
 
     def _run_with_args(
         self,
-        perform: Callable[..., Value],
-        first: tuple[Value, ...],
+        entry_point: Callable[..., Value],
+        leading_args: tuple[Value, ...],
         keys: Request,
         arguments: Request,
     ) -> ScriptResult | Incremental[ScriptResult]:
+        """Call an entry point of the prelude with a script's keys and arguments.
+
+        Lua receives `leading_args`, the number of keys, and then the keys and arguments. Many
+        values are passed as one table, which is faster in lupa.
+        """
         values = keys + arguments
         if not self._has_memory_for(request_size_bytes(values), len(values) or 1):
             return _TOO_MUCH_MEMORY
         if len(values) > _VALUES_AT_ONCE:
             table = self._call_without_memory_limit(self.make_table, values)
-            return self._exceeded_limit or self._call_lua(perform, (*first, len(keys), table))
-        return self._call_lua(perform, (*first, len(keys), *values))
+            return self._exceeded_limit or self._call_lua(
+                entry_point, (*leading_args, len(keys), table)
+            )
+        return self._call_lua(entry_point, (*leading_args, len(keys), *values))
 
     def _call_lua(
-        self, perform: Callable[..., Value], values: tuple[Value, ...] = ()
+        self, entry_point: Callable[..., Value], values: tuple[Value, ...] = ()
     ) -> ScriptResult | Incremental[ScriptResult]:
-        """Let Lua perform something; return what came of it."""
+        """Call an entry point of the prelude, and return the script's result.
+
+        If the script pauses, return an `Incremental` that resumes it. Otherwise clean up after the
+        script, and raise again any exception that one of its commands raised.
+        """
         if self._clock is not None:
             self._last_clock_us = self._clock()
         try:
-            told = perform(*values)
-            if isinstance(told, int) and told == _PAUSED:
+            lua_result = entry_point(*values)
+            if isinstance(lua_result, int) and lua_result == _PAUSED:
                 return Incremental(self._resume_in_steps())
-            ran = self._exceeded_limit or self._decode_result(told)
-        except (self._lupa.LuaMemoryError, LibraryError):  # the second one: of `items`
-            ran = _TOO_MUCH_MEMORY
+            result = self._exceeded_limit or self._decode_result(lua_result)
+        except (self._lupa.LuaMemoryError, LibraryError):  # `items` raises LibraryError
+            result = _TOO_MUCH_MEMORY
         except self._lupa.LuaError as error:
-            ran = ErrorReply(f"ERR {error}")
-        self._host = _NO_SCRIPT_HOST  # it knows the data as they are now
+            result = ErrorReply(f"ERR {error}")
+        self._host = _NO_SCRIPT_HOST  # do not keep the script's view of the data alive
         if self.json_settings:
             self.json_settings.clear()
         if self._host_exception is not None:
             raise self._host_exception
-        if isinstance(ran, LimitExceeded) or self._used_bytes() > _REUSE_BYTES_MAX:
-            self.is_tainted = True  # Lua 5.1 does not collect garbage when its memory runs out
-        return ran
+        if isinstance(result, LimitExceeded) or self._used_bytes() > _REUSE_BYTES_MAX:
+            self.is_tainted = True  # Lua 5.1 does not collect garbage when it runs out of memory
+        return result
 
     def _resume_in_steps(self) -> Steps[ScriptResult]:
-        """Go on with a script that makes pauses."""
+        """Resume a paused script repeatedly until it ends, yielding at each pause."""
         while True:
             yield
             self._steps_before_pause += self._lua_steps + self._other_steps
             self._lua_steps = self._other_steps = 0
             self._next_pause_steps = _STEPS_BETWEEN_PAUSES
-            ran = self._call_lua(self._resume)
-            if not isinstance(ran, Incremental):
-                return ran
+            result = self._call_lua(self._resume)
+            if not isinstance(result, Incremental):
+                return result
 
-    def _decode_result(self, told: Value) -> ScriptResult:
-        """What the prelude tells of a script that has ended."""
-        if not isinstance(told, tuple):
-            assert told == _FLAT_ARRAY, told
-            return ()  # nothing comes behind it
-        kind: int = told[0]
+    def _decode_result(self, lua_result: Value) -> ScriptResult:
+        """Convert the status code and values of a finished script to a `ScriptResult`."""
+        if not isinstance(lua_result, tuple):
+            assert lua_result == _FLAT_ARRAY, lua_result
+            return ()  # the code alone means an empty array
+        status: int = lua_result[0]
         self._copied_bytes = 0
-        if kind == _FLAT_ARRAY:
-            return to_array(self, list(told[1:]))
-        if kind == _DONE:
-            value = told[1]
+        if status == _FLAT_ARRAY:
+            return to_array(self, list(lua_result[1:]))
+        if status == _DONE:
+            value = lua_result[1]
             if type(value) is int:
                 return to_integer(value)
             return (
@@ -392,15 +421,16 @@ class Interpreter:
                 if isinstance(value, bytes)
                 else self._call_without_memory_limit(to_reply, self, value)
             )
-        _, text, line = told
+        _, text, line = lua_result
         if text == b"ERR not enough memory":
             return _TOO_MUCH_MEMORY
-        place = f" script: {self._name}, on {self._source_name}:{line}."
-        return ErrorReply(to_text(text) + (place if self._name else ""))
+        location = f" script: {self._name}, on {self._source_name}:{line}."
+        return ErrorReply(to_text(text) + (location if self._name else ""))
 
-    # --- what Lua calls: these raise no exception ---------------------------------------------
+    # Callbacks from Lua. They must not raise exceptions (invariant 3).
 
     def _prelude_bindings(self) -> Mapping[Value, Value]:
+        """Return the callbacks and constants for the Lua prelude's `python` table."""
         libraries = {
             name: self.make_library_table(library(self)) for name, library in LIBRARIES.items()
         }
@@ -440,10 +470,14 @@ class Interpreter:
         }
 
     def _call_command(self, *arguments: Value) -> Value:
-        """Execute a command; return its reply, and perhaps what the script has to do then."""
+        """Execute the command of a `redis.call` or `redis.pcall`.
+
+        Return the reply as a Lua value, followed by a control code if the prelude must pause, wait
+        or abort.
+        """
         if self._used_bytes() > self._bytes_max:
             return self._abort_script(_TOO_MUCH_MEMORY)
-        if self._other_steps >= STEPS_MAX:  # it could not make a pause
+        if self._other_steps >= STEPS_MAX:  # the script was unable to pause
             return self._abort_script(_TOO_MANY_STEPS)
         request = to_request(arguments)
         try:
@@ -453,14 +487,18 @@ class Interpreter:
                 return None, _WAIT
             if isinstance(reply, Incremental):
                 reply = run_steps(reply.steps)
-        except BaseException as bug:  # noqa: BLE001 - it is raised again behind Lua
-            return self._abort_with_exception(bug)
+        except BaseException as exception:  # noqa: BLE001 - raised again once Lua has returned
+            return self._abort_with_exception(exception)
         return (
             self._return_reply(reply) if self.is_legacy_script else self._return_small_reply(reply)
         )
 
     def _return_small_reply(self, reply: Reply) -> Value:
-        """Like `_return_reply`, but the prelude makes the table of a small reply: lupa needs longer for that."""
+        """Pass a command's reply to Lua, using a fast path for small replies.
+
+        For OK and short flat arrays, return the parts and let the prelude build the table, which is
+        faster than lupa. Large or nested replies go through `_return_reply`.
+        """
         steps = self._other_steps + self._host.call_steps
         if self._lua_steps + steps >= self._next_pause_steps or self._is_resp3:
             return self._return_reply(reply)
@@ -484,42 +522,49 @@ class Interpreter:
         return value
 
     def _resume_command(self) -> Value:
-        """Take the next step of a command; return as `_call_command` does."""
+        """Run the next step of an incremental command; return what `_call_command` does."""
         try:
             next(self._command_steps)
         except StopIteration as end:
             return self._return_reply(end.value)
-        except BaseException as bug:  # noqa: BLE001 - as above
-            return self._abort_with_exception(bug)
+        except BaseException as exception:  # noqa: BLE001 - raised again once Lua has returned
+            return self._abort_with_exception(exception)
         return None, _WAIT
 
-    def _abort_with_exception(self, bug: BaseException) -> Value:
-        self._host_exception = bug
+    def _abort_with_exception(self, exception: BaseException) -> Value:
+        """Abort the script, and save a command's exception for `_call_lua` to raise."""
+        self._host_exception = exception
         return self._abort_script(_TOO_MANY_STEPS)
 
     def _return_reply(self, reply: Reply) -> Value:
+        """Charge the steps of a finished command, and convert its reply for Lua.
+
+        A control code follows the value if the script must abort, should pause, or must fetch a
+        long array in chunks.
+        """
         self._other_steps += self._host.call_steps
         if self._other_steps >= STEPS_MAX and not self._host.may_pause:
             return self._abort_script(_TOO_MANY_STEPS)
         if type(reply) is tuple and len(reply) > ELEMENTS_AT_ONCE and not self.is_legacy_script:
             if not self._has_memory_for_reply(reply):
                 return self._abort_script(_TOO_MUCH_MEMORY)
-            firsts = range(0, len(reply), ELEMENTS_PER_STEP)
+            starts = range(0, len(reply), ELEMENTS_PER_STEP)
             self._reply_chunks = iter(
-                [reply[first : first + ELEMENTS_PER_STEP] for first in firsts]
+                [reply[start : start + ELEMENTS_PER_STEP] for start in starts]
             )
-            # The prelude adds them to this table.
+            # Return an empty table, to which the prelude appends the chunks.
             return self._call_without_memory_limit(self.make_table, ()), _MORE
         value = self._to_lua_within_limits(reply)
         if self._exceeded_limit is not None:
             return self._abort_script(self._exceeded_limit)
         if self._host.may_pause and self._lua_steps + self._other_steps >= self._next_pause_steps:
-            self._next_pause_steps += _STEPS_BETWEEN_PAUSES  # perhaps Lua cannot make it now
+            # Lua may be unable to pause now, so request it again later.
+            self._next_pause_steps += _STEPS_BETWEEN_PAUSES
             return value, _PAUSE
         return value
 
     def _next_reply_chunk(self) -> Value:
-        """The next members of a long reply; None behind the last ones."""
+        """Return the next chunk of a long array reply as a Lua table; None at the end."""
         members = next(self._reply_chunks, None)
         if members is None:
             return None
@@ -529,7 +574,7 @@ class Interpreter:
         return (value, _PAUSE) if self._host.may_pause else value
 
     def _to_lua_within_limits(self, reply: Reply) -> Value:
-        """What the script sees of a reply, unless that exceeds what the script may use."""
+        """Convert a reply to a Lua value, and set `_exceeded_limit` if that breaks a limit."""
         if isinstance(reply, int):
             return reply
         if not self._has_memory_for_reply(reply):
@@ -540,7 +585,7 @@ class Interpreter:
                 self._count_collisions((reply,))
             return reply
         if reply is None:
-            return to_lua(self, reply, is_resp3=self._is_resp3)  # takes no memory
+            return to_lua(self, reply, is_resp3=self._is_resp3)  # needs no memory
         value = self._call_without_memory_limit(self._to_lua, reply)
         if not self._has_memory_for_reply(b""):
             self._exceeded_limit = _TOO_MUCH_MEMORY
@@ -550,33 +595,36 @@ class Interpreter:
         return to_lua(self, reply, is_resp3=self._is_resp3)
 
     def _has_memory_for_reply(self, reply: Reply) -> bool:
-        """Whether Lua has memory for at least the strings and places of a reply."""
+        """Return whether the reply's strings and table slots fit in the script's memory."""
         size_bytes, count = (len(reply), 1) if isinstance(reply, bytes) else measure_reply(reply)
         return self._has_memory_for(size_bytes, count)
 
     def _has_memory_for(self, size_bytes: int, count: int) -> bool:
+        """Return whether `count` values with `size_bytes` of strings fit in the script's memory."""
         needed = self._used_bytes() + size_bytes + _VALUE_OVERHEAD_BYTES * count
         return size_bytes <= _REPLY_BYTES_MAX and needed <= self._bytes_max
 
-    def _call_without_memory_limit(self, make: Callable[..., Result], *arguments: object) -> Result:
-        """Do what takes memory that Lua must not refuse."""
+    def _call_without_memory_limit(
+        self, function: Callable[..., Result], *arguments: object
+    ) -> Result:
+        """Call `function` without Lua's memory limit, so that no allocation fails in lupa."""
         self._lua.set_max_memory(0)
         try:
-            return make(*arguments)
+            return function(*arguments)
         finally:
             self._lua.set_max_memory(self._bytes_max + _RESERVE_BYTES)
 
-    def _abort_script(self, excess: LimitExceeded) -> Value:
-        """The script has needed too much: tell the prelude."""
-        self._exceeded_limit = excess
-        return (
-            None,
-            _ABORT,
-            _ABORT,
-        )  # for those who wait for a reply, or for `_call_library_function`
+    def _abort_script(self, limit: LimitExceeded) -> Value:
+        """Record the exceeded limit; return the values that make the prelude abort."""
+        self._exceeded_limit = limit
+        # The prelude expects the code second after a command, and third after a library call.
+        return (None, _ABORT, _ABORT)
 
-    def _call_with_unpacked_table(self, ask: Function, table: LuaTable, count: int) -> Value:
-        """Call one of these functions with the many values that a table has."""
+    def _call_with_unpacked_table(self, callback: Function, table: LuaTable, count: int) -> Value:
+        """Call `callback` with the first `count` values of a Lua table as its arguments.
+
+        The prelude uses this when there are too many arguments to pass through lupa directly.
+        """
         if not self._has_memory_for_reply(b""):
             return self._abort_script(_TOO_MUCH_MEMORY)
         self._copied_bytes = 0
@@ -584,42 +632,49 @@ class Interpreter:
             members = dict(self._call_without_memory_limit(self.items, table))
         except LibraryError:
             return self._abort_script(_TOO_MUCH_MEMORY)
-        return ask(*[members.get(place) for place in range(1, count + 1)])
+        return callback(*[members.get(index) for index in range(1, count + 1)])
 
     def _call_library_function(self, function: Function, *arguments: Value) -> Value:
-        """Call a function of a library; return whether it was done, and its values or the error."""
+        """Call a Python library function, such as `cjson.encode`, within the script's limits.
+
+        Like Lua's `pcall`, return a success flag followed by the results or the error.
+        """
         if not self._has_memory_for_reply(b""):
             return self._abort_script(_TOO_MUCH_MEMORY)
         self._copied_bytes = 0
-        made = self._call_without_memory_limit(self._protected_call, function, arguments)
-        strings = _filter_strings(made)
+        results = self._call_without_memory_limit(self._protected_call, function, arguments)
+        strings = _filter_strings(results)
         self._count_collisions(strings)
         if self._exceeded_limit is None and not self._has_memory_for_reply(strings):
             self._exceeded_limit = _TOO_MUCH_MEMORY
-        return made if not self._poll_limits() else (False, None, _ABORT)
+        return results if not self._poll_limits() else (False, None, _ABORT)
 
     def _protected_call(
         self, function: Function, arguments: tuple[Value, ...]
     ) -> tuple[Value, ...]:
+        """Call `function` like Lua's `pcall`: return `(True, *results)` or `(False, error)`."""
         try:
             values = function(*arguments)
-        except LibraryError as refused:
-            return False, self.make_table({b"err": _encode_text(str(refused))})
-        except Exception as error:  # noqa: BLE001 - whatever it is, the script has caused it
+        except LibraryError as library_error:
+            return False, self.make_table({b"err": _encode_text(str(library_error))})
+        except Exception as error:  # noqa: BLE001 - report any failure to the script
             return False, _encode_text(str(error))
         return (True, *values) if isinstance(values, tuple) else (True, values)
 
-    def _on_tick(self, counted: float = _TICK_STEPS) -> bool:
-        """Count steps of Lua; return whether the script has exceeded a limit."""
-        self._host.count_steps(int(counted))
-        self._lua_steps += int(counted)
-        steps = self._steps_before_pause + self._lua_steps + self._other_steps
-        if self._lua_steps >= STEPS_MAX or steps >= _TOTAL_STEPS_MAX:
+    def _on_tick(self, new_steps: float = _TICK_STEPS) -> bool:
+        """Count executed Lua instructions, and return whether the script has exceeded a limit."""
+        self._host.count_steps(int(new_steps))
+        self._lua_steps += int(new_steps)
+        total_steps = self._steps_before_pause + self._lua_steps + self._other_steps
+        if self._lua_steps >= STEPS_MAX or total_steps >= _TOTAL_STEPS_MAX:
             self._exceeded_limit = _TOO_MANY_STEPS
         return self._poll_limits()
 
     def _poll_limits(self) -> bool:
-        """Look at the clock; return whether the script has exceeded a limit."""
+        """Check the time limit, and return whether the script has exceeded any limit.
+
+        The time since the last check is also reported to the host as steps.
+        """
         if self._clock is not None and self._exceeded_limit is None:
             now_us = self._clock()
             self._host.count_steps((now_us - self._last_clock_us) * _SLOW_STEPS_PER_US)
@@ -629,28 +684,31 @@ class Interpreter:
         return self._exceeded_limit is not None
 
     def _mark_tainted(self) -> None:
-        """The script has left something that the next one would see."""
+        """Prevent reuse of this interpreter: the script left state that others could see."""
         self.is_tainted = True
 
     def _set_protocol(self, version: Value) -> None:
+        """Implement `redis.setresp`."""
         self._is_resp3 = version == RESP3
 
     def _seed(self, seed: float) -> None:
+        """Seed the generator behind `math.random`, as `srand48` does."""
         self._prng_state = (to_integer(seed) % 2**32 << 16) + 0x330E
 
     def _random(self) -> float:
-        """A number from 0 to 1, of the series that Redis has for scripts: that of lrand48."""
+        """Return the next random number from 0 to 1, using lrand48 as Redis does for scripts."""
         self._prng_state = (self._prng_state * 0x5DEECE66D + 0xB) % 2**48
         return (self._prng_state >> 17) % (2**31 - 1) / (2**31 - 1)
 
     def _acl_check_cmd(self, *arguments: Value) -> bool:
+        """Implement `redis.acl_check_cmd`: return whether the script's user may run the command."""
         request = to_request(arguments)
         if isinstance(request, ErrorReply):
             raise LibraryError(request.message)
         return self._host.allows(request)
 
     def _check_syntax(self, text: Value, name: Value) -> bytes | None:
-        """Return the error of Lua 5.1 for a source text, or None if the text compiles."""
+        """Compile `text` with Lua 5.1, and return the error message, or None if it is valid."""
         assert isinstance(text, bytes), "the prelude has checked it"
         self.charge_steps(len(text))
         try:
@@ -660,23 +718,28 @@ class Interpreter:
         return None
 
     def _register_function(self, *arguments: Value) -> Value:
+        """Implement `redis.register_function`."""
         return self.registration.register(*arguments)
 
-    # --- what the libraries need -------------------------------------------------------
+    # The `LuaContext` interface for libraries.
 
     def is_table(self, value: Value) -> bool:
-        """Tell if the value is a table."""
+        """Return whether the value is a Lua table."""
         return self.type_of(value) == "table"
 
     def type_of(self, value: Value) -> str | None:
-        """Lua's name for the type of a value; None if the value is one of Python's."""
+        """Return the name of the value's Lua type, or None for a Python value."""
         name: str | None = self._lupa.lua_type(value)
         return name
 
     def items(self, table: Value) -> list[tuple[Value, Value]]:
-        """The keys of a table with their values, in the order that a script sees."""
+        """Return a table's key-value pairs in the order in which a script iterates over them.
+
+        Raises:
+            LibraryError: The strings copied out of Lua exceed `_COPIED_BYTES_MAX`.
+        """
         pairs: list[tuple[Value, Value]] = []
-        for pair in table.items():  # type: ignore[union-attr]  # `is_table` was asked before
+        for pair in table.items():  # type: ignore[union-attr]  # the caller has checked `is_table`
             pairs.append(pair)
             if isinstance(pair[1], bytes):
                 self._copied_bytes += len(pair[1])
@@ -688,39 +751,51 @@ class Interpreter:
     def make_table(
         self, values: Mapping[Value, Value] | Mapping[bytes, Value] | Sequence[Value]
     ) -> Value:
-        """Make a table; an empty one if the script has exceeded what it may use."""
+        """Create a Lua table from `values`, or an empty one if the script has exceeded a limit."""
         self._count_collisions(values)
         if isinstance(values, dict):
             self._count_collisions(values.values())
-        made: Value = self._lua.table_from(values if self._exceeded_limit is None else ())
-        return made
+        table: Value = self._lua.table_from(values if self._exceeded_limit is None else ())
+        return table
 
     def _count_collisions(self, values: Iterable[Value]) -> None:
-        """Find out how long Lua takes to make the strings among these values."""
-        long = [one for one in values if type(one) is bytes and len(one) >= SAMPLED_BYTES]
-        if not long or self.is_legacy_script or self.is_jit:
+        """Charge the script for the hash collisions that the long strings in `values` cause.
+
+        Sets `_exceeded_limit` once the estimated comparisons exceed `_COLLISIONS_MAX`.
+        """
+        long_strings = [
+            value for value in values if type(value) is bytes and len(value) >= SAMPLED_BYTES
+        ]
+        if not long_strings or self.is_legacy_script or self.is_jit:
             return
-        used_bytes, looks = self._used_bytes() - self._idle_bytes, 0
-        for text in long:
+        used_bytes, comparisons = self._used_bytes() - self._idle_bytes, 0
+        for text in long_strings:
             used_bytes += len(text)
-            alike = self._collision_counter.add(text, used_bytes)
-            looks += alike if alike > _FREE_COLLISIONS else 0
-        self._collision_count += looks
-        self._host.count_steps(looks)
+            chain_length = self._collision_counter.add(text, used_bytes)
+            comparisons += chain_length if chain_length > _FREE_COLLISIONS else 0
+        self._collision_count += comparisons
+        self._host.count_steps(comparisons)
         if self._collision_count > _COLLISIONS_MAX:
             self._exceeded_limit = TOO_MANY_COLLISIONS
 
     def make_library_table(self, library: Library) -> Value:
-        """Make a table of functions that Lua may call."""
-        return self.make_table({name: self._wrap_for_lua(one) for name, one in library.items()})
+        """Create a Lua table that exposes a library's Python functions."""
+        return self.make_table(
+            {name: self._wrap_for_lua(member) for name, member in library.items()}
+        )
 
     def _wrap_for_lua(self, value: Value) -> Value:
+        """Wrap a library function in `_call_library_function`; return a Lua value unchanged."""
         if self.type_of(value) is not None:
-            return value  # `null`
-        return partial(self._call_library_function, value)  # type: ignore[arg-type]  # libraries have nothing else
+            return value  # `cjson.null`
+        return partial(self._call_library_function, value)  # type: ignore[arg-type]  # all other members are functions
 
     def charge_steps(self, size_bytes: int = 0) -> None:
-        """Count a value that a library reads or writes."""
+        """Charge steps for one value of `size_bytes` that a library processes.
+
+        Raises:
+            LibraryError: The script has exceeded the step limit.
+        """
         self._other_steps += _VALUE_STEPS + size_bytes // _BYTES_PER_STEP
         if self._other_steps >= STEPS_MAX:
             self._exceeded_limit = _TOO_MANY_STEPS
@@ -728,7 +803,7 @@ class Interpreter:
 
 
 def _jit_key_order(pair: tuple[Value, Value]) -> tuple[int, float, bytes]:
-    """The place of a key in the order of `jit`: numbers, then strings, then booleans."""
+    """Return the sort key for the order of `luajit_fallback`: numbers, strings, then booleans."""
     key = pair[0]
     if isinstance(key, bytes):
         return 2, 0, key
@@ -738,6 +813,7 @@ def _jit_key_order(pair: tuple[Value, Value]) -> tuple[int, float, bytes]:
 
 
 def _sha1hex(text: Value) -> bytes:
+    """Implement `redis.sha1hex`."""
     assert isinstance(text, bytes), "the prelude has made a text of it"
     return sha1(text, usedforsecurity=False).hexdigest().encode()
 
@@ -751,5 +827,6 @@ def _encode_text(text: str) -> bytes:
 
 
 def _version_number(version: str) -> int:
+    """Pack `major.minor.patch` into the integer that `redis.REDIS_VERSION_NUM` reports."""
     major, minor, patch = map(int, version.split("."))
     return major << 16 | minor << 8 | patch

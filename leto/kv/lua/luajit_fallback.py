@@ -1,16 +1,17 @@
-"""LuaJIT, for scripts that read many long strings that differ in only a few characters.
+"""The LuaJIT fallback, for scripts that read many long and nearly identical strings.
 
-Lua 5.1 hashes at most 32 characters of a string, so the time to make such strings grows with the square of
-their number. (Redis has changed that in its copy of Lua.) LuaJIT runs the same language, and hashes all
-characters when strings collide. A script that is too slow in Lua 5.1 for this reason is stopped, its changes
-are dropped, and the script runs again in LuaJIT. All other scripts stay in Lua 5.1, whose error messages
-and order of keys are closer to Redis's.
+Lua 5.1 hashes at most 32 characters of a string, so creating many such strings takes quadratic
+time. (Redis has patched its copy of Lua.) LuaJIT implements the same language, and hashes all
+characters when strings collide. A script that causes too many collisions in Lua 5.1 is stopped,
+rolled back, and run again in LuaJIT. All other scripts use Lua 5.1, whose error messages and key
+order are closer to Redis's.
 
-Responsible for the code that runs before `prelude`, and lets LuaJIT keep the prelude's promises:
+The Lua code here runs before `prelude`, and makes LuaJIT keep the sandbox's invariants:
 
-1. Nothing is compiled to machine code, where steps would not be counted.
-2. A script sees no address.
-3. A script sees the keys of a table in ascending order. LuaJIT's own order differs in each process.
+1. The JIT compiler is off, because machine code does not count steps.
+2. A script cannot observe a memory address.
+3. A script iterates over table keys in ascending order. LuaJIT's own order differs between
+   processes.
 """
 
 from typing import Final

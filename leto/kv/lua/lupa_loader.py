@@ -1,7 +1,7 @@
-"""lupa's Lua, where Python has lupa. In a web page it does not, and Leto serves everything except scripts.
+"""Lazy import of lupa, the Python binding of Lua.
 
-Responsible for importing lupa's modules, each at its first use. A node without keys and values does not
-import lupa.
+Each runtime is imported on first use, so a node without a key-value store never imports lupa. Where
+lupa is not available, such as in a browser, Leto serves everything except scripts.
 """
 
 from functools import cache
@@ -19,16 +19,19 @@ _JIT_MODULE: Final = "lupa.luajit21"
 
 
 def load_lupa(*, is_jit: bool = False) -> ModuleType:
-    """The module of Lua 5.1 or of LuaJIT. Each has its own `LuaRuntime`, `lua_type` and errors."""
+    """Import lupa's module for Lua 5.1 or LuaJIT.
+
+    Each module has its own `LuaRuntime`, `lua_type` and exception classes.
+    """
     return import_module(_JIT_MODULE if is_jit else "lupa.lua51")
 
 
 @cache
 def has_jit() -> bool:
-    """Whether lupa has a LuaJIT whose memory can be limited.
+    """Return whether lupa includes a LuaJIT that supports a memory limit.
 
-    With a limit, LuaJIT gets its memory from the C library. LuaJIT keeps 47 bits of an address, and
-    processors other than x86-64 may use more.
+    With a limit, LuaJIT allocates through the C library. LuaJIT stores only 47 bits of an address,
+    and architectures other than x86-64 may use more.
     """
     if find_spec(_JIT_MODULE) is None:
         return False

@@ -1,12 +1,11 @@
-"""Lua's patterns, for searches that could keep Lua's own matcher busy for too long.
+"""A Lua pattern matcher written in Lua, for searches that are too expensive for the built-in one.
 
-Lua's matcher is written in C. It counts no steps, cannot be stopped, and its time can grow exponentially.
+The built-in matcher is written in C. It counts no steps, cannot be interrupted, and can take
+exponential time. The code here computes an upper bound on its work, and provides a second matcher
+whose steps are counted like those of a script. `guards` validates the arguments and chooses between
+the two. Both give the results and errors of Lua 5.1.
 
-Responsible for an upper bound of that matcher's work, and for a second matcher in Lua, which counts steps
-like a script. `guards` chooses between the two, and checks the arguments first. Both matchers give the
-results and errors of Lua 5.1.
-
-A unit of work is one look at a character of the pattern. It takes one to five nanoseconds.
+One unit of work is one inspection of a pattern character, and takes one to five nanoseconds.
 """
 
 from typing import Final

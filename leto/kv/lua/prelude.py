@@ -1,11 +1,13 @@
-"""The Lua side of a script's sandbox: what a script finds when it begins.
+"""The Lua side of the sandbox: code that builds the environment in which scripts run.
 
-Responsible for what makes a script deterministic and bounded: it sees no clock, no files, no
-address of anything in memory, and its steps are counted. One script leaves nothing for the next one.
+Invariants:
 
-A script runs in a coroutine of its own, so that it can make a pause between two of its commands.
+1. Scripts are deterministic: they cannot access a clock, files or memory addresses.
+2. Scripts are bounded: their steps are counted.
+3. A script cannot observe state that an earlier script left behind.
+4. Errors are raised in Lua, never by Python. `leto.kv.lua.interpreter` explains why.
 
-Whatever can fail is raised here, in Lua, and never by Python: `leto.kv.lua.interpreter` says why.
+Scripts run in a coroutine, so that they can pause between two commands.
 """
 
 from typing import Final

@@ -1,7 +1,8 @@
-"""Where the scripts and functions of one machine run.
+"""Compilation of scripts, and management of the interpreters that run them.
 
-Responsible for which Lua runs them. To make one takes longer than most scripts, so a machine keeps the
-last one. No script can notice what ran before: see `prelude`. A LuaJIT (see `jit`) runs only one script.
+Creating an interpreter takes longer than running most scripts, so each state machine keeps one for
+reuse. `prelude` ensures that a script cannot observe earlier ones. A LuaJIT interpreter (see
+`luajit_fallback`) is never reused.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,12 +27,12 @@ from leto.kv.lua.registration import FunctionInfo
 from leto.resp import ErrorReply
 from leto.steps import Incremental, Steps, run_to_end
 
-STEPS_AT_ONCE: Final = 1_000_000  # of scripts: some 10 ms
+STEPS_AT_ONCE: Final = 1_000_000  # script steps before other clients are served: about 10 ms
 
 SCRIPT_CHUNK_NAME: Final = b"@user_script"
 LIBRARY_CHUNK_NAME: Final = b"@user_function"
 _BYTECODE_PREFIX: Final = (
-    b"\x1b"  # what Lua has compiled begins with it, and could harm the process
+    b"\x1b"  # precompiled Lua code starts with this byte, and could crash the process
 )
 _COMPILE_ERRORS: Final = {
     SCRIPT_CHUNK_NAME: "Error compiling script (new function)",
@@ -43,26 +44,27 @@ Arguments = TypeVarTuple("Arguments")
 
 @attrs.frozen
 class CompiledScript:
-    """A script or library that Lua 5.1 has compiled."""
+    """The source code and Lua 5.1 bytecode of a script or library."""
 
     source: bytes
-    name: bytes  # `SCRIPT` or `LIBRARY`
+    name: bytes  # `SCRIPT_CHUNK_NAME` or `LIBRARY_CHUNK_NAME`
     code: bytes
 
 
 class Sandbox:
-    """Keeps a Lua between the scripts of one machine.
+    """The script runner of one state machine. It keeps an idle interpreter for reuse.
 
     Args:
-        clock: with a clock, the sandbox stops scripts when the node's turn has become too long.
+        clock: Returns the duration of the node's current turn. If it is given, scripts are stopped
+            when the turn exceeds `TIME_MAX_US`.
     """
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock
-        self._read_steps = 0  # of scripts that only read, since one of them ended a turn
+        self._read_steps = 0  # steps of read-only scripts since one last ended a turn
         self._idle_interpreter: Interpreter | None = None
         if lupa_loader.HAS_LUA:
-            lupa_loader.load_lupa()  # now, and not while a client waits for its first script
+            lupa_loader.load_lupa()  # import now, to keep the latency of the first script low
 
     def run(
         self,
@@ -73,31 +75,44 @@ class Sandbox:
         is_legacy_script: bool,
         is_jit: bool = False,
     ) -> ScriptResult | Incremental[ScriptResult]:
-        """Let a script or function run.
+        """Run a script or function in a suitable interpreter.
 
-        A log of command level 2 or less has the scripts themselves, and every node runs them. The nodes
-        must agree even on how a script ends that needs too much, so there each has a new Lua. When
-        clusters of that level can no longer be upgraded, `is_legacy_script` can be removed everywhere.
+        At command level 2 or less, the log contains the scripts themselves, and every node runs
+        them. The nodes must agree even on whether a script exceeds a limit, so each such script
+        gets a new interpreter. `is_legacy_script` can be removed everywhere once upgrades from that
+        level are no longer supported.
+
+        Args:
+            run: `Interpreter.run_script` or `Interpreter.run_function`.
+            compiled: The script or library.
+            arguments: The arguments for `run` that follow the bytecode.
+            is_legacy_script: Whether the log contains the script itself.
+            is_jit: Whether to use LuaJIT, after the script caused too many hash collisions in Lua
+                5.1.
+
+        Returns:
+            The script's reply or the exceeded limit, wrapped in `Incremental` if the script has
+            paused.
         """
         if not lupa_loader.HAS_LUA:
             return lupa_loader.NO_LUA
         if is_legacy_script:
             lua = Interpreter(is_legacy_script=True)
-            ran = run_to_end(run(lua, compiled.code, *arguments))
+            result = run_to_end(run(lua, compiled.code, *arguments))
             lua.close()
-            return ran
+            return result
         if self._clock is not None and self._clock() > TIME_MAX_US:
             return TOO_MUCH_TIME
         if is_jit:
             if not lupa_loader.has_jit():
                 return TOO_MANY_COLLISIONS
             code = _compile_to_bytecode(compiled.source, compiled.name, is_jit=True)
-            if isinstance(code, ErrorReply):  # LuaJIT refuses unknown escapes in strings
+            if isinstance(code, ErrorReply):  # LuaJIT rejects unknown escapes in strings
                 return TOO_MANY_COLLISIONS
             lua = Interpreter(is_jit=True, clock=self._clock)
         else:
             code, lua = compiled.code, self._idle_interpreter or Interpreter(clock=self._clock)
-            self._idle_interpreter = None  # a script that makes a pause needs it for longer
+            self._idle_interpreter = None  # a script that pauses keeps its interpreter
         reply = run(lua, code, *arguments)
         if isinstance(reply, Incremental):
             return Incremental(self._finish_in_steps(lua, reply.steps))
@@ -105,7 +120,7 @@ class Sandbox:
         return reply
 
     def should_end_turn(self, steps: int) -> bool:
-        """Count the steps of a script that only reads; return whether other clients should be served now."""
+        """Add the steps of a read-only script; return whether to serve other clients now."""
         self._read_steps += steps
         if self._read_steps <= STEPS_AT_ONCE:
             return False
@@ -113,24 +128,27 @@ class Sandbox:
         return True
 
     def check_library(self, source: bytes) -> ErrorReply | None:
-        """The error for a library that is too slow while it registers its functions.
+        """Load a library, and return an error if that exceeds the time limit.
 
-        Only the leader asks this. `register_functions` has no clock, because all nodes must agree on its result.
+        Only the leader makes this check. `register_functions` has no time limit, because all nodes
+        must agree on its result.
         """
         compiled = compile_script(source, LIBRARY_CHUNK_NAME)
         if self._clock is None or isinstance(compiled, ErrorReply):
             return None
         lua = Interpreter(clock=self._clock)
-        ran = run_to_end(lua.run_library(compiled.code))
+        result = run_to_end(lua.run_library(compiled.code))
         lua.close()
-        return _load_timeout_error(TOO_MUCH_TIME.reason) if ran is TOO_MUCH_TIME else None
+        return _load_timeout_error(TOO_MUCH_TIME.reason) if result is TOO_MUCH_TIME else None
 
     def _finish_in_steps(self, lua: Interpreter, steps: Steps[ScriptResult]) -> Steps[ScriptResult]:
-        ran = yield from steps
+        """Run a paused script to its end, and then release its interpreter."""
+        result = yield from steps
         self._reuse_or_close(lua)
-        return ran
+        return result
 
     def _reuse_or_close(self, lua: Interpreter) -> None:
+        """Keep the interpreter for the next script if it is reusable and needed; else close it."""
         if lua.is_tainted or lua.is_jit or self._idle_interpreter is not None:
             lua.close()
         else:
@@ -139,7 +157,10 @@ class Sandbox:
 
 @lru_cache(maxsize=500)
 def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledScript | ErrorReply:
-    """Return the source's compiled code, or what is wrong with it."""
+    """Compile a script or library with Lua 5.1, or return the compilation error.
+
+    `name` is the chunk name that appears in error messages. Precompiled bytecode is rejected.
+    """
     if not lupa_loader.HAS_LUA:
         return lupa_loader.NO_LUA
     if source.startswith(_BYTECODE_PREFIX):
@@ -149,6 +170,7 @@ def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledSc
 
 
 def _compile_to_bytecode(source: bytes, name: bytes, *, is_jit: bool) -> bytes | ErrorReply:
+    """Compile source code in a temporary runtime; return the bytecode or an error reply."""
     lupa, lua = lupa_loader.load_lupa(is_jit=is_jit), new_lua_runtime(is_jit=is_jit)
     try:
         code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
@@ -163,24 +185,24 @@ def _compile_to_bytecode(source: bytes, name: bytes, *, is_jit: bool) -> bytes |
 
 @lru_cache(maxsize=500)
 def register_functions(source: bytes) -> Mapping[bytes, FunctionInfo] | ErrorReply:
-    """Return the functions that a library registers, by name, or why it cannot."""
+    """Load a library, and return its functions by name, or an error if loading fails."""
     compiled = compile_script(source, LIBRARY_CHUNK_NAME)
     if isinstance(compiled, ErrorReply):
         return compiled
     lua = Interpreter()
-    ran = run_to_end(lua.run_library(compiled.code))
+    result = run_to_end(lua.run_library(compiled.code))
     functions = lua.registration.functions
     lua.close()
-    match ran:
-        case LimitExceeded(reason=what):
-            return _load_timeout_error(what)
+    match result:
+        case LimitExceeded(reason=reason):
+            return _load_timeout_error(reason)
         case ErrorReply(message=message):
             return _registration_error(message)
     return functions or ErrorReply("ERR No functions registered")
 
 
-def _load_timeout_error(what: str) -> ErrorReply:
-    return _registration_error(f"FUNCTION LOAD timeout: the library needs {what}")
+def _load_timeout_error(reason: str) -> ErrorReply:
+    return _registration_error(f"FUNCTION LOAD timeout: the library needs {reason}")
 
 
 def _registration_error(reason: str) -> ErrorReply:

@@ -1,7 +1,7 @@
-"""The sources of scripts, or of libraries: what the cluster keeps of them, by name.
+"""Replicated storage for the source code of scripts and function libraries.
 
-Responsible for changing them as plain commands do, so that the log can have these commands in place
-of the script that was run.
+The sources are string keys in an internal database. They are changed through ordinary commands such
+as SET and DEL, so that the log can record these commands as the effects of a script.
 """
 
 from typing import Final
@@ -12,56 +12,62 @@ from leto.resp import Request
 
 
 class SourceCache:
-    """What one of the databases holds that no client can select."""
+    """A mapping from names to source code, stored in a database that clients cannot select."""
 
     def __init__(self, databases: Databases, db_index: int) -> None:
         self._databases = databases
         self._db_index: Final = db_index
 
     def get(self, name: bytes) -> bytes | None:
-        """The source of that name."""
+        """Return the source stored under `name`, or None."""
         source = self._databases[self._db_index].get(name)
         return source if isinstance(source, bytes) else None
 
     def get_all(self) -> dict[bytes, bytes]:
-        """Each with its name."""
-        found = [(name, self.get(name)) for name in self._databases[self._db_index]]
-        return {name: source for name, source in found if source is not None}
+        """Return all stored sources by name."""
+        entries = [(name, self.get(name)) for name in self._databases[self._db_index]]
+        return {name: source for name, source in entries if source is not None}
 
     def store(self, name: bytes, source: bytes) -> None:
-        """Keep one for good."""
+        """Store a source without an expiry."""
         self._execute_and_record((b"SET", name, source))
 
     def store_for(self, duration_ms: int, name: bytes, source: bytes) -> None:
-        """Keep one for about so long from now, unless it is kept for longer."""
+        """Store a source for `duration_ms`, or extend the expiry of an existing one.
+
+        To avoid a write on every use, do nothing while more than half of that duration remains.
+        """
         keyspace = self._databases[self._db_index]
         if self.is_stored_for(duration_ms, name):
             return
-        until_ms = b"%d" % (keyspace.stamp_ms + duration_ms)
+        expires_at_ms = b"%d" % (keyspace.stamp_ms + duration_ms)
         if self.get(name) is None:
-            self._execute_and_record((b"SET", name, source, b"PXAT", until_ms))
+            self._execute_and_record((b"SET", name, source, b"PXAT", expires_at_ms))
         else:
-            self._execute_and_record((b"PEXPIREAT", name, until_ms))
+            self._execute_and_record((b"PEXPIREAT", name, expires_at_ms))
 
     def is_stored_for(self, duration_ms: int, name: bytes) -> bool:
-        """Whether `store_for` would change nothing."""
+        """Return whether the source is stored and will last for over half of `duration_ms`."""
         keyspace = self._databases[self._db_index]
-        due_ms = keyspace.expires_at_ms(name)
-        is_kept = due_ms is None or due_ms - keyspace.stamp_ms > duration_ms // 2
-        return is_kept and self.get(name) is not None
+        expires_at_ms = keyspace.expires_at_ms(name)
+        lasts_long_enough = (
+            expires_at_ms is None or expires_at_ms - keyspace.stamp_ms > duration_ms // 2
+        )
+        return lasts_long_enough and self.get(name) is not None
 
     def remove(self, name: bytes) -> bool:
-        """Forget one. Whether it was there."""
-        is_there = self.get(name) is not None
-        if is_there:
+        """Remove a source, and return whether it existed."""
+        exists = self.get(name) is not None
+        if exists:
             self._execute_and_record((b"DEL", name))
-        return is_there
+        return exists
 
     def clear(self) -> None:
-        """Forget all."""
+        """Remove all sources."""
         self._execute_and_record((b"FLUSHDB",))
 
     def _execute_and_record(self, request: Request) -> None:
+        """Execute a write on the internal database, and record it as an effect of the script."""
         command = command_for(request)
         assert isinstance(command, Command), request
         keyspace = self._databases[self._db_index]

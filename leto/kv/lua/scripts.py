@@ -1,12 +1,13 @@
-"""EVAL, EVALSHA and SCRIPT: programs of commands that are done as one.
+"""EVAL, EVALSHA and SCRIPT: Lua scripts that run atomically.
 
-Responsible for which scripts are known, for what a script may call, and for undoing what one has
-changed that needed too much. How Lua runs is known to `leto.kv.lua`.
+This module manages the script cache, decides which commands a script may call, and rolls back a
+script that exceeds a limit. `sandbox` and `interpreter` run the Lua code.
 
-The leader runs a script, and the log has what it did (`leto.kv.script_effects`). A log of before that has the
-script itself, and every node runs it. Every node keeps the source, so that EVALSHA finds it at whichever
-leads next. A script that came by EVAL is forgotten when it has not come for an hour; one of SCRIPT LOAD
-stays.
+The leader runs a script and replicates its effects (see `leto.kv.script_effects`). Logs of command
+level 2 or less contain the script itself, and every node runs it; these are the "legacy scripts".
+
+Every node stores the source, so EVALSHA also works after a failover. A script sent with EVAL
+expires after up to an hour without use. One sent with SCRIPT LOAD never expires.
 """
 
 from collections.abc import Callable, Sequence
@@ -32,13 +33,13 @@ from leto.resp import OK, PONG, ErrorReply, Reply, Request, parse_integer
 from leto.steps import Incremental, Steps, run_to_end
 
 Execute = Callable[[int, Request], Reply | Incremental[Reply]]
-"""Executes a request in a database."""
+"""A function that executes a request in the database with the given index."""
 
 _EVAL_CACHE_TTL_MS: Final = 3_600_000
-# What a command counts for, of the steps that a script may take; and each of its looks.
+# Steps charged to a script for each command, and for each unit of work that the command does.
 _CALL_STEPS: Final = 400
 _STEPS_PER_WORK_UNIT: Final = 5
-_LEGACY_CALL_STEPS: Final = 500  # in a log of before outcomes: nodes of that time count so
+_LEGACY_CALL_STEPS: Final = 500  # for legacy scripts; must match earlier releases
 _CONNECTION_COMMANDS: Final = frozenset({"echo", "ping", "select", "time"})
 _SHEBANG: Final = b"#!"
 _UNKNOWN_COMMAND: Final = ErrorReply("ERR Unknown Redis command called from script")
@@ -51,11 +52,11 @@ _NO_SUCH_SCRIPT: Final = ErrorReply("NOSCRIPT No matching script.")
 
 
 class Scripts:
-    """Runs the scripts of one machine.
+    """The script cache of one state machine, and the commands that use it.
 
     Args:
-        databases: which they change; their sources are kept there, too.
-        sandbox: runs them.
+        databases: The data that scripts read and write. It also stores their source code.
+        sandbox: The sandbox that runs the scripts.
     """
 
     def __init__(self, databases: Databases, sandbox: Sandbox) -> None:
@@ -65,7 +66,7 @@ class Scripts:
 
     def run(
         self,
-        number: int,
+        db_index: int,
         command: Command,
         arguments: Request,
         stamp_ms: int,
@@ -73,19 +74,20 @@ class Scripts:
         *,
         is_legacy_script: bool,
     ) -> Reply | Incremental[Reply]:
-        """Answer EVAL and its relatives, or SCRIPT, for a client whose database has that number.
+        """Execute SCRIPT or a variant of EVAL for a client that has selected `db_index`.
 
-        `is_legacy_script`: the log has the script itself, so each node runs it, and its bounds are older.
+        `execute` runs the commands that the script calls. `is_legacy_script` means that the log
+        contains the script itself, so every node runs it with the limits of earlier releases.
         """
         if command.name == "script":
             return self._run_script_subcommand(arguments)
         return self._eval(
-            number, command, arguments, stamp_ms, execute, is_legacy_script=is_legacy_script
+            db_index, command, arguments, stamp_ms, execute, is_legacy_script=is_legacy_script
         )
 
     def _eval(
         self,
-        number: int,
+        db_index: int,
         command: Command,
         arguments: Request,
         stamp_ms: int,
@@ -93,7 +95,11 @@ class Scripts:
         *,
         is_legacy_script: bool,
     ) -> Reply | Incremental[Reply]:
-        """EVAL | EVALSHA | EVAL_RO | EVALSHA_RO script keys [key ...] [argument ...]."""
+        """Execute EVAL, EVALSHA, EVAL_RO or EVALSHA_RO.
+
+        Look up and compile the script, decide whether it may write, refresh its cache entry unless
+        it runs as a read, and run it.
+        """
         name, script = command.name, arguments[1]
         key_count = read_key_count(arguments, errors.NOT_AN_INTEGER)
         is_digest = name.startswith("evalsha")
@@ -102,63 +108,65 @@ class Scripts:
         if source is None:
             return _NO_SCRIPT
         compiled, flags = _compile_with_flags(source)
-        is_read = not is_legacy_script and self._databases.script_record is None
-        may_write = not is_read and (flags is None or b"no-writes" not in flags)
+        runs_as_read = not is_legacy_script and self._databases.script_record is None
+        may_write = not runs_as_read and (flags is None or b"no-writes" not in flags)
         if name.endswith("_ro"):
             may_write = False
-        elif not is_read:
+        elif not runs_as_read:
             self._sources.store_for(_EVAL_CACHE_TTL_MS, digest, source)
         if flags is not None:
             execute = apply_flags(self._databases, execute, flags)
-        keys, rest = arguments[3 : 3 + key_count], arguments[3 + key_count :]
-        running = ScriptContext(
+        keys, script_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
+        context = ScriptContext(
             self._databases,
-            number,
+            db_index,
             stamp_ms,
             execute,
             may_write=may_write,
             is_legacy_script=is_legacy_script,
         )
-        run = partial(
+        run_script = partial(
             self._sandbox.run,
             Interpreter.run_script,
             compiled,
-            (digest.decode(), stamp_ms, keys, rest, running),
+            (digest.decode(), stamp_ms, keys, script_args, context),
             is_legacy_script=is_legacy_script,
         )
-        return running.run(self._sandbox, run)
+        return context.run(self._sandbox, run_script)
 
     def is_read_only(self, arguments: Request) -> bool:
-        """Whether the script of an EVAL or EVALSHA says that it writes nothing."""
+        """Return whether the script of an EVAL or EVALSHA request declares the `no-writes` flag."""
         is_digest = arguments[0].upper() == b"EVALSHA"
         source = self._sources.get(arguments[1].lower()) if is_digest else arguments[1]
         if source is None or not source.startswith(_SHEBANG):
             return False
-        prepared = call_or_error_reply(_compile_with_flags, source)
-        return isinstance(prepared, tuple) and b"no-writes" in (prepared[1] or ())
+        compiled_and_flags = call_or_error_reply(_compile_with_flags, source)
+        return isinstance(compiled_and_flags, tuple) and b"no-writes" in (
+            compiled_and_flags[1] or ()
+        )
 
     def is_cached(self, arguments: Request) -> bool:
-        """Whether the cluster will know the script of an EVAL or EVALSHA for a while."""
+        """Return whether the script of an EVAL or EVALSHA is cached and needs no expiry refresh."""
         is_digest = arguments[0].upper() == b"EVALSHA"
         digest = arguments[1].lower() if is_digest else _sha1_hex(arguments[1])
         return self._sources.is_stored_for(_EVAL_CACHE_TTL_MS, digest)
 
     def _run_script_subcommand(self, arguments: Request) -> Reply:
-        """SCRIPT EXISTS digest [digest ...] | FLUSH [ASYNC | SYNC] | KILL | LOAD script | SHOW digest | HELP."""
-        subcommand, words = arguments[1].upper(), arguments[2:]
-        match subcommand, words:
+        """Execute SCRIPT EXISTS, FLUSH, KILL, LOAD, SHOW or HELP."""
+        subcommand, args = arguments[1].upper(), arguments[2:]
+        match subcommand, args:
             case b"EXISTS", (_, *_):
-                known = [self._sources.get(digest.lower()) for digest in words]
-                return tuple([int(source is not None) for source in known])
+                sources = [self._sources.get(digest.lower()) for digest in args]
+                return tuple([int(source is not None) for source in sources])
             case b"LOAD", (source,):
                 _compile_with_flags(source)
                 self._sources.store(_sha1_hex(source), source)
                 return _sha1_hex(source)
             case b"SHOW", (digest,):
-                shown = self._sources.get(digest.lower())
-                return _NO_SUCH_SCRIPT if shown is None else shown
+                stored_source = self._sources.get(digest.lower())
+                return _NO_SUCH_SCRIPT if stored_source is None else stored_source
             case b"FLUSH", () | (_,):
-                if words and words[0].upper() not in {b"ASYNC", b"SYNC"}:
+                if args and args[0].upper() not in {b"ASYNC", b"SYNC"}:
                     return ErrorReply("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
                 self._sources.clear()
                 return OK
@@ -168,24 +176,27 @@ class Scripts:
 
 
 def _finish_in_steps(record: ScriptRecord, steps: Steps[ScriptResult]) -> Steps[Reply]:
+    """Run a paused script to its end, and convert its result to a reply."""
     return _result_to_reply(record, (yield from steps))
 
 
 def _reply_after_yield(reply: Reply) -> Steps[Reply]:
+    """Return `reply` after one empty step, which lets the server handle other clients first."""
     yield
     return reply
 
 
-def _result_to_reply(record: ScriptRecord, ran: ScriptResult) -> Reply:
-    if isinstance(ran, LimitExceeded):
-        record.set_exceeded(ran.reason)
-        return errors.script_limit_exceeded(ran.reason)
-    return ran
+def _result_to_reply(record: ScriptRecord, result: ScriptResult) -> Reply:
+    """Convert a script's result to a reply, and note an exceeded limit in its record."""
+    if isinstance(result, LimitExceeded):
+        record.set_exceeded(result.reason)
+        return errors.script_limit_exceeded(result.reason)
+    return result
 
 
-def read_key_count(arguments: Request, no_number: ErrorReply) -> int:
-    """How many keys EVAL or FCALL says that it is given."""
-    key_count = required(parse_integer(arguments[2]), no_number)
+def read_key_count(arguments: Request, not_an_integer_error: ErrorReply) -> int:
+    """Parse and validate the `numkeys` argument of EVAL or FCALL, or raise `CommandError`."""
+    key_count = required(parse_integer(arguments[2]), not_an_integer_error)
     if key_count > len(arguments) - 3:
         raise CommandError(errors.TOO_MANY_KEYS)
     if key_count < 0:
@@ -194,10 +205,10 @@ def read_key_count(arguments: Request, no_number: ErrorReply) -> int:
 
 
 def apply_flags(databases: Databases, execute: Execute, flags: Sequence[bytes]) -> Execute:
-    """Return what executes the commands of a script or function that declares these flags.
+    """Check a script's flags against memory and disk limits, and return its command executor.
 
     Raises:
-        CommandError: the script may not start, because memory or a disk is full.
+        CommandError: The script may not start, because memory or a disk is full.
     """
     record = databases.script_record
     if record is not None and record.admission is not None:
@@ -207,21 +218,25 @@ def apply_flags(databases: Databases, execute: Execute, flags: Sequence[bytes]) 
 
 @attrs.frozen
 class DenyGrowth:
-    """Rejects each command that can add data, even in the middle of a script.
+    """A command executor that rejects commands that can add data, even in the middle of a script.
 
-    Only for logs that contain the scripts themselves (command level 2 or less), whose results must
-    not change. Scripts that the leader runs follow `leto.kv.storage.admission`.
+    It is used only for logs that contain the scripts themselves (command level 2 or less), whose
+    results must not change. Scripts that the leader runs follow `leto.kv.storage.admission`.
     """
 
-    execute: Execute  # anything
+    execute: Execute  # the unrestricted executor
     rejection: ErrorReply
 
-    def __call__(self, number: int, request: Request) -> Reply | Incremental[Reply]:
-        """Execute a request in a database, or refuse it."""
-        return self.rejection if may_grow(request) else self.execute(number, request)
+    def __call__(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
+        """Execute the request, or return the rejection if it can add data."""
+        return self.rejection if may_grow(request) else self.execute(db_index, request)
 
     def for_script(self, flags: Sequence[bytes]) -> Execute:
-        """What executes the commands of a script that says what it needs."""
+        """Return the executor for a script that declares `flags`.
+
+        `allow-oom` lifts the restriction. Without it, only a `no-writes` script may start; any
+        other raises `CommandError`.
+        """
         if b"allow-oom" in flags:
             return self.execute
         if b"no-writes" not in flags:
@@ -231,20 +246,24 @@ class DenyGrowth:
 
 @attrs.frozen
 class AsUser:
-    """Executes what a user may do."""
+    """A command executor that enforces the ACL rules of one user."""
 
     user: User
-    execute: Execute  # anything
+    execute: Execute  # the unrestricted executor
 
-    def __call__(self, number: int, request: Request) -> Reply | Incremental[Reply]:
-        """Execute a request in a database, or refuse it."""
-        denied = self.user.check(request)
-        return self.execute(number, request) if denied is None else denied.error_in_script
+    def __call__(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
+        """Execute the request, or return a permission error if the user may not run it."""
+        denial = self.user.check(request)
+        return self.execute(db_index, request) if denial is None else denial.error_in_script
 
 
 @attrs.define(eq=False)
 class ScriptContext:
-    """What a script or function that runs may call."""
+    """The `ScriptHost` for one run of a script or function.
+
+    It tracks the selected database, checks and executes the script's commands, and counts their
+    cost in steps.
+    """
 
     _databases: Databases
     _db_index: int
@@ -252,9 +271,9 @@ class ScriptContext:
     _execute: Execute
     _may_write: bool
     is_legacy_script: bool
-    call_steps: int = 0  # of the last command
+    call_steps: int = 0  # steps to charge for the last command
     may_pause: bool = False
-    _steps: int = 0  # of a script that does not run on a fork
+    _steps: int = 0  # total steps, counted here only if there is no `script_record`
 
     def __attrs_post_init__(self) -> None:
         record = self._databases.script_record
@@ -263,38 +282,48 @@ class ScriptContext:
     def run(
         self, sandbox: Sandbox, run: Callable[..., ScriptResult | Incremental[ScriptResult]]
     ) -> Reply | Incremental[Reply]:
-        """Run the script, and take back what it has changed if it needs too much.
+        """Run the script and return its reply. A script that exceeds a limit has no effect.
 
-        On a fork nothing can be taken back: `leto.kv.script_effects` makes a new fork.
+        When the leader records the script's effects, the script runs on a fork of the data, and
+        `leto.kv.script_effects` discards the fork on failure. A legacy script that may write is
+        rolled back here. A read-only script that causes too many hash collisions is retried in
+        LuaJIT.
 
         Args:
-            sandbox: in which the script runs.
-            run: `Sandbox.run` with all arguments except `is_jit`.
+            sandbox: The sandbox in which the script runs.
+            run: `Sandbox.run` with all arguments bound except `is_jit`.
         """
         record = self._databases.script_record
         if record is not None:
-            ran = run(is_jit=record.is_jit)
-            if isinstance(ran, Incremental):
-                return Incremental(_finish_in_steps(record, ran.steps))
-            return _result_to_reply(record, ran)
+            result = run(is_jit=record.is_jit)
+            if isinstance(result, Incremental):
+                return Incremental(_finish_in_steps(record, result.steps))
+            return _result_to_reply(record, result)
         if self._may_write:
-            with self._databases.undoable() as log:
-                ran = run_to_end(run())
-                if isinstance(ran, LimitExceeded):
-                    log.undo()
+            with self._databases.undoable() as undo_log:
+                result = run_to_end(run())
+                if isinstance(result, LimitExceeded):
+                    undo_log.undo()
         else:
-            number = self._db_index  # the script may select another database
-            ran = run_to_end(run())
-            if ran is TOO_MANY_COLLISIONS:
-                self._db_index = number
-                ran = run_to_end(run(is_jit=True))
-        reply = errors.script_limit_exceeded(ran.reason) if isinstance(ran, LimitExceeded) else ran
+            initial_db_index = self._db_index  # the script may select another database
+            result = run_to_end(run())
+            if result is TOO_MANY_COLLISIONS:
+                self._db_index = initial_db_index
+                result = run_to_end(run(is_jit=True))
+        reply = (
+            errors.script_limit_exceeded(result.reason)
+            if isinstance(result, LimitExceeded)
+            else result
+        )
         if not self.is_legacy_script and sandbox.should_end_turn(self._steps):
             return Incremental(_reply_after_yield(reply))
         return reply
 
     def call(self, request: Request) -> Reply | Incremental[Reply]:
-        """Execute a command of the script."""
+        """Execute a command that the script has called, or return why it is not allowed.
+
+        Also set `call_steps` to the cost of the command.
+        """
         self.call_steps = _LEGACY_CALL_STEPS if self.is_legacy_script else _CALL_STEPS
         command = find_command(request[0])
         if command is None:
@@ -303,19 +332,22 @@ class ScriptContext:
             return _WRONG_ARITY
         if command.name in _CONNECTION_COMMANDS:
             return self._run_connection_command(command.name, request)
-        # As in a transaction, a blocking pop does not wait. Earlier releases, like Redis 7.0, refuse it.
-        is_pop = command.is_blocking and command.group != "stream" and not self.is_legacy_script
-        if not command.runs_in_machine or ("noscript" in command.flags and not is_pop):
+        # As in a transaction, a blocking pop returns immediately. Legacy scripts reject it, as
+        # Redis 7.0 does.
+        is_blocking_pop = (
+            command.is_blocking and command.group != "stream" and not self.is_legacy_script
+        )
+        if not command.runs_in_machine or ("noscript" in command.flags and not is_blocking_pop):
             return _NOT_ALLOWED
         if command.name == "session" and not self.is_legacy_script and runs_script(request):
             return _NOT_ALLOWED
-        if command.is_blocking and not is_pop and may_block(request):
+        if command.is_blocking and not is_blocking_pop and may_block(request):
             name = request[0].decode("utf-8", "surrogateescape")
             return ErrorReply(f"ERR {name} command is not allowed with BLOCK option from scripts")
         if command.kind is Kind.WRITE and not self._may_write:
             return _READ_ONLY
-        if command.kind is Kind.WRITE and (full := self._admit(command, request)) is not None:
-            return full
+        if command.kind is Kind.WRITE and (rejection := self._admit(command, request)) is not None:
+            return rejection
         if command.kind is Kind.READ:
             self._databases.scripts_have_read = True
         self._databases.script_calls[command.name] += 1
@@ -324,34 +356,34 @@ class ScriptContext:
         keyspace = self._databases[self._db_index]
         is_dump = command.name == "dump" and not self.is_legacy_script
         if is_dump and dump_bytes_min(keyspace.get(request[1])) > MEMORY_BYTES_MAX:
-            return _TOO_LARGE_TO_DUMP  # now, and not after seconds of work on its checksum
-        before = keyspace.work_done
+            return _TOO_LARGE_TO_DUMP  # fail now, not after seconds of computing the checksum
+        work_before = keyspace.work_done
         reply = self._execute(self._db_index, request)
         if not self.is_legacy_script:
-            self.call_steps += (keyspace.work_done - before) * _STEPS_PER_WORK_UNIT
+            self.call_steps += (keyspace.work_done - work_before) * _STEPS_PER_WORK_UNIT
             self.count_steps(self.call_steps)
         return reply
 
     def _admit(self, command: Command, request: Request) -> ErrorReply | None:
-        """Return the error for a write that full memory or a full disk does not allow."""
+        """Return an error if memory or disk space is too low for this write, else None."""
         record = self._databases.script_record
         admission = None if record is None else record.admission
         if admission is None or command.group == "pubsub" or not self.allows(request):
-            return None  # neither a message nor a forbidden command counts as a write
+            return None  # publishing and commands that ACL rules deny do not count as writes
         return None if admission.admit_write(may_grow=may_grow(request)) else admission.error
 
     def count_steps(self, steps: int) -> None:
-        """Remember how much the script does, so that other clients are served between scripts."""
+        """Add to the script's step count, which decides when other clients are served."""
         if self._databases.script_record is not None:
             self._databases.script_record.steps += steps
         else:
             self._steps += steps
 
     def allows(self, request: Request) -> bool:
-        """Whether the script's user may do that.
+        """Return whether ACL rules allow the script's user to run the request.
 
         Raises:
-            ValueError: there is no such command.
+            ValueError: The command does not exist.
         """
         if find_command(request[0]) is None:
             raise ValueError("Invalid command passed to redis.acl_check_cmd()")
@@ -359,14 +391,15 @@ class ScriptContext:
         return not isinstance(execute, AsUser) or execute.user.check(request) is None
 
     def _run_connection_command(self, name: str, request: Request) -> Reply:
+        """Execute TIME, SELECT, ECHO or PING in a script. TIME uses the request's timestamp."""
         if name == "time":
             seconds, milliseconds = divmod(self._stamp_ms, 1000)
             return b"%d" % seconds, b"%d" % (milliseconds * 1000)
         if name == "select":
-            number = parse_integer(request[1])
-            if number is None or not 0 <= number < DATABASE_COUNT:
-                return errors.NOT_AN_INTEGER if number is None else errors.NO_SUCH_DATABASE
-            self._db_index = number
+            db_index = parse_integer(request[1])
+            if db_index is None or not 0 <= db_index < DATABASE_COUNT:
+                return errors.NOT_AN_INTEGER if db_index is None else errors.NO_SUCH_DATABASE
+            self._db_index = db_index
             return OK
         return request[1] if len(request) > 1 else PONG
 
@@ -376,11 +409,17 @@ def _sha1_hex(source: bytes) -> bytes:
 
 
 def _compile_with_flags(source: bytes) -> tuple[CompiledScript, list[bytes] | None]:
-    """Compile a script; its first line may have flags."""
+    """Compile a script, and parse the flags on its `#!lua flags=...` line.
+
+    The flags are None if there is no such line.
+
+    Raises:
+        CommandError: The first line is invalid, or the script does not compile.
+    """
     flags: list[bytes] | None = None
     if source.startswith(_SHEBANG):
-        line, end, body = source.partition(b"\n")
-        if not end:
+        line, newline, body = source.partition(b"\n")
+        if not newline:
             raise CommandError(ErrorReply("ERR Invalid script shebang"))
         engine, *options = line.split()
         if engine != b"#!lua":
@@ -393,12 +432,12 @@ def _compile_with_flags(source: bytes) -> tuple[CompiledScript, list[bytes] | No
             for flag in flags:
                 if flag not in SCRIPT_FLAGS:
                     raise _shebang_error("Unexpected flag in script shebang", flag)
-        source = b"\n" + body  # so that errors name the right line
+        source = b"\n" + body  # keep the line numbers in error messages correct
     compiled = compile_script(source)
     if isinstance(compiled, ErrorReply):
         raise CommandError(compiled)
     return compiled, flags
 
 
-def _shebang_error(text: str, word: bytes) -> CommandError:
-    return CommandError(ErrorReply(f"ERR {text}: {word.decode('utf-8', 'surrogateescape')}"))
+def _shebang_error(text: str, token: bytes) -> CommandError:
+    return CommandError(ErrorReply(f"ERR {text}: {token.decode('utf-8', 'surrogateescape')}"))

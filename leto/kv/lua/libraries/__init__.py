@@ -1,7 +1,8 @@
-"""The libraries that Redis gives to scripts: `cjson`, `cmsgpack`, `struct` (in `structs`) and `bit` (in `bits`).
+"""Python implementations of the Lua libraries that Redis provides to scripts.
 
-Responsible for values that go from Lua to bytes and back. A function that cannot do what it is
-asked raises an exception; the interpreter turns that into an error of the script. `values` is what they have in common.
+The modules are `cjson`, `cmsgpack`, `structs` (Lua's `struct`) and `bits` (Lua's `bit`). `values`
+has their shared types and helpers. A library function reports failure by raising an exception,
+which the interpreter turns into a Lua error.
 """
 
 from collections.abc import Callable, Mapping

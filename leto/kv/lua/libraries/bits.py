@@ -1,4 +1,4 @@
-"""bit: operations on 32 bits, as Mike Pall's BitOp does them."""
+"""The `bit` library for scripts: 32-bit operations compatible with Mike Pall's Lua BitOp."""
 
 from collections.abc import Callable
 from functools import reduce
@@ -11,45 +11,48 @@ _UINT32_LIMIT: Final = 2**32
 
 
 def _to_int32(number: int) -> int:
-    """The number's last 32 bits, as a signed integer."""
+    """Return the lowest 32 bits of a number as a signed integer."""
     number %= _UINT32_LIMIT
     return number - _UINT32_LIMIT if number >= _UINT32_LIMIT // 2 else number
 
 
 def bit(lua: LuaContext) -> Library:
-    """Operations on 32 bits, as Mike Pall's BitOp does them."""
+    """Build the `bit` library: a mapping from Lua function names to their implementations."""
 
-    def whole(value: Value) -> int:
-        """Round to an integer; earlier releases cut."""
+    def to_int(value: Value) -> int:
+        """Round a Lua number to an integer. Legacy scripts truncate, as earlier releases did."""
         return int(to_number(value)) if lua.is_legacy_script else round(to_number(value))
 
-    def fold(join: Callable[[int, int], int]) -> Function:
-        return lambda *numbers: _to_int32(reduce(join, map(whole, numbers)))
+    def make_fold(operation: Callable[[int, int], int]) -> Function:
+        """Make a Lua function that combines any number of arguments with `operation`."""
+        return lambda *numbers: _to_int32(reduce(operation, map(to_int, numbers)))
 
-    def shift(move: Callable[[int, int], int]) -> Function:
-        return lambda number, count: _to_int32(move(whole(number), whole(count) % 32))
+    def make_shift(operation: Callable[[int, int], int]) -> Function:
+        """Make a Lua function that shifts or rotates a number by a count modulo 32."""
+        return lambda number, count: _to_int32(operation(to_int(number), to_int(count) % 32))
 
-    def rotate(number: int, places: int) -> int:
-        return number % _UINT32_LIMIT << places | number % _UINT32_LIMIT >> (32 - places)
+    def rotate_left(number: int, bit_count: int) -> int:
+        return number % _UINT32_LIMIT << bit_count | number % _UINT32_LIMIT >> (32 - bit_count)
 
-    def hexadecimal(number: Value, digits: Value = 8) -> bytes:
-        text, count = b"%08x" % (whole(number) % _UINT32_LIMIT), whole(digits)
+    def to_hex(number: Value, digits: Value = 8) -> bytes:
+        """Implement `bit.tohex`. A negative number of digits selects upper case."""
+        text, count = b"%08x" % (to_int(number) % _UINT32_LIMIT), to_int(digits)
         text = text.upper() if count < 0 else text
         return text[-min(abs(count), 8) :]
 
     return {
-        b"tobit": lambda number: _to_int32(whole(number)),
-        b"bnot": lambda number: _to_int32(~whole(number)),
-        b"band": fold(and_),
-        b"bor": fold(or_),
-        b"bxor": fold(xor),
-        b"lshift": shift(lambda number, places: number << places),
-        b"rshift": shift(lambda number, places: number % _UINT32_LIMIT >> places),
-        b"arshift": shift(lambda number, places: _to_int32(number) >> places),
-        b"rol": shift(rotate),
-        b"ror": shift(lambda number, places: rotate(number, -places % 32)),
+        b"tobit": lambda number: _to_int32(to_int(number)),
+        b"bnot": lambda number: _to_int32(~to_int(number)),
+        b"band": make_fold(and_),
+        b"bor": make_fold(or_),
+        b"bxor": make_fold(xor),
+        b"lshift": make_shift(lambda number, bit_count: number << bit_count),
+        b"rshift": make_shift(lambda number, bit_count: number % _UINT32_LIMIT >> bit_count),
+        b"arshift": make_shift(lambda number, bit_count: _to_int32(number) >> bit_count),
+        b"rol": make_shift(rotate_left),
+        b"ror": make_shift(lambda number, bit_count: rotate_left(number, -bit_count % 32)),
         b"bswap": lambda number: _to_int32(
-            int.from_bytes((whole(number) % _UINT32_LIMIT).to_bytes(4, "little"), "big")
+            int.from_bytes((to_int(number) % _UINT32_LIMIT).to_bytes(4, "little"), "big")
         ),
-        b"tohex": hexadecimal,
+        b"tohex": to_hex,
     }

@@ -1,4 +1,4 @@
-"""cjson: JSON, as lua-cjson writes and reads it."""
+"""The `cjson` library for scripts: JSON encoding and decoding compatible with lua-cjson."""
 
 import json
 import math
@@ -16,7 +16,7 @@ from leto.kv.lua.libraries.values import (
     to_number,
 )
 
-_DEPTH_MAX: Final = 100  # of tables: each takes some calls of Python's, of which there may be 1,000
+_DEPTH_MAX: Final = 100  # each level of nesting uses several of Python's 1,000 stack frames
 
 _SPARSE_SETTINGS: Final = (b"sparse_converts", b"sparse_ratio", b"sparse_least")
 _SETTINGS: Final[Mapping[bytes, Value]] = {
@@ -29,12 +29,13 @@ _SETTINGS: Final[Mapping[bytes, Value]] = {
 }
 _DEFAULTS: Final[Mapping[bytes, Value]] = {
     **_SETTINGS,
-    # An array of more than `least` places is sparse if they are so many times its members; 0: never.
+    # An array is sparse if its highest index exceeds both `sparse_least` and `sparse_ratio` times
+    # its number of members. A ratio of 0 turns the check off.
     **dict(zip(_SPARSE_SETTINGS, (0, 2, 10), strict=True)),
 }
 _NEEDS_ESCAPE: Final = re.compile(rb'[\x00-\x1f"\\/\x7f]')
 _ESCAPES: Final = {
-    b"\\": b"\\\\",  # first, because the other escapes contain this character
+    b"\\": b"\\\\",  # must be first, because the other escapes contain a backslash
     **{bytes([code]): b"\\u%04x" % code for code in (*range(32), 127)},
     b'"': b'\\"',
     b"/": b"\\/",
@@ -46,7 +47,7 @@ _ESCAPES: Final = {
 }
 
 
-# A string, or a number as C reads it and JSON does not have it.
+# Matches a JSON string (to skip it), or a number in C syntax, such as hexadecimal, `inf` or `nan`.
 _NONSTANDARD_NUMBERS: Final = re.compile(
     r'"(?:[^"\\]++|\\.)*+"?'
     r"|([-+]?)(?:(0x[0-9a-f]+(?:\.[0-9a-f]*)?(?:p[-+]?\d+)?)|(\d+\.?\d*(?:e[-+]?\d+)?|inf(?:inity)?|nan))",
@@ -55,6 +56,7 @@ _NONSTANDARD_NUMBERS: Final = re.compile(
 
 
 def _escape(text: bytes) -> bytes:
+    """Escape the characters that lua-cjson escapes in a JSON string."""
     if _NEEDS_ESCAPE.search(text) is None:
         return text
     for character, escape in _ESCAPES.items():
@@ -62,17 +64,17 @@ def _escape(text: bytes) -> bytes:
     return text
 
 
-def _normalize_number(lua: LuaContext, found: re.Match[str]) -> str:
-    """The number as JSON, or as Python's, has it."""
+def _normalize_number(lua: LuaContext, match: re.Match[str]) -> str:
+    """Rewrite a matched C-style number so that `json.loads` accepts it; keep a matched string."""
     lua.charge_steps()
-    sign, hexadecimal, decimal = found.groups()
+    sign, hexadecimal, decimal = match.groups()
     if sign is None:
-        return found[0]
+        return match[0]
     return json.dumps(float.fromhex(sign + hexadecimal) if hexadecimal else float(sign + decimal))
 
 
 class _Settings:
-    """What a script has chosen for `cjson`."""
+    """The settings of one `cjson` instance: the defaults plus the script's overrides."""
 
     def __init__(self, overrides: dict[bytes, Value]) -> None:
         self._overrides = overrides
@@ -81,21 +83,25 @@ class _Settings:
         return self._overrides.get(name, _DEFAULTS[name])
 
     def configure(self, name: bytes, value: Value = None) -> Value:
-        """Set one, if there is a value; return what it is."""
+        """Set the setting `name` if a value is given, and return its current value."""
         if value is not None:
             self._overrides[name] = value
         return self[name]
 
-    def configure_sparse(self, *chosen: Value) -> Value:
-        """Set when an array with gaps becomes an object, or an error; return that."""
-        numbers = [int(one) if isinstance(one, bool) else to_number(one) for one in chosen]
+    def configure_sparse(self, *values: Value) -> Value:
+        """Implement `cjson.encode_sparse_array(convert, ratio, safe)`, and return these settings.
+
+        They decide when an array with gaps is sparse, and whether it then becomes an object or an
+        error.
+        """
+        numbers = [int(value) if isinstance(value, bool) else to_number(value) for value in values]
         self._overrides.update(zip(_SPARSE_SETTINGS, numbers, strict=False))
-        converts, ratio, least = [self[name] for name in _SPARSE_SETTINGS]
-        return bool(converts), ratio, least
+        converts, ratio, safe_size = [self[name] for name in _SPARSE_SETTINGS]
+        return bool(converts), ratio, safe_size
 
 
 def _key_to_string(key: Value) -> bytes:
-    """A table's key as JSON has it: a string."""
+    """Convert a table key, which is a string or a number, to a JSON object key."""
     if isinstance(key, bytes):
         return key
     assert isinstance(key, int | float), "`serializable_pairs` lets no other through"
@@ -103,35 +109,50 @@ def _key_to_string(key: Value) -> bytes:
 
 
 def _encode_number(settings: _Settings, value: float) -> bytes:
-    allowed, precision = settings[b"encode_invalid_numbers"], settings[b"encode_number_precision"]
+    """Encode a number with the configured precision. The settings decide on NaN and infinity."""
+    allow_invalid, precision = (
+        settings[b"encode_invalid_numbers"],
+        settings[b"encode_number_precision"],
+    )
     if not math.isfinite(value):
-        if not allowed:
+        if not allow_invalid:
             raise ValueError("Cannot serialise number: must not be NaN or Inf")
-        if allowed == b"null":
+        if allow_invalid == b"null":
             return b"null"
     return b"%.*g" % (precision if isinstance(precision, int) else 14, value)
 
 
 def _parse_json(lua: LuaContext, text: str, settings: _Settings) -> object:
-    if lua.is_legacy_script:  # a text had to write tabs and line ends as \t and \n
+    """Parse JSON as leniently as lua-cjson does.
+
+    Control characters are allowed in strings. With `decode_invalid_numbers`, so are numbers in C
+    syntax.
+    """
+    if lua.is_legacy_script:  # earlier releases rejected unescaped tabs and newlines
         return json.loads(text)
-    read = partial(json.loads, strict=False, parse_int=float)
+    loads = partial(json.loads, strict=False, parse_int=float)
     try:
-        return read(text)
+        return loads(text)
     except json.JSONDecodeError:
         if not settings[b"decode_invalid_numbers"]:
             raise
-    return read(_NONSTANDARD_NUMBERS.sub(partial(_normalize_number, lua), text))
+    return loads(_NONSTANDARD_NUMBERS.sub(partial(_normalize_number, lua), text))
 
 
-def cjson(lua: LuaContext, chosen: dict[bytes, Value] | None = None) -> Library:
-    """JSON, as lua-cjson writes and reads it."""
-    settings = _Settings(lua.json_settings if chosen is None else chosen)
+def cjson(lua: LuaContext, overrides: dict[bytes, Value] | None = None) -> Library:
+    """Build the `cjson` library: a mapping from Lua function names to their implementations.
 
+    `overrides` stores the settings of an instance from `cjson.new()`. The global instance stores
+    them in `lua.json_settings`.
+    """
+    settings = _Settings(lua.json_settings if overrides is None else overrides)
+
+    # Return whether `depth` exceeds the setting `name` or Leto's own limit.
     def is_too_deep(depth: int, name: bytes) -> bool:
         depth_max = settings[name]
         return depth > _DEPTH_MAX or (isinstance(depth_max, int) and depth > depth_max)
 
+    # Implement `cjson.encode`: serialize a Lua value as JSON.
     def encode(value: Value, depth: int = 0) -> bytes:
         lua.charge_steps(len(value) if isinstance(value, bytes) else 0)
         match value:
@@ -142,29 +163,31 @@ def cjson(lua: LuaContext, chosen: dict[bytes, Value] | None = None) -> Library:
             case int() | float():
                 return _encode_number(settings, value)
         if not lua.is_table(value):
-            kind = lua.type_of(value)
-            if kind != "userdata" and not lua.is_legacy_script:
-                raise TypeError(f"Cannot serialise {kind}: type not supported")
+            type_name = lua.type_of(value)
+            if type_name != "userdata" and not lua.is_legacy_script:
+                raise TypeError(f"Cannot serialise {type_name}: type not supported")
             return b"null"
         if is_too_deep(depth + 1, b"encode_max_depth"):
             raise ValueError(f"Cannot serialise, excessive nesting ({depth + 1})")
         return encode_table(serializable_pairs(lua, value), depth + 1)
 
+    # Encode a table as an array if its keys are dense indices, and otherwise as an object.
     def encode_table(pairs: list[tuple[Value, Value]], depth: int) -> bytes:
         size = array_size(pairs)
-        converts, ratio, least = [to_number(settings[name]) for name in _SPARSE_SETTINGS]
-        is_sparse = ratio > 0 and size > least and size > ratio * len(pairs)
+        converts, ratio, safe_size = [to_number(settings[name]) for name in _SPARSE_SETTINGS]
+        is_sparse = ratio > 0 and size > safe_size and size > ratio * len(pairs)
         if is_sparse and not converts:
             raise ValueError("Cannot serialise table: excessively sparse array")
         if size and not is_sparse:
             members = dict(pairs)
-            places = range(1, size + 1)
-            return b"[%b]" % b",".join([encode(members.get(place), depth) for place in places])
-        named = [(_key_to_string(key), value) for key, value in pairs]
+            indices = range(1, size + 1)
+            return b"[%b]" % b",".join([encode(members.get(index), depth) for index in indices])
+        fields = [(_key_to_string(key), value) for key, value in pairs]
         return b"{%b}" % b",".join(
-            [b"%b:%b" % (encode(key), encode(value, depth)) for key, value in named]
+            [b"%b:%b" % (encode(key), encode(value, depth)) for key, value in fields]
         )
 
+    # Implement `cjson.decode`: parse JSON into Lua values.
     def decode(text: Value) -> Value:
         if not isinstance(text, bytes):
             raise TypeError("bad argument #1 to 'decode' (string expected)")
@@ -175,6 +198,7 @@ def cjson(lua: LuaContext, chosen: dict[bytes, Value] | None = None) -> Library:
             raise ValueError(f"{error.msg} at character {error.pos + 1}") from None
         return to_lua(value)
 
+    # Convert a parsed JSON value to a Lua value.
     def to_lua(value: object, depth: int = 1) -> Value:
         lua.charge_steps()
         if isinstance(value, list | dict) and is_too_deep(depth, b"decode_max_depth"):
@@ -190,7 +214,9 @@ def cjson(lua: LuaContext, chosen: dict[bytes, Value] | None = None) -> Library:
                 return lua.make_table([to_lua(member, depth + 1) for member in value])
             case dict():
                 pairs = value.items()
-                return lua.make_table({to_lua(key): to_lua(one, depth + 1) for key, one in pairs})
+                return lua.make_table(
+                    {to_lua(key): to_lua(field_value, depth + 1) for key, field_value in pairs}
+                )
         return value
 
     library = {b"encode": encode, b"decode": decode, b"null": lua.null}
@@ -198,5 +224,5 @@ def cjson(lua: LuaContext, chosen: dict[bytes, Value] | None = None) -> Library:
     if lua.is_legacy_script:
         return library
     library[b"encode_sparse_array"] = settings.configure_sparse
-    library[b"new"] = lambda: lua.make_library_table(cjson(lua, {}))  # one with settings of its own
+    library[b"new"] = lambda: lua.make_library_table(cjson(lua, {}))  # has its own settings
     return library

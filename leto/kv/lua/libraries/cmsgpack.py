@@ -1,4 +1,4 @@
-"""cmsgpack: MessagePack, as lua-cmsgpack writes and reads it."""
+"""The `cmsgpack` library for scripts: MessagePack compatible with lua-cmsgpack."""
 
 import math
 import struct
@@ -15,7 +15,7 @@ from leto.kv.lua.libraries.values import (
 )
 from leto.resp import INTEGER_MAX
 
-# By the first byte: how the size or the value behind it is written.
+# The `struct` format of the size or number that follows each type tag.
 _SIZE_FORMATS: Final = {
     0xC4: ">B",
     0xC5: ">H",
@@ -42,15 +42,16 @@ _NUMBER_FORMATS: Final = {
 }
 _CONSTANTS: Final = {0xC0: None, 0xC2: False, 0xC3: True}
 _UNLIMITED: Final = 2**31
-_NESTED_MAX: Final = 16  # tables: what is deeper becomes nil
+_NESTED_MAX: Final = 16  # tables that are nested more deeply are encoded as nil
 
 
 def cmsgpack(lua: LuaContext) -> Library:
-    """MessagePack, as lua-cmsgpack writes and reads it."""
+    """Build the `cmsgpack` library: a mapping from Lua function names to their implementations."""
     return {**_pack_functions(lua), **_unpack_functions(lua)}
 
 
 def _pack_functions(lua: LuaContext) -> Library:
+    """Return the encoding half of the library, `cmsgpack.pack`."""
 
     def pack(*values: Value) -> bytes:
         if not values and not lua.is_legacy_script:
@@ -58,6 +59,7 @@ def _pack_functions(lua: LuaContext) -> Library:
         return b"".join([encode(value, 0) for value in values])
 
     def encode(value: Value, depth: int) -> bytes:
+        """Encode one Lua value. A table becomes an array if its keys are 1 to n, else a map."""
         lua.charge_steps(len(value) if isinstance(value, bytes) else 0)
         match value:
             case bytes():
@@ -72,65 +74,70 @@ def _pack_functions(lua: LuaContext) -> Library:
             case int() if -(2**63) <= value < 2**64:
                 return _encode_integer(value)
             case int() | float():
-                is_short = abs(value) < 2.0**127 or (math.isinf(value) and not lua.is_legacy_script)
-                short = struct.pack(">f", value) if is_short else b""
-                if short and struct.unpack(">f", short)[0] == value:
-                    return b"\xca" + short
+                in_float32_range = abs(value) < 2.0**127 or (
+                    math.isinf(value) and not lua.is_legacy_script
+                )
+                float32 = struct.pack(">f", value) if in_float32_range else b""
+                if float32 and struct.unpack(">f", float32)[0] == value:
+                    return b"\xca" + float32
                 return b"\xcb" + struct.pack(">d", value)
         if not lua.is_table(value) or depth >= _NESTED_MAX:
             return b"\xc0"
         pairs = serializable_pairs(lua, value)
         members = dict(pairs)
         if array_size(pairs) == len(pairs):
-            head = _encode_size_header(len(pairs), 0x90, 16, ((0xDC, ">H"), (0xDD, ">I")))
-            flat = [members[place] for place in range(1, len(pairs) + 1)]
+            header = _encode_size_header(len(pairs), 0x90, 16, ((0xDC, ">H"), (0xDD, ">I")))
+            elements = [members[index] for index in range(1, len(pairs) + 1)]
         else:
-            head = _encode_size_header(len(pairs), 0x80, 16, ((0xDE, ">H"), (0xDF, ">I")))
-            flat = [part for pair in pairs for part in pair]
-        return head + b"".join([encode(part, depth + 1) for part in flat])
+            header = _encode_size_header(len(pairs), 0x80, 16, ((0xDE, ">H"), (0xDF, ">I")))
+            elements = [part for pair in pairs for part in pair]
+        return header + b"".join([encode(part, depth + 1) for part in elements])
 
     return {b"pack": pack}
 
 
-def _decode(lua: LuaContext, data: bytes, at: int) -> tuple[Value, int]:
-    """Read the value that starts at a place; also return where the next value starts."""
+def _decode(lua: LuaContext, data: bytes, offset: int) -> tuple[Value, int]:
+    """Decode the MessagePack value at `offset`; return it and the offset of the next value."""
     lua.charge_steps()
-    if at >= len(data):
+    if offset >= len(data):
         raise ValueError("Missing bytes in input.")
-    mark, at = data[at], at + 1
-    if 0xA0 <= mark < 0xC0 and (end := at + mark - 0xA0) <= len(data):
-        return data[at:end], end  # a short string, as most values are
-    if mark in _CONSTANTS:
-        return _CONSTANTS[mark], at
-    if mark < 0x80 or mark >= 0xE0:
-        return mark if mark < 0x80 else mark - 256, at
-    if mark in _NUMBER_FORMATS:
-        (number,) = struct.unpack_from(_NUMBER_FORMATS[mark], data, at)
+    tag, offset = data[offset], offset + 1
+    if 0xA0 <= tag < 0xC0 and (end := offset + tag - 0xA0) <= len(data):
+        return data[offset:end], end  # fast path for short strings, the most common values
+    if tag in _CONSTANTS:
+        return _CONSTANTS[tag], offset
+    if tag < 0x80 or tag >= 0xE0:
+        return tag if tag < 0x80 else tag - 256, offset
+    if tag in _NUMBER_FORMATS:
+        (number,) = struct.unpack_from(_NUMBER_FORMATS[tag], data, offset)
         if isinstance(number, int) and number > INTEGER_MAX:
-            number = allow_large_integer(lua, number) - 2**64  # as Redis reads it
-        return number, at + struct.calcsize(_NUMBER_FORMATS[mark])
-    size, at = _read_size(mark, data, at)
-    if 0xA0 <= mark < 0xDC:
-        if at + size > len(data):
+            number = allow_large_integer(lua, number) - 2**64  # Redis reads it as signed
+        return number, offset + struct.calcsize(_NUMBER_FORMATS[tag])
+    size, offset = _read_size(tag, data, offset)
+    if 0xA0 <= tag < 0xDC:
+        if offset + size > len(data):
             raise ValueError("Missing bytes in input.")
-        return data[at : at + size], at + size
-    is_map = mark < 0x90 or mark >= 0xDE
+        return data[offset : offset + size], offset + size
+    is_map = tag < 0x90 or tag >= 0xDE
     parts: list[Value] = []
     for _ in range(size * 2 if is_map else size):
-        part, at = _decode(lua, data, at)
+        part, offset = _decode(lua, data, offset)
         parts.append(part)
     if not is_map:
-        return lua.make_table(parts), at
+        return lua.make_table(parts), offset
     for key in parts[::2]:
-        if key is None or key != key:  # noqa: PLR0124 - NaN
+        if key is None or key != key:  # noqa: PLR0124 - tests for NaN
             raise LibraryError(f"ERR table index is {'nil' if key is None else 'NaN'}")
-    return lua.make_table(dict(zip(parts[::2], parts[1::2], strict=True))), at
+    return lua.make_table(dict(zip(parts[::2], parts[1::2], strict=True))), offset
 
 
 def _unpack_functions(lua: LuaContext) -> Library:
+    """Return the decoding half of the library: `unpack`, `unpack_one` and `unpack_limit`."""
+
     def unpack(
         data: Value, limit: Value = _UNLIMITED, offset: Value = 0
     ) -> tuple[int, list[Value]]:
+        """Decode up to `limit` values; return the next offset (-1 at the end) and the values."""
         if (
             isinstance(data, int | float)
             and not isinstance(data, bool)
@@ -152,10 +159,12 @@ def _unpack_functions(lua: LuaContext) -> Library:
         return offset if offset < len(data) else -1, values
 
     def unpack_limit(data: Value, limit: Value, offset: Value = 0) -> Value:
-        read = unpack(data, limit, offset)
-        # Without a limit and an offset Redis says nothing of the rest.
+        result = unpack(data, limit, offset)
+        # Redis omits the next offset if both the limit and the offset are zero.
         return (
-            _offset_and_values(read) if limit or offset or lua.is_legacy_script else tuple(read[1])
+            _offset_and_values(result)
+            if limit or offset or lua.is_legacy_script
+            else tuple(result[1])
         )
 
     return {
@@ -165,38 +174,48 @@ def _unpack_functions(lua: LuaContext) -> Library:
     }
 
 
-def _read_size(mark: int, data: bytes, at: int) -> tuple[int, int]:
-    """How long a string, array or map is, and where it begins."""
-    if mark in _SIZE_FORMATS:
-        (size,) = struct.unpack_from(_SIZE_FORMATS[mark], data, at)
-        return size, at + struct.calcsize(_SIZE_FORMATS[mark])
-    if mark < 0xC0:
-        return mark & (0x1F if mark >= 0xA0 else 0x0F), at
+def _read_size(tag: int, data: bytes, offset: int) -> tuple[int, int]:
+    """Return the size of a string, array or map, and the offset of its content.
+
+    `offset` is the position just after the type tag.
+    """
+    if tag in _SIZE_FORMATS:
+        (size,) = struct.unpack_from(_SIZE_FORMATS[tag], data, offset)
+        return size, offset + struct.calcsize(_SIZE_FORMATS[tag])
+    if tag < 0xC0:
+        return tag & (0x1F if tag >= 0xA0 else 0x0F), offset
     raise ValueError("Bad data format in input.")
 
 
-def _offset_and_values(read: tuple[int, list[Value]]) -> Value:
-    return (read[0], *read[1])
+def _offset_and_values(result: tuple[int, list[Value]]) -> Value:
+    """Flatten `(offset, values)` into multiple Lua return values."""
+    return (result[0], *result[1])
 
 
 def _encode_size_header(
-    size: int, fixed: int, fixed_max: int, longer: tuple[tuple[int, str], ...]
+    size: int, fixed_tag: int, fixed_limit: int, longer_formats: tuple[tuple[int, str], ...]
 ) -> bytes:
-    if size < fixed_max:
-        return bytes([fixed | size])
-    for mark, form in longer:
-        if size < 256 ** struct.calcsize(form):
-            return bytes([mark]) + struct.pack(form, size)
+    """Encode the shortest header for a string, array or map of the given size.
+
+    A size below `fixed_limit` is stored in the low bits of `fixed_tag`. A larger size uses the
+    first `(tag, struct format)` in `longer_formats` that can hold it.
+    """
+    if size < fixed_limit:
+        return bytes([fixed_tag | size])
+    for tag, size_format in longer_formats:
+        if size < 256 ** struct.calcsize(size_format):
+            return bytes([tag]) + struct.pack(size_format, size)
     raise ValueError("too large for MessagePack")
 
 
 def _encode_integer(value: int) -> bytes:
+    """Encode a 64-bit integer in the shortest MessagePack format that can hold it."""
     if -32 <= value < 128:
         return struct.pack(">b", value)
-    marks = (0xCC, 0xCD, 0xCE, 0xCF) if value >= 0 else (0xD0, 0xD1, 0xD2, 0xD3)
-    for mark in marks:
-        form = _NUMBER_FORMATS[mark]
-        bits = 8 * struct.calcsize(form) - (value < 0)
+    tags = (0xCC, 0xCD, 0xCE, 0xCF) if value >= 0 else (0xD0, 0xD1, 0xD2, 0xD3)
+    for tag in tags:
+        number_format = _NUMBER_FORMATS[tag]
+        bits = 8 * struct.calcsize(number_format) - (value < 0)
         if -(1 << bits) <= value < 1 << bits:
-            return bytes([mark]) + struct.pack(form, value)
+            return bytes([tag]) + struct.pack(number_format, value)
     raise AssertionError("64 bits were checked before")

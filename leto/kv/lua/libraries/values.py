@@ -1,62 +1,62 @@
-"""What the libraries have in common: values as lupa shows them."""
+"""Types and helpers that the Lua libraries share, for Lua values as lupa represents them."""
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Protocol, TypeAlias
 
 Value: TypeAlias = "bytes | int | float | bool | LuaTable | object | None"
-"""What lupa makes of a Lua value; an object is one that only Lua understands."""
+"""A Lua value in Python. `object` covers opaque values such as functions and userdata."""
 
 Library: TypeAlias = Mapping[bytes, Value]
 Function: TypeAlias = Callable[..., Value]
 
 
 class LibraryError(Exception):
-    """An error that a script may catch, in its caller's words."""
+    """An error that a script can catch. The script receives the message unchanged."""
 
 
 class LuaTable(Protocol):
-    """A table, as lupa shows it."""
+    """A Lua table, as lupa exposes it to Python."""
 
     def items(self) -> Iterator[tuple[Value, Value]]:
-        """Its keys with their values, in Lua's order."""
+        """Iterate over the key-value pairs in Lua's order."""
         ...
 
 
 class LuaContext(Protocol):
-    """What libraries need of the Lua that runs."""
+    """The interface of the interpreter that libraries and conversions use."""
 
-    null: object  # stands for JSON's null
-    is_legacy_script: bool  # the log has the script itself: all is as in earlier releases
-    json_settings: dict[bytes, Value]  # what the script has chosen for `cjson`
+    null: object  # the value of `cjson.null`
+    is_legacy_script: bool  # every node runs the script, so it must behave as in earlier releases
+    json_settings: dict[bytes, Value]  # cjson settings that the script has changed
 
     def is_table(self, value: Value) -> bool:
-        """Tell if the value is a table."""
+        """Return whether the value is a Lua table."""
         ...
 
     def type_of(self, value: Value) -> str | None:
-        """Lua's name for the type of a value; None if the value is one of Python's."""
+        """Return the name of the value's Lua type, or None for a Python value."""
         ...
 
     def items(self, table: Value) -> list[tuple[Value, Value]]:
-        """The keys of a table with their values, in the order that a script sees."""
+        """Return a table's key-value pairs in the order in which a script iterates over them."""
         ...
 
     def make_table(self, values: Mapping[Value, Value] | Library | Sequence[Value]) -> Value:
-        """Make a table."""
+        """Create a Lua table from a mapping or a sequence."""
         ...
 
     def make_library_table(self, library: Library) -> Value:
-        """Make a table of functions that Lua may call."""
+        """Create a Lua table that exposes a library's Python functions."""
         ...
 
     def charge_steps(self, size_bytes: int = 0) -> None:
-        """Count one value, and its bytes, as steps of the script; raise an error at their end."""
+        """Charge steps for one value of `size_bytes`; raise `LibraryError` at the step limit."""
         ...
 
 
 def to_number(value: Value) -> float:
-    """Take a number as Lua does: a text may be one."""
+    """Coerce a number or a numeric string to a number, as Lua does, or raise `TypeError`."""
     if isinstance(value, bytes):
         with contextlib.suppress(ValueError):
             return float(int(value, 16) if value[:2].lower() == b"0x" else float(value))
@@ -66,24 +66,28 @@ def to_number(value: Value) -> float:
 
 
 def allow_large_integer(lua: LuaContext, number: int) -> int:
-    """An integer that Lua has only as a float; earlier releases refused it."""
+    """Return an integer outside the signed 64-bit range unchanged, unless the script is legacy.
+
+    Earlier releases raised `OverflowError` for such integers, and legacy scripts must get the same
+    error.
+    """
     if lua.is_legacy_script:
         raise OverflowError("Python int too large to convert to C long")
     return number
 
 
 def serializable_pairs(lua: LuaContext, value: Value) -> list[tuple[Value, Value]]:
-    """The keys of a table with their values; an error if one is not a string or number."""
+    """Return a table's pairs; raise `TypeError` unless all keys are strings or numbers."""
     pairs = lua.items(value)
     for key, _ in pairs:
         if isinstance(key, bool) or not isinstance(key, bytes | int | float):
-            kind = "boolean" if isinstance(key, bool) else "table"
-            raise TypeError(f"Cannot serialise {kind}: table key must be a number or string")
+            type_name = "boolean" if isinstance(key, bool) else "table"
+            raise TypeError(f"Cannot serialise {type_name}: table key must be a number or string")
     return pairs
 
 
 def array_size(pairs: list[tuple[Value, Value]]) -> int:
-    """The greatest index, if the keys are those of an array; else 0."""
+    """Return the highest key if all keys are positive integers, and otherwise 0."""
     size = 0
     for key, _ in pairs:
         if not isinstance(key, int) or isinstance(key, bool) or key < 1:
