@@ -1,13 +1,17 @@
-"""Redis's dumps: the files that redis-server keeps, and what DUMP gives.
+"""Reading and writing Redis's RDB format, used by `dump.rdb` files and by DUMP payloads.
 
-Reading order:
+Modules, in reading order:
 
-- `reader` (a whole dump), `values` (each type in its forms), `streams`, `packed` (small values in
-  one string), `input` (numbers and strings)
-- `writer`, `output`
-- `checksum`
+- `reader`: reads a complete RDB file.
+- `values`: reads and writes a value of each type and encoding.
+- `streams`: reads and writes stream values.
+- `packed`: listpacks, ziplists, zipmaps and intsets.
+- `input`: reads lengths and strings, and decompresses LZF.
+- `writer`: writes a complete RDB file.
+- `output`: encodes lengths and strings.
+- `checksum`: CRC-64.
 
-Nothing here needs a whole dump in memory: it comes, and goes, in pieces.
+Both directions work in chunks, so a file never has to fit in memory.
 """
 
 from leto.kv.rdb.input import MalformedRdb, RdbInput

@@ -1,34 +1,37 @@
-"""CRC-64 as Redis computes it: what stands at the end of its dumps.
+"""The CRC-64 checksum that Redis appends to RDB files and DUMP payloads.
 
-Responsible for the checksum alone, of however many bytes. A byte at a time costs Python 60 ns, which
-makes a minute of each gigabyte. So a long message is folded first: all in one go, by shifts of one
+The table-driven algorithm takes 60 ns per byte in Python, or a minute per gigabyte. A long message
+is therefore first folded into a short one with the same checksum, using shifts and XORs on one
 large integer.
 
-A message is a polynomial over GF(2), and the checksum its remainder. So any multiple of the
-checksum's own polynomial may be added to it. The one that `_SHIFTS` describes has nine terms, of
-which the first is far from the second: adding it moves a bit of the message to eight places
-further on. With each exponent doubled it is a multiple still, so a fold can be as long as it likes.
+A message is a polynomial over GF(2), and its checksum is the remainder after division by the CRC
+polynomial. Adding a multiple of that polynomial does not change the remainder. The multiple that
+`_SHIFTS` describes has nine terms, with a large gap between the first two. Adding it replaces one
+bit of the message with eight bits further on. Doubling all its exponents gives another multiple, so
+a fold can be scaled to a message of any length.
 """
 
 from typing import Final
 
 from leto.steps import Steps
 
-_POLYNOMIAL: Final = 0x95AC9329AC4BC9B5  # 0xAD93D23594C935A9, its lowest bit first
+_POLYNOMIAL: Final = 0x95AC9329AC4BC9B5  # 0xAD93D23594C935A9 with its bits reversed
 
 _DEGREE: Final = 6695
 _SHIFTS: Final = tuple([_DEGREE - e for e in (2055, 2053, 1881, 1723, 1579, 489, 151, 0)])
-"""How far a bit moves: x^6695 + x^2055 + x^2053 + ... + 1 is a multiple of the polynomial.
+"""The distances by which a fold moves a bit.
 
-Found by a search for collisions of sums of x^n; a test divides it.
+x^6695 + x^2055 + x^2053 + ... + 1 is a multiple of the CRC polynomial. It was found by searching
+for collisions among sums of powers of x, and a test verifies it by division.
 """
 
-_CHUNK_BYTES: Final = 128 * 1024  # about 3 ms; larger integers leave the processor's cache
+_CHUNK_BYTES: Final = 128 * 1024  # about 3 ms; larger integers do not fit in the CPU cache
 
-_FOLDED_BITS_MIN: Final = _DEGREE + _SHIFTS[0]  # else a bit would have no place to go to
+_FOLDED_BITS_MIN: Final = _DEGREE + _SHIFTS[0]  # in a shorter message, bits would move past the end
 
 
 def _build_table() -> tuple[int, ...]:
+    """Compute the CRC lookup table: the remainder for each byte value."""
     remainders = []
     for byte in range(256):
         remainder = byte
@@ -42,7 +45,7 @@ _REMAINDERS: Final = _build_table()
 
 
 def crc64(data: bytes, checksum: int = 0) -> int:
-    """Return the checksum of bytes that follow those with that checksum."""
+    """Return the CRC-64 of `data`, continuing from the `checksum` of the preceding bytes."""
     if 8 * len(data) >= _FOLDED_BITS_MIN:
         data, checksum = _fold(data, checksum), 0
     for byte in data:
@@ -51,27 +54,28 @@ def crc64(data: bytes, checksum: int = 0) -> int:
 
 
 def crc64_in_steps(data: bytes) -> Steps[int]:
-    """Return the checksum of a long message: it takes 20 ms for each MB."""
+    """Compute the CRC-64 of a long message, yielding between chunks. Each MB takes 20 ms."""
     checksum = 0
-    for at in range(0, len(data), _CHUNK_BYTES):
-        if at:
+    for offset in range(0, len(data), _CHUNK_BYTES):
+        if offset:
             yield
-        checksum = crc64(data[at : at + _CHUNK_BYTES], checksum)
+        checksum = crc64(data[offset : offset + _CHUNK_BYTES], checksum)
     return checksum
 
 
 def _fold(data: bytes, checksum: int) -> bytes:
-    """Return a short message with the same checksum."""
-    # The first bit of the message is the lowest of the integer, and the highest power.
+    """Fold a long message and an initial checksum into a short message with the same CRC."""
+    # The first bit of the message is the integer's lowest bit and the polynomial's highest power.
     message = int.from_bytes(data, "little") ^ checksum
-    bits = 8 * len(data)
-    while bits >= _FOLDED_BITS_MIN:
-        scale = 1 << (bits // _FOLDED_BITS_MIN).bit_length() - 1
-        count = _SHIFTS[0] * scale  # none of so many bits stays among them; they are whole bytes
-        moving = message & (1 << count) - 1
-        moved = moving
+    bit_count = 8 * len(data)
+    while bit_count >= _FOLDED_BITS_MIN:
+        scale = 1 << (bit_count // _FOLDED_BITS_MIN).bit_length() - 1
+        # Fold away this many leading bits. They are whole bytes, and all move beyond this prefix.
+        prefix_bits = _SHIFTS[0] * scale
+        prefix = message & (1 << prefix_bits) - 1
+        folded = prefix
         for shift in _SHIFTS[1:]:
-            moved ^= moving << (shift - _SHIFTS[0]) * scale
-        message = message >> count ^ moved
-        bits -= count
-    return message.to_bytes(bits // 8, "little")
+            folded ^= prefix << (shift - _SHIFTS[0]) * scale
+        message = message >> prefix_bits ^ folded
+        bit_count -= prefix_bits
+    return message.to_bytes(bit_count // 8, "little")

@@ -1,8 +1,7 @@
-"""Bytes of a dump, read one after the other: numbers, strings, compressed strings.
+"""A sequential reader for the primitives of the RDB format: lengths, strings and LZF data.
 
-Responsible for the places where one thing ends and the next begins, and for how far a message may
-say that reading came. The bytes arrive in pieces, cut anywhere, and are forgotten once they are read:
-so a dump may be larger than memory.
+The input arrives in chunks that may be split at any byte. Consumed bytes are discarded, so a file
+may be larger than memory. The reader tracks its offset for error messages, and a running checksum.
 """
 
 from collections.abc import Generator, Iterable, Iterator
@@ -12,36 +11,40 @@ from leto.kv.rdb.checksum import crc64
 from leto.kv.rdb.packed import decode_listpack
 from leto.steps import run_steps
 
-_LENGTH_6_BIT_LIMIT: Final = 64  # lengths below are one byte
-_LENGTH_14_BIT_LIMIT: Final = 128  # first bytes below say 14 bits
+_LENGTH_6_BIT_LIMIT: Final = 64  # a first byte below this is a 6-bit length
+_LENGTH_14_BIT_LIMIT: Final = 128  # a first byte from 64 up to this starts a 14-bit length
 _LENGTH_32: Final = 0x80
 _LENGTH_64: Final = 0x81
 _COMPRESSED: Final = 0xC3
-_SPECIAL_ENCODING: Final = 0xC0  # from here on: not a length, but how a string is written
+_SPECIAL_ENCODING: Final = 0xC0  # a first byte from here on selects a string encoding
 
-_EXPANSION_MAX: Final = 264  # bytes that LZF makes of three
+_EXPANSION_MAX: Final = 264  # the most bytes to which three LZF bytes can expand
 _LITERALS_MAX: Final = 32
-_STEP_BYTES: Final = 16 * 1024  # of compressed data: about 2 ms
+_STEP_BYTES: Final = 16 * 1024  # compressed bytes per step: about 2 ms
 
 STRING_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Redis's proto-max-bulk-len: three bytes of a compressed string can stand for 264."""
+"""The size limit for a decompressed string, equal to Redis's proto-max-bulk-len.
+
+A limit is needed because three compressed bytes can expand to 264.
+"""
 
 
 class MalformedRdb(ValueError):
-    """The bytes are not what Redis writes; the message says what was met, and where."""
+    """The input is not valid RDB data. The message gives the problem and its byte offset."""
 
 
 class StringTooBig(MalformedRdb):
-    """A compressed string is longer than it may be."""
+    """A compressed string would exceed the size limit when decompressed."""
 
 
 class RdbInput:
-    """What is left of a dump.
+    """A cursor over RDB data that arrives in chunks.
 
     Args:
-        pieces: its bytes, however they are cut.
-        was_checked: its checksum is known to be right, and need not be computed again.
-        as_before_level_4: refuse what a node that speaks no later command level would refuse.
+        chunks: The data, split at arbitrary positions.
+        is_checksum_verified: Whether the checksum is already known to be correct, so that it need
+            not be computed.
+        is_below_level_4: Whether to reject input that nodes below command level 4 would reject.
     """
 
     def __init__(
@@ -53,62 +56,63 @@ class RdbInput:
     ) -> None:
         self.is_checksum_verified = is_checksum_verified
         self.is_below_level_4 = is_below_level_4
-        self.string_bytes_max = STRING_BYTES_MAX  # of compressed ones; may be set by its reader
-        self.is_valkey = False  # of a version whose types have other numbers; set by its reader
+        # Limit for decompressed strings; the caller may change it.
+        self.string_bytes_max = STRING_BYTES_MAX
+        self.is_valkey = False  # Valkey's format numbers some types differently; set by `read_dump`
         self.aux_fields: dict[
             bytes, bytes
-        ] = {}  # what the server says of itself; written by the reader
+        ] = {}  # metadata such as the server version; filled by `read_dump`
         self._chunks = iter(chunks)
         self._buffer = b""
         self._buffer_offset = 0
         self._discarded_bytes = 0
-        self._checksum = 0  # of these
+        self._checksum = 0  # CRC-64 of the discarded bytes
 
     @property
     def offset(self) -> int:
-        """How many bytes have been read."""
+        """The number of bytes read so far."""
         return self._discarded_bytes + self._buffer_offset
 
     def checksum(self) -> int:
-        """The CRC-64 of all that has been read."""
+        """Return the CRC-64 of all bytes read so far."""
         return crc64(self._buffer[: self._buffer_offset], self._checksum)
 
-    def malformed_error(self, what: str) -> MalformedRdb:
-        """The error that names what was just read."""
-        return MalformedRdb(f"{what} before byte {self.offset}")
+    def malformed_error(self, problem: str) -> MalformedRdb:
+        """Create an error that reports `problem` at the current offset."""
+        return MalformedRdb(f"{problem} before byte {self.offset}")
 
     def read_bytes(self, count: int) -> bytes:
-        """Read so many bytes."""
-        after = self._buffer_offset + count
-        if after > len(self._buffer):
+        """Read exactly `count` bytes, or raise `MalformedRdb` if the input ends first."""
+        end = self._buffer_offset + count
+        if end > len(self._buffer):
             self._refill(count)
-            after = count
-        taken = self._buffer[self._buffer_offset : after]
-        self._buffer_offset = after
-        return taken
+            end = count
+        data = self._buffer[self._buffer_offset : end]
+        self._buffer_offset = end
+        return data
 
     def read_buffered(self) -> bytes:
-        """Read what has arrived and was not read."""
+        """Read all bytes that are buffered but not yet consumed, without fetching another chunk."""
         return self.read_bytes(len(self._buffer) - self._buffer_offset)
 
     def _refill(self, count: int) -> None:
-        """Forget what has been read, and have so many bytes or more."""
+        """Discard the consumed bytes, and fetch chunks until `count` bytes are buffered."""
         parts = [self._buffer[self._buffer_offset :]]
-        here = len(parts[0])
-        while here < count:
-            piece = next(self._chunks, None)
-            if piece is None:
-                end = self.offset + here
+        buffered_bytes = len(parts[0])
+        while buffered_bytes < count:
+            chunk = next(self._chunks, None)
+            if chunk is None:
+                end = self.offset + buffered_bytes
                 raise MalformedRdb(f"the dump ends too early, at byte {end}")
-            parts.append(piece)
-            here += len(piece)
+            parts.append(chunk)
+            buffered_bytes += len(chunk)
         if not self.is_checksum_verified:
             self._checksum = crc64(self._buffer[: self._buffer_offset], self._checksum)
         self._discarded_bytes += self._buffer_offset
         self._buffer, self._buffer_offset = b"".join(parts), 0
 
     def read_byte(self) -> int:
-        """Read one byte."""
+        """Read one byte as an integer."""
         if self._buffer_offset == len(self._buffer):
             self._refill(1)
         byte = self._buffer[self._buffer_offset]
@@ -116,168 +120,188 @@ class RdbInput:
         return byte
 
     def read_string_pairs(self) -> list[bytes]:
-        """Read keys with string values, each pair behind a 0, as far as they are short and here.
+        """Read consecutive string keys from the buffer, and return alternating keys and values.
 
-        Most dumps are little else, and a pair by `read_byte` and `read_string` takes three times as long.
+        This is a fast path: most files consist mainly of such records, and `read_byte` with
+        `read_string` takes three times as long. Each record is a zero type byte, a key and a value.
+        Reading stops before the first record that has another type, is long, has an unusual
+        encoding, or is not completely buffered.
         """
-        data, at, strings = self._buffer, self._buffer_offset, list[bytes]()
-        last = len(data) - 4  # where there may be lengths of two bytes, and what they end with
-        while at < last and not data[at]:
-            size = data[at + 1]
-            begin = at + 2
+        data, offset, strings = self._buffer, self._buffer_offset, list[bytes]()
+        # Leave enough bytes to read a two-byte length without a bounds check.
+        safe_end = len(data) - 4
+        while offset < safe_end and not data[offset]:
+            size = data[offset + 1]
+            key_start = offset + 2
             if size >= _LENGTH_6_BIT_LIMIT:
                 if size >= _LENGTH_14_BIT_LIMIT:
                     break
-                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[begin]
-                begin += 1
-            middle = begin + size
-            if middle >= last:
+                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[key_start]
+                key_start += 1
+            key_end = key_start + size
+            if key_end >= safe_end:
                 break
-            size = data[middle]
-            value_at = middle + 1
+            size = data[key_end]
+            value_start = key_end + 1
             if size >= _LENGTH_6_BIT_LIMIT:
                 if size >= _LENGTH_14_BIT_LIMIT:
-                    value, after = _decompress_short_string_at(data, middle)
+                    value, value_end = _decompress_short_string_at(data, key_end)
                     if value is None:
                         break
-                    strings += (data[begin:middle], value)
-                    at = after
+                    strings += (data[key_start:key_end], value)
+                    offset = value_end
                     continue
-                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[value_at]
-                value_at += 1
-            after = value_at + size
-            if after > len(data):
+                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[value_start]
+                value_start += 1
+            value_end = value_start + size
+            if value_end > len(data):
                 break
-            strings += (data[begin:middle], data[value_at:after])
-            at = after
-        self._buffer_offset = at
+            strings += (data[key_start:key_end], data[value_start:value_end])
+            offset = value_end
+        self._buffer_offset = offset
         return strings
 
     def read_length(self) -> int:
-        """Read a length, or another number that is written like one."""
-        first = self.read_byte()
-        if first >= _SPECIAL_ENCODING:
+        """Read an unsigned integer in RDB's variable-size length encoding."""
+        first_byte = self.read_byte()
+        if first_byte >= _SPECIAL_ENCODING:
             raise self.malformed_error("no length")
-        return self._read_length_after(first)
+        return self._read_length_after(first_byte)
 
     def read_time_ms(self) -> int:
-        """Read a time in milliseconds since 1970."""
+        """Read a Unix time in milliseconds."""
         return int.from_bytes(self.read_bytes(8), "little", signed=True)
 
-    def _read_length_after(self, first: int) -> int:
-        if first < _LENGTH_6_BIT_LIMIT:
-            return first
-        if first < _LENGTH_14_BIT_LIMIT:
-            return (first & _LENGTH_6_BIT_LIMIT - 1) << 8 | self.read_byte()
-        if first == _LENGTH_32:
+    def _read_length_after(self, first_byte: int) -> int:
+        """Read the rest of a length whose first byte has already been read."""
+        if first_byte < _LENGTH_6_BIT_LIMIT:
+            return first_byte
+        if first_byte < _LENGTH_14_BIT_LIMIT:
+            return (first_byte & _LENGTH_6_BIT_LIMIT - 1) << 8 | self.read_byte()
+        if first_byte == _LENGTH_32:
             return int.from_bytes(self.read_bytes(4))
-        if first == _LENGTH_64:
+        if first_byte == _LENGTH_64:
             return int.from_bytes(self.read_bytes(8))
-        raise self.malformed_error(f"a length of an unknown kind, {first:#x},")
+        raise self.malformed_error(f"a length of an unknown kind, {first_byte:#x},")
 
     def read_string(self) -> bytes:
-        """Read a string, which may be written as a number, or compressed."""
+        """Read a string in any encoding: raw, integer or LZF-compressed."""
         return self._read_string_after(self.read_byte())
 
-    def _read_string_after(self, first: int) -> bytes:
-        if first < _SPECIAL_ENCODING:
+    def _read_string_after(self, first_byte: int) -> bytes:
+        """Read the rest of a string whose first byte has already been read."""
+        if first_byte < _SPECIAL_ENCODING:
             return self.read_bytes(
-                first if first < _LENGTH_6_BIT_LIMIT else self._read_length_after(first)
+                first_byte
+                if first_byte < _LENGTH_6_BIT_LIMIT
+                else self._read_length_after(first_byte)
             )
-        match first & _LENGTH_6_BIT_LIMIT - 1:
-            case 0 | 1 | 2 as power:
-                return b"%d" % int.from_bytes(self.read_bytes(1 << power), "little", signed=True)
+        match first_byte & _LENGTH_6_BIT_LIMIT - 1:
+            case 0 | 1 | 2 as log2_width:
+                return b"%d" % int.from_bytes(
+                    self.read_bytes(1 << log2_width), "little", signed=True
+                )
             case 3:
                 return run_steps(self._read_compressed_string())
             case _:
-                raise self.malformed_error(f"a string of an unknown kind, {first:#x},")
+                raise self.malformed_error(f"a string of an unknown kind, {first_byte:#x},")
 
     def read_listpack(self) -> Iterator[list[bytes]]:
-        """Read the elements of a listpack, in pieces."""
+        """Read a string that contains a listpack, and yield its elements in chunks."""
         string = yield from self.read_string_in_steps()
         yield from decode_listpack(string, is_below_level_4=self.is_below_level_4)
 
     def read_string_in_steps(self) -> Generator[list[bytes], None, bytes]:
-        """Read a string, and yield an empty piece now and then: a long one takes its time."""
-        first = self.read_byte()
-        if first == _COMPRESSED:
+        """Read and return a string, yielding empty chunks as pauses during a long decompression."""
+        first_byte = self.read_byte()
+        if first_byte == _COMPRESSED:
             return (yield from self._read_compressed_string())
-        return self._read_string_after(first)
+        return self._read_string_after(first_byte)
 
     def read_uncompressed_string(self) -> bytes | None:
-        """Read a string; None if it is compressed, and left for `read_string_in_steps`."""
-        first = self.read_byte()
-        if first == _COMPRESSED:
+        """Read a string unless it is compressed.
+
+        For a compressed string, consume nothing and return None; the caller then uses
+        `read_string_in_steps`.
+        """
+        first_byte = self.read_byte()
+        if first_byte == _COMPRESSED:
             self._buffer_offset -= 1
             return None
-        return self._read_string_after(first)
+        return self._read_string_after(first_byte)
 
     def _read_compressed_string(self) -> Generator[list[bytes], None, bytes]:
-        size, whole_size = self.read_length(), self.read_length()
-        if whole_size > self.string_bytes_max:
-            raise StringTooBig(f"a string of {whole_size} bytes stands before byte {self.offset}")
-        string = yield from decompress_in_steps(self.read_bytes(size), whole_size)
+        """Read and decompress an LZF string, yielding empty chunks as pauses."""
+        compressed_size, uncompressed_size = self.read_length(), self.read_length()
+        if uncompressed_size > self.string_bytes_max:
+            raise StringTooBig(
+                f"a string of {uncompressed_size} bytes stands before byte {self.offset}"
+            )
+        string = yield from decompress_in_steps(self.read_bytes(compressed_size), uncompressed_size)
         if string is None:
             raise self.malformed_error("a damaged compressed string")
         return string
 
 
-def _decompress_short_string_at(data: bytes, at: int) -> tuple[bytes | None, int]:
-    """The short compressed string that begins there, and where it ends; None if it is another."""
-    lengths = data[at + 1 : at + 5]
-    if data[at] != _COMPRESSED or len(lengths) < 4:
-        return None, at
-    size, whole_size = lengths[:2]
-    begin = at + 3
-    if size < _LENGTH_6_BIT_LIMIT <= whole_size < _LENGTH_14_BIT_LIMIT:
-        whole_size = (whole_size & _LENGTH_6_BIT_LIMIT - 1) << 8 | lengths[2]
-        begin += 1
-    elif size >= _LENGTH_6_BIT_LIMIT or whole_size >= _LENGTH_6_BIT_LIMIT:
-        return None, at
-    after = begin + size
-    return (decompress(data[begin:after], whole_size) if after <= len(data) else None), after
+def _decompress_short_string_at(data: bytes, offset: int) -> tuple[bytes | None, int]:
+    """Decompress the short LZF string at `offset`; return it and the offset of its end.
+
+    The string is None if it is not compressed, too long for this fast path, incomplete or corrupt.
+    """
+    lengths = data[offset + 1 : offset + 5]
+    if data[offset] != _COMPRESSED or len(lengths) < 4:
+        return None, offset
+    compressed_size, uncompressed_size = lengths[:2]
+    start = offset + 3
+    if compressed_size < _LENGTH_6_BIT_LIMIT <= uncompressed_size < _LENGTH_14_BIT_LIMIT:
+        uncompressed_size = (uncompressed_size & _LENGTH_6_BIT_LIMIT - 1) << 8 | lengths[2]
+        start += 1
+    elif compressed_size >= _LENGTH_6_BIT_LIMIT or uncompressed_size >= _LENGTH_6_BIT_LIMIT:
+        return None, offset
+    end = start + compressed_size
+    return (decompress(data[start:end], uncompressed_size) if end <= len(data) else None), end
 
 
 def decompress(data: bytes, size: int) -> bytes | None:
-    """Return the string of that size of which LZF has made `data`; None if it is damaged."""
+    """Decompress LZF data to `size` bytes, or return None if it is corrupt."""
     return run_steps(decompress_in_steps(data, size))
 
 
 def decompress_in_steps(data: bytes, size: int) -> Generator[list[bytes], None, bytes | None]:
-    """Decompress as `decompress` does, with a pause after each `_STEP_BYTES`."""
+    """Decompress like `decompress`, yielding an empty chunk after each `_STEP_BYTES` of input."""
     if size > len(data) * _EXPANSION_MAX:
         return None
-    made = bytearray()
-    at, end = 0, len(data)
-    pause_at = _STEP_BYTES
-    while at < end:
-        if at >= pause_at:
-            if len(made) > size:
+    output = bytearray()
+    offset, end = 0, len(data)
+    next_pause = _STEP_BYTES
+    while offset < end:
+        if offset >= next_pause:
+            if len(output) > size:
                 return None
-            pause_at = at + _STEP_BYTES
+            next_pause = offset + _STEP_BYTES
             yield []
-        control = data[at]
-        at += 1
+        control = data[offset]
+        offset += 1
         if control < _LITERALS_MAX:
-            if at + control >= end:
+            if offset + control >= end:
                 return None
-            made += data[at : at + control + 1]
-            at += control + 1
+            output += data[offset : offset + control + 1]
+            offset += control + 1
             continue
-        # Something that was there before, and may reach into itself.
+        # A back reference: copy earlier output. The source may overlap the bytes being written.
         length = control >> 5
-        if at + (length == 7) >= end:  # then a byte more follows
+        if offset + (length == 7) >= end:  # a length of 7 is followed by an extra length byte
             return None
         if length == 7:
-            length += data[at]
-            at += 1
+            length += data[offset]
+            offset += 1
         length += 2
-        begin = len(made) - ((control & 31) << 8 | data[at]) - 1
-        at += 1
-        if begin < 0:
+        match_start = len(output) - ((control & 31) << 8 | data[offset]) - 1
+        offset += 1
+        if match_start < 0:
             return None
-        again = made[begin : begin + length]
-        if len(again) < length:
-            again = (again * (length // len(again) + 1))[:length]
-        made += again
-    return bytes(made) if len(made) == size else None
+        copied = output[match_start : match_start + length]
+        if len(copied) < length:
+            copied = (copied * (length // len(copied) + 1))[:length]
+        output += copied
+    return bytes(output) if len(output) == size else None

@@ -1,6 +1,6 @@
-"""Numbers and strings as they stand in Redis's dumps.
+"""Encoding of lengths and strings in the RDB format.
 
-Responsible for the plain forms alone: Redis reads them, too, where it would have compressed.
+Strings are never compressed or encoded as integers. Redis accepts the raw encoding everywhere.
 """
 
 import struct
@@ -12,7 +12,7 @@ _LENGTH_64_BIT: Final = struct.Struct(">BQ")
 
 
 def encode_length(length: int) -> bytes:
-    """Write a length, or another number that is written like one."""
+    """Encode an unsigned integer in RDB's variable-size length encoding."""
     if length < 1 << 6:
         return bytes([length])
     if length < 1 << 14:
@@ -23,5 +23,5 @@ def encode_length(length: int) -> bytes:
 
 
 def encode_string(string: bytes) -> bytes:
-    """Write a string behind its length."""
+    """Encode a string with a length prefix."""
     return encode_length(len(string)) + string

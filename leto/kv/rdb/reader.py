@@ -1,9 +1,10 @@
-"""Redis's dumps, of a whole server (`dump.rdb`) or of one value (DUMP), read as they come.
+"""A streaming reader for RDB files (`dump.rdb`) and single values (DUMP).
 
-Responsible for what stands between the values: databases, expiry, libraries of functions, what Redis
-says of itself, the checksum. What Leto has no place for is told, never left out in silence.
+This module handles the records around the values: database selection, expiry times, function
+libraries, metadata and the checksum. Data that Leto cannot store is reported as `Unsupported`,
+never dropped silently.
 
-Nothing of a dump is certain before its end has been read: there stands the checksum.
+The checksum comes last, so no item is verified until the whole file has been read.
 """
 
 import enum
@@ -18,22 +19,22 @@ from leto.kv.rdb.values import STRING, Chunk, read_collection
 from leto.kv.storage.collection import Collection
 
 CHECKSUM_BYTES: Final = 8
-FIRST_VALKEY_VERSION: Final = 80  # the first one that is not Redis's
+FIRST_VALKEY_VERSION: Final = 80  # the lowest RDB version that only Valkey writes
 
 _MAGIC: Final = b"REDIS"
-_VALKEY_MAGIC: Final = b"VALKEY"  # since its version 9
-_HEADER_BYTES: Final = 9  # with the version behind the magic
+_VALKEY_MAGIC: Final = b"VALKEY"  # since Valkey 9
+_HEADER_BYTES: Final = 9  # the magic string and the version digits
 _VERSION_WITH_CHECKSUM: Final = 5
-_NAME_BYTES: Final = 100  # of a key, in errors
+_NAME_BYTES: Final = 100  # keys are truncated to this length in error messages
 _MODULE_NAME_ALPHABET: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
 
 class Opcode(enum.IntEnum):
-    """What follows, where it is not a key: its type would stand there."""
+    """The first byte of a record: an opcode, or a value type that this module handles itself."""
 
-    MODULE_VALUE = 7  # this type and the next one are read here
-    ARRAY = 28  # since Redis 8.8
-    SLOT_INFO = 244  # of a cluster: its number, and how many keys it has
+    MODULE_VALUE = 7  # a value type that Leto skips
+    ARRAY = 28  # a value type that Leto skips; since Redis 8.8
+    SLOT_INFO = 244  # a hash slot and its key counts, in cluster mode
     LIBRARY = 245
     MODULE_DATA = 247
     IDLE_TIME = 248
@@ -54,7 +55,7 @@ _OPERAND_COUNTS: Final[dict[int, int]] = {
 
 
 class _ArrayPart(enum.IntEnum):
-    """How an element of an array is written."""
+    """The encoding of an element in a Redis array value."""
 
     STRING = 0
     INTEGER = 1
@@ -63,7 +64,7 @@ class _ArrayPart(enum.IntEnum):
 
 
 class _ModulePart(enum.IntEnum):
-    """What a module has written."""
+    """The type of a field in data that a Redis module has serialized."""
 
     END = 0
     SIGNED = 1
@@ -75,15 +76,19 @@ class _ModulePart(enum.IntEnum):
 
 @attrs.frozen
 class ChunkedCollection:
-    """A collection: its type, and the strings of `Collection.dump`, some at a time."""
+    """A collection that is being read: its type, and chunks of strings as in `Collection.dump`."""
 
     kind: type[Collection]
     chunks: Iterator[Chunk]
 
 
-@attrs.define  # not frozen: made for every key
+@attrs.define  # not frozen, for speed: one is created for every key
 class Key:
-    """A key with its value; `ChunkedCollection` are read before the next key is, or lost."""
+    """A key with its value and expiry.
+
+    The chunks of a `ChunkedCollection` must be consumed before the next item is read. Otherwise
+    they are skipped.
+    """
 
     database: int
     name: bytes
@@ -91,9 +96,9 @@ class Key:
     expires_at_ms: int | None
 
 
-@attrs.define  # not frozen: made for every few keys
+@attrs.define  # not frozen, for speed: one is created for every few keys
 class StringBatch:
-    """Keys that hold strings and do not expire, each with its value behind it."""
+    """A batch of string keys without an expiry, as alternating keys and values."""
 
     database: int
     keys_and_values: list[bytes]
@@ -101,14 +106,14 @@ class StringBatch:
 
 @attrs.frozen
 class Library:
-    """The code of a library of functions."""
+    """The source code of a function library."""
 
     code: bytes
 
 
 @attrs.frozen
 class Unsupported:
-    """Something that Leto has no place for; `database` is None if it is of none."""
+    """An item that Leto cannot store, with the reason. `database` is None unless it is a key."""
 
     name: bytes
     reason: str
@@ -119,40 +124,40 @@ Item: TypeAlias = Key | StringBatch | Library | Unsupported
 
 
 def read_dump(source: RdbInput) -> Iterator[Item]:
-    """Read the dump of a server, up to its checksum.
+    """Yield the keys and libraries of an RDB file, and then verify its checksum.
 
     Raises:
-        Malformed: it is damaged, or has what only a newer Redis knows.
+        MalformedRdb: The file is corrupt, or uses features of a newer Redis.
     """
     header = source.read_bytes(_HEADER_BYTES)
     source.is_valkey = header.startswith(_VALKEY_MAGIC)
-    digits = header.removeprefix(_VALKEY_MAGIC if source.is_valkey else _MAGIC)
-    if not digits.isdigit():
+    version_digits = header.removeprefix(_VALKEY_MAGIC if source.is_valkey else _MAGIC)
+    if not version_digits.isdigit():
         raise MalformedRdb(
             "this is not a dump of Redis: it does not begin with REDIS and a version"
         )
-    database, due_ms = 0, None
+    database, expires_at_ms = 0, None
     while True:
-        if due_ms is None and (strings := source.read_string_pairs()):
+        if expires_at_ms is None and (strings := source.read_string_pairs()):
             yield StringBatch(database, strings)
-        code = source.read_byte()
-        if code == Opcode.END:
+        opcode = source.read_byte()
+        if opcode == Opcode.END:
             break
-        if code < Opcode.SLOT_INFO:
+        if opcode < Opcode.SLOT_INFO:
             name = source.read_string()
-            item = _read_key(source, code, Key(database, name, b"", due_ms))
+            item = _read_key(source, opcode, Key(database, name, b"", expires_at_ms))
             if item is not None:
                 yield item
                 if isinstance(item, Key) and isinstance(item.value, ChunkedCollection):
                     for _ in item.value.chunks:
                         pass
-            due_ms = None
+            expires_at_ms = None
             continue
-        match code:
+        match opcode:
             case Opcode.EXPIRE_TIME_MS:
-                due_ms = source.read_time_ms()
+                expires_at_ms = source.read_time_ms()
             case Opcode.EXPIRE_TIME_SECONDS:
-                due_ms = 1000 * int.from_bytes(source.read_bytes(4), "little", signed=True)
+                expires_at_ms = 1000 * int.from_bytes(source.read_bytes(4), "little", signed=True)
             case Opcode.DATABASE:
                 database = source.read_length()
             case Opcode.LIBRARY:
@@ -162,76 +167,83 @@ def read_dump(source: RdbInput) -> Iterator[Item]:
                 _skip_module_parts(source)
                 yield Unsupported(name, "Leto has no modules", None)
             case _:
-                _read_metadata(source, code)
-    _verify_checksum(source, int(digits))
+                _read_metadata(source, opcode)
+    _verify_checksum(source, int(version_digits))
 
 
-def _read_key(source: RdbInput, form: int, key: Key) -> Key | Unsupported | None:
-    """Read a value, or its beginning; None if it is empty, which Redis takes for no key, too."""
-    if form == Opcode.MODULE_VALUE:
+def _read_key(source: RdbInput, rdb_type: int, key: Key) -> Key | Unsupported | None:
+    """Read a value of `rdb_type` into `key`, and return the key.
+
+    Return `Unsupported` after skipping a type that Leto lacks. Return None for an empty collection,
+    which Redis also ignores.
+    """
+    if rdb_type == Opcode.MODULE_VALUE:
         name = _module_name(source.read_length()).decode()
         _skip_module_parts(source)
         return Unsupported(key.name, f"it is of the module type {name}", key.database)
-    if form == Opcode.ARRAY:
+    if rdb_type == Opcode.ARRAY:
         _skip_array(source)
         return Unsupported(key.name, "Leto has no arrays", key.database)
     try:
-        value = read_value(source, form)
-    except MalformedRdb as malformed:
+        value = read_value(source, rdb_type)
+    except MalformedRdb as error:
         name = key.name[:_NAME_BYTES].decode("utf-8", "backslashreplace")
-        raise MalformedRdb(f"{malformed}, in the key {name!r} of database {key.database}") from None
+        raise MalformedRdb(f"{error}, in the key {name!r} of database {key.database}") from None
     if value is None:
         return None
     key.value = value
     return key
 
 
-def read_value(source: RdbInput, form: int) -> bytes | ChunkedCollection | None:
-    """Read a value, or the beginning of a collection; None if it is empty.
+def read_value(source: RdbInput, rdb_type: int) -> bytes | ChunkedCollection | None:
+    """Read a string, or start reading a collection. Return None for an empty collection.
 
     Raises:
-        Malformed: it is damaged, or of a form that is not known.
+        MalformedRdb: The value is corrupt, or `rdb_type` is unknown.
     """
-    if form == STRING:
+    if rdb_type == STRING:
         return source.read_string()
-    found = read_collection(form, source)
-    if found is None:
-        raise source.malformed_error(f"this Leto does not know values of type {form}: one begins")
-    kind, pieces = found[0], filter(None, found[1])
-    first = next(pieces, [])
+    type_and_chunks = read_collection(rdb_type, source)
+    if type_and_chunks is None:
+        raise source.malformed_error(
+            f"this Leto does not know values of type {rdb_type}: one begins"
+        )
+    collection_type, chunks = type_and_chunks[0], filter(None, type_and_chunks[1])
+    first_chunk = next(chunks, [])
     return (
-        ChunkedCollection(kind, chain([first], pieces))
-        if first or kind.persists_when_empty
+        ChunkedCollection(collection_type, chain([first_chunk], chunks))
+        if first_chunk or collection_type.persists_when_empty
         else None
     )
 
 
-def _read_metadata(source: RdbInput, code: int) -> None:
-    """Read what does not concern keys."""
-    match code:
+def _read_metadata(source: RdbInput, opcode: int) -> None:
+    """Read a metadata record: store an auxiliary field in `source`, and skip the other kinds."""
+    match opcode:
         case Opcode.AUX:
             name = source.read_string()
             source.aux_fields[name] = source.read_string()
         case Opcode.IDLE_TIME | Opcode.RESIZE_DB | Opcode.SLOT_INFO:
-            for _ in range(_OPERAND_COUNTS[code]):
+            for _ in range(_OPERAND_COUNTS[opcode]):
                 source.read_length()
         case Opcode.FREQUENCY:
             source.read_byte()
         case _:
-            raise source.malformed_error(f"something of the unknown kind {code} stands")
+            raise source.malformed_error(f"something of the unknown kind {opcode} stands")
 
 
-def _module_name(number: int) -> bytes:
-    """The name of a module's type: nine letters of six bits, above the version."""
-    return bytes([_MODULE_NAME_ALPHABET[number >> shift & 63] for shift in range(58, 9, -6)])
+def _module_name(module_id: int) -> bytes:
+    """Decode the name from a module type id: nine 6-bit characters above a 10-bit version."""
+    return bytes([_MODULE_NAME_ALPHABET[module_id >> shift & 63] for shift in range(58, 9, -6)])
 
 
 def _skip_array(source: RdbInput) -> None:
+    """Read and discard a value of Redis's array type, which Leto does not support."""
     count = source.read_length()
-    if source.read_length():  # it says where the next element is to be inserted
+    if source.read_length():  # a flag: the next insertion index follows
         source.read_length()
     for _ in range(count):
-        source.read_length()  # its place
+        source.read_length()  # the element's index
         match source.read_length():
             case _ArrayPart.STRING | _ArrayPart.SHORT_STRING:
                 source.read_string()
@@ -242,8 +254,9 @@ def _skip_array(source: RdbInput) -> None:
 
 
 def _skip_module_parts(source: RdbInput) -> None:
-    while (part := source.read_length()) != _ModulePart.END:
-        match part:
+    """Read and discard the data of a Redis module, up to its end marker."""
+    while (field_type := source.read_length()) != _ModulePart.END:
+        match field_type:
             case _ModulePart.SIGNED | _ModulePart.UNSIGNED:
                 source.read_length()
             case _ModulePart.FLOAT:
@@ -257,7 +270,10 @@ def _skip_module_parts(source: RdbInput) -> None:
 
 
 def _verify_checksum(source: RdbInput, version: int) -> None:
-    """Hold what was read against the checksum, if Redis was to write one."""
+    """Read the trailing checksum, and raise `MalformedRdb` if it does not match.
+
+    Old RDB versions have no checksum. A stored zero means that Redis did not compute one.
+    """
     if version < _VERSION_WITH_CHECKSUM:
         return
     if source.is_checksum_verified:

@@ -1,7 +1,8 @@
-"""Streams in Redis's dumps, in the five versions that there are.
+"""Reading and writing streams in the RDB format. All five stream versions can be read.
 
-Responsible for reading and writing them. Redis keeps entries in listpacks of a hundred or so, where
-an entry names its fields only if they are not those of the first one.
+Redis stores entries in listpacks of about a hundred. Each listpack starts with a master entry that
+lists field names. An entry with the same fields stores only its values, and every id is stored as a
+difference from the master id.
 """
 
 import struct
@@ -30,24 +31,25 @@ from leto.steps import iter_chunks
 
 _ID: Final = struct.Struct(">QQ")
 _TIME: Final = struct.Struct("<q")
-_IS_DELETED: Final = 1  # of an entry's flags
+_IS_DELETED: Final = 1  # entry flags
 _HAS_SAME_FIELDS: Final = 2
-_NODE_ENTRIES: Final = 100  # Redis's
+_NODE_ENTRIES: Final = 100  # Redis's default limits for one listpack
 _NODE_BYTES: Final = 4096
 _CHUNK_RECORDS: Final = 500
-_CHUNK_BYTES: Final = 1 << 20  # or a little more: a record is not cut
-_UINT64_LIMIT: Final = 1 << 64  # there are so many, and the last of them stands for `UNKNOWN`
+_CHUNK_BYTES: Final = 1 << 20  # a soft limit, because records are never split
+_UINT64_LIMIT: Final = 1 << 64  # `UNKNOWN` (-1) is stored modulo this
 
-_VERSION_WITH_COUNTS: Final = 2  # the version since which a stream knows what was added and deleted
+_VERSION_WITH_COUNTS: Final = 2  # adds the first id, the highest deleted id and the entry counters
 _VERSION_WITH_ACTIVE_TIMES: Final = 3
 _VERSION_WITH_PRODUCERS: Final = 4
 _VERSION_WITH_RELEASED: Final = 5
 
-_NO_CONSUMER: Final = b""  # has what XNACK has released, in dumps that older servers read
+# Owns the entries released by XNACK, in dumps that older servers can read.
+_NO_CONSUMER: Final = b""
 
 
 def read_stream(source: RdbInput, version: int) -> Iterator[list[bytes]]:
-    """Read a stream as the parts of its dump."""
+    """Read a stream from RDB data, and yield chunks of parts in the format of `Stream.dump`."""
     first_id = FIRST_ID
     for _ in range(source.read_length()):
         master_id = source.read_string()
@@ -60,47 +62,50 @@ def read_stream(source: RdbInput, version: int) -> Iterator[list[bytes]]:
     added_count = source.read_length()
     last_id, max_deleted_id = _read_id(source), FIRST_ID
     if version >= _VERSION_WITH_COUNTS:
-        _read_id(source)  # the first one's, which we have seen
+        _read_id(source)  # the first id, which the entries have already given
         max_deleted_id, added_count = _read_id(source), source.read_length()
     yield [encode_state_part(last_id, max_deleted_id, added_count)]
     for _ in range(source.read_length()):
-        name, read_id = source.read_string(), _read_id(source)
+        name, last_delivered_id = source.read_string(), _read_id(source)
         if version >= _VERSION_WITH_COUNTS:
             entries_read = source.read_length()
             if entries_read == _UINT64_LIMIT + UNKNOWN:
                 entries_read = UNKNOWN
         else:
-            entries_read = _estimate_entries_read(read_id, first_id, last_id, added_count)
-        yield [encode_group_part(name, read_id, entries_read)]
+            entries_read = _estimate_entries_read(last_delivered_id, first_id, last_id, added_count)
+        yield [encode_group_part(name, last_delivered_id, entries_read)]
         yield from _read_consumers(source, version)
     if version >= _VERSION_WITH_PRODUCERS:
         yield from _skip_producers(source)
 
 
 def _skip_producers(source: RdbInput) -> Iterator[list[bytes]]:
-    """Read by which ids XADD knows an entry that a producer sends twice: Leto does not keep these."""
-    source.read_length()  # for how long they are kept
-    source.read_length()  # and how many
+    """Skip the state of XADD IDMP, which is not imported; yield empty chunks to pause."""
+    source.read_length()  # IDMP-DURATION
+    source.read_length()  # IDMP-MAXSIZE
     for _ in range(source.read_length()):
-        source.read_string()  # the producer
+        source.read_string()  # the producer id
         for count in range(1, source.read_length() + 1):
             source.read_string()
             _read_id(source)
             if count % _CHUNK_RECORDS == 0:
                 yield []
-    source.read_length()  # how many entries had such an id
-    source.read_length()  # and how many came twice
+    source.read_length()  # the number of entries added with an idempotent id
+    source.read_length()  # the number of duplicates
 
 
 def _estimate_entries_read(
-    read_id: StreamId, first_id: StreamId, last_id: StreamId, count: int
+    last_delivered_id: StreamId, first_id: StreamId, last_id: StreamId, entry_count: int
 ) -> int:
-    """How many of a stream's entries a group has read that did not count them."""
-    if not count or read_id < first_id:
+    """Estimate a consumer group's `entries_read`, which old RDB versions do not store.
+
+    Return `UNKNOWN` if the last delivered id is neither at an end of the stream nor before it.
+    """
+    if not entry_count or last_delivered_id < first_id:
         return 0
-    if read_id == last_id:
-        return count
-    return 1 if read_id == first_id else UNKNOWN
+    if last_delivered_id == last_id:
+        return entry_count
+    return 1 if last_delivered_id == first_id else UNKNOWN
 
 
 def _read_id(source: RdbInput) -> StreamId:
@@ -108,23 +113,23 @@ def _read_id(source: RdbInput) -> StreamId:
 
 
 def _read_entries(master_id: StreamId, strings: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
-    """The records of a listpack's entries, without those that were deleted, in pieces."""
+    """Convert the elements of one listpack to chunks of entry records, omitting deleted entries."""
     records: list[bytes] = []
-    time_ms, number = _ID.unpack(master_id)
-    rest = chain.from_iterable(strings)
+    time_ms, sequence = _ID.unpack(master_id)
+    elements = chain.from_iterable(strings)
     try:
-        count = sum([int(next(rest)) for _ in range(2)])  # those that are there, and were deleted
-        shared = list(islice(rest, int(next(rest))))
-        next(rest)  # the end of the first one, which only names the fields
+        count = sum([int(next(elements)) for _ in range(2)])  # live plus deleted entries
+        master_fields = list(islice(elements, int(next(elements))))
+        next(elements)  # the terminator of the master entry
         size_bytes = 0
         for _ in range(count):
-            flags = int(next(rest))
-            stream_id = make_id(time_ms + int(next(rest)), number + int(next(rest)))
+            flags = int(next(elements))
+            stream_id = make_id(time_ms + int(next(elements)), sequence + int(next(elements)))
             if flags & _HAS_SAME_FIELDS:
-                fields = [string for field in shared for string in (field, next(rest))]
+                fields = [string for field in master_fields for string in (field, next(elements))]
             else:
-                fields = list(islice(rest, 2 * int(next(rest))))
-            next(rest)  # how many strings the entry has
+                fields = list(islice(elements, 2 * int(next(elements))))
+            next(elements)  # the entry's element count, for traversal in reverse
             if not flags & _IS_DELETED:
                 records.append(encode_entry(stream_id, tuple(fields)))
                 size_bytes += len(records[-1])
@@ -137,40 +142,44 @@ def _read_entries(master_id: StreamId, strings: Iterator[list[bytes]]) -> Iterat
 
 
 def _read_consumers(source: RdbInput, version: int) -> Iterator[list[bytes]]:
-    """The consumers of a group, then what they have not acknowledged."""
+    """Read the pending entries list and the consumers of one consumer group.
+
+    Yield the consumer parts and then the delivery parts, in the format of `Stream.dump`. Empty
+    chunks let the caller pause.
+    """
     deliveries: dict[StreamId, tuple[int, int]] = {}
     for count in range(1, source.read_length() + 1):
         stream_id = source.read_bytes(ID_BYTES)
         deliveries[stream_id] = source.read_time_ms(), source.read_length()
         if count % _CHUNK_RECORDS == 0:
             yield []
-    pending: dict[StreamId, bytes] = {}
+    owner_by_id: dict[StreamId, bytes] = {}
     for _ in range(source.read_length()):
         name = source.read_string()
         seen_ms = source.read_time_ms()
-        # Before it was kept, the consumer had got something whenever it asked, as far as is known.
+        # Older versions store no active time; the seen time is the best estimate.
         active_ms = source.read_time_ms() if version >= _VERSION_WITH_ACTIVE_TIMES else seen_ms
         yield [encode_consumer_part(name, seen_ms, active_ms)]
         for count in range(1, source.read_length() + 1):
-            pending[source.read_bytes(ID_BYTES)] = name
+            owner_by_id[source.read_bytes(ID_BYTES)] = name
             if count % _CHUNK_RECORDS == 0:
                 yield []
-    released: dict[StreamId, int] = {}  # by XNACK, in that order
+    released: dict[StreamId, int] = {}  # the rank of each entry in the order of release by XNACK
     if version >= _VERSION_WITH_RELEASED:
         for count in range(1, source.read_length() + 1):
             stream_id = source.read_bytes(ID_BYTES)
-            pending[stream_id], released[stream_id] = _NO_CONSUMER, count
+            owner_by_id[stream_id], released[stream_id] = _NO_CONSUMER, count
             if count % _CHUNK_RECORDS == 0:
                 yield []
-    if pending.keys() != deliveries.keys():
+    if owner_by_id.keys() != deliveries.keys():
         raise CorruptEncoding("entries that are pending for no consumer")
-    for piece in iter_chunks(sorted(deliveries), _CHUNK_RECORDS):
+    for chunk in iter_chunks(sorted(deliveries), _CHUNK_RECORDS):
         parts: list[bytes] = []
-        for stream_id in piece:
+        for stream_id in chunk:
             time_ms, delivery_count = deliveries[stream_id]
             if time_ms < 0:
                 raise CorruptEncoding("a delivery before 1970")
-            delivery = Delivery(stream_id, time_ms, delivery_count, pending[stream_id])
+            delivery = Delivery(stream_id, time_ms, delivery_count, owner_by_id[stream_id])
             if stream_id in released:
                 delivery = Delivery.make_released(stream_id, released[stream_id], delivery_count)
             parts.append(encode_delivery_part(delivery.encode()))
@@ -178,7 +187,11 @@ def _read_consumers(source: RdbInput, version: int) -> Iterator[list[bytes]]:
 
 
 def write_stream(stream: Stream) -> Iterator[bytes]:
-    """Write a stream as Redis 7.0 does."""
+    """Yield the RDB encoding of a stream in the format of Redis 7.0.
+
+    That format cannot represent entries that XNACK has released, so they are assigned to a consumer
+    with an empty name.
+    """
     nodes = list(_split_into_listpack_nodes(stream.entries))
     yield encode_length(len(nodes))
     for records in nodes:
@@ -211,7 +224,7 @@ def write_stream(stream: Stream) -> Iterator[bytes]:
 
 
 def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """The entries of each listpack: as many as Redis would put there."""
+    """Group entry records into listpack nodes, within Redis's limits on entries and bytes."""
     node: list[bytes] = []
     size_bytes = 0
     for record in records:
@@ -225,22 +238,29 @@ def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]
 
 
 def _write_entries(records: list[bytes]) -> bytes:
-    time_ms, number = _ID.unpack_from(records[0])
-    shared = decode_entry_fields(records[0])[::2]
-    elements: list[bytes | int] = [len(records), 0, len(shared), *shared, 0]
+    """Encode entry records as one listpack, with the first record's id and fields as the master."""
+    master_time_ms, master_sequence = _ID.unpack_from(records[0])
+    master_fields = decode_entry_fields(records[0])[::2]
+    elements: list[bytes | int] = [len(records), 0, len(master_fields), *master_fields, 0]
     for record in records:
-        its_time_ms, its_number = _ID.unpack_from(record)
+        entry_time_ms, entry_sequence = _ID.unpack_from(record)
         strings = decode_entry_fields(record)
-        is_like_first = strings[::2] == shared
-        written: list[bytes | int] = [*strings[1::2]]
-        if not is_like_first:
-            written = [len(strings) // 2, *strings]
-        flags = _HAS_SAME_FIELDS if is_like_first else 0
-        elements += (flags, its_time_ms - time_ms, its_number - number, *written)
-        elements.append(3 + len(written))
+        has_master_fields = strings[::2] == master_fields
+        payload: list[bytes | int] = [*strings[1::2]]
+        if not has_master_fields:
+            payload = [len(strings) // 2, *strings]
+        flags = _HAS_SAME_FIELDS if has_master_fields else 0
+        elements += (
+            flags,
+            entry_time_ms - master_time_ms,
+            entry_sequence - master_sequence,
+            *payload,
+        )
+        elements.append(3 + len(payload))
     return encode_listpack(elements)
 
 
 def _write_id(stream_id: StreamId) -> bytes:
-    time_ms, number = _ID.unpack(stream_id)
-    return encode_length(time_ms) + encode_length(number)
+    """Encode a stream id as two RDB lengths: the milliseconds and the sequence number."""
+    time_ms, sequence = _ID.unpack(stream_id)
+    return encode_length(time_ms) + encode_length(sequence)

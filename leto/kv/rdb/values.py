@@ -1,8 +1,9 @@
-"""Values in Redis's dumps, of every type and in every form since Redis 2.
+"""Reading and writing values in the RDB format, for every type and encoding since Redis 2.
 
-Responsible for which number stands for which type and form, and for what the elements are. A value
-that is read comes out as the strings of `Collection.dump`, some at a time: it may be larger than memory. Whether
-they make a value (no member twice, ids in order) is for `Collection.is_valid_dump` to say.
+This module maps each RDB type number to a collection type and a reader. A value may be larger than
+memory, so a reader yields chunks of strings in the format of `Collection.dump`.
+`Collection.is_valid_dump` checks their meaning, for example that members are unique and ids are
+ascending.
 """
 
 import struct
@@ -31,104 +32,120 @@ from leto.kv.types.streams.value import Stream
 from leto.resp import parse_double
 
 Chunk: TypeAlias = list[bytes]
-"""Strings of whole elements."""
+"""A batch of strings in the format of `Collection.dump`. An element never spans two chunks."""
 
 STRING: Final = 0
 EXPIRING_HASH: Final = 24  # since Redis 7.4
 CHUNK_ELEMENTS: Final = 1_000
-CHUNK_BYTES: Final = 1 << 20  # or a little more: an element is not cut
+CHUNK_BYTES: Final = 1 << 20  # a soft limit, because elements are never split
 
 _SCORE: Final = struct.Struct("<d")
 _TIME: Final = struct.Struct("<q")
-_SPECIAL_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}  # in place of a length
-_QUICKLIST_PLAIN_NODE: Final = 1  # a list's element that stands alone, since it is large
+# Special values of a text score's length byte.
+_SPECIAL_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}
+_QUICKLIST_PLAIN_NODE: Final = 1  # a quicklist node that holds one large element, not a listpack
 
 _ValueReader: TypeAlias = Callable[[RdbInput], Iterable[Chunk]]
 
 
 def read_string(source: RdbInput) -> Iterator[Chunk]:
-    """Return the pieces of a string value: the last one holds the string, those before are empty."""
+    """Read a string value: yield empty chunks as pauses, and then one chunk with the string."""
     yield [(yield from source.read_string_in_steps())]
 
 
-def read_collection(form: int, source: RdbInput) -> tuple[type[Collection], Iterator[Chunk]] | None:
-    """Return the type of what follows, and its strings; None if there is no such form.
+def read_collection(
+    rdb_type: int, source: RdbInput
+) -> tuple[type[Collection], Iterator[Chunk]] | None:
+    """Return the collection type for `rdb_type` and an iterator over its chunks.
 
-    A piece may be empty: it took long to read what stands there.
-
-    Raises:
-        Malformed: it is damaged; the pieces may, too.
+    Return None if the type is unknown. An empty chunk is a pause in a long read. The iterator
+    raises `MalformedRdb` if the data is corrupt.
     """
-    found = _READERS.get(form)
-    if found is None and not source.is_below_level_4:
-        newer = _VALKEY_READERS if source.is_valkey else _READERS_SINCE_LEVEL_4
-        found = newer.get(form)
-    return None if found is None else (found[0], _read_and_translate_errors(source, found[1]))
+    type_and_reader = _READERS.get(rdb_type)
+    if type_and_reader is None and not source.is_below_level_4:
+        newer_readers = _VALKEY_READERS if source.is_valkey else _READERS_SINCE_LEVEL_4
+        type_and_reader = newer_readers.get(rdb_type)
+    return (
+        None
+        if type_and_reader is None
+        else (type_and_reader[0], _read_and_translate_errors(source, type_and_reader[1]))
+    )
 
 
 def _read_and_translate_errors(source: RdbInput, read: _ValueReader) -> Iterator[Chunk]:
+    """Yield the chunks of `read`, converting `CorruptEncoding` to `MalformedRdb` with an offset."""
     try:
         yield from read(source)
-    except CorruptEncoding as damaged:
-        raise source.malformed_error(str(damaged)) from damaged
+    except CorruptEncoding as error:
+        raise source.malformed_error(str(error)) from error
 
 
 def _read_elements(
     source: RdbInput,
     count: int,
     strings_per_element: int,
-    last: Callable[[RdbInput], bytes] | None = None,
+    read_suffix: Callable[[RdbInput], bytes] | None = None,
     first: Callable[[RdbInput], bytes] | None = None,
 ) -> Iterator[Chunk]:
-    """Read so many elements, each by itself.
+    """Read `count` elements that are stored one after another, and yield them in chunks.
 
-    `last` reads what stands behind the strings, and `first` what stands before them: it is last, too.
+    Each element has `strings_per_element` strings. `read_suffix` reads an extra field after them,
+    and `first` one before them. In the output, either field follows the element's strings.
     """
-    piece: Chunk = []
+    chunk: Chunk = []
     size_bytes = 0
-    for number in range(1, count + 1):
-        before = None if first is None else first(source)
+    for read_count in range(1, count + 1):
+        prefix = None if first is None else first(source)
         for _ in range(strings_per_element):
             string = source.read_uncompressed_string()
             if string is None:
                 string = yield from source.read_string_in_steps()
-            piece.append(string)
+            chunk.append(string)
             size_bytes += len(string)
-        if last is not None:
-            piece.append(last(source))
-        if before is not None:
-            piece.append(before)
-        if number % CHUNK_ELEMENTS == 0 or size_bytes >= CHUNK_BYTES:
-            yield piece
-            piece, size_bytes = [], 0
-    yield piece
+        if read_suffix is not None:
+            chunk.append(read_suffix(source))
+        if prefix is not None:
+            chunk.append(prefix)
+        if read_count % CHUNK_ELEMENTS == 0 or size_bytes >= CHUNK_BYTES:
+            yield chunk
+            chunk, size_bytes = [], 0
+    yield chunk
 
 
 def _read_strings(source: RdbInput) -> Iterator[Chunk]:
+    """Read a list or set that is stored as a count followed by its strings."""
     return _read_elements(source, source.read_length(), 1)
 
 
 def _read_pairs(source: RdbInput) -> Iterator[Chunk]:
+    """Read a hash that is stored as a count followed by its fields and values."""
     return _read_elements(source, source.read_length(), 2)
 
 
 def _read_binary_scores(source: RdbInput) -> Iterator[Chunk]:
-    def score(source: RdbInput) -> bytes:
+    """Read a sorted set whose scores are stored as little-endian doubles."""
+
+    def read_score(source: RdbInput) -> bytes:
         return SCORE.pack(*_SCORE.unpack(source.read_bytes(_SCORE.size)))
 
-    return _read_elements(source, source.read_length(), 1, score)
+    return _read_elements(source, source.read_length(), 1, read_score)
 
 
 def _read_text_scores(source: RdbInput) -> Iterator[Chunk]:
-    def score(source: RdbInput) -> bytes:
-        size = source.read_byte()
-        word = _SPECIAL_SCORES.get(size)
-        return _convert_text_score(source.read_bytes(size) if word is None else word.encode())
+    """Read a sorted set whose scores are stored as decimal text (the old encoding)."""
 
-    return _read_elements(source, source.read_length(), 1, score)
+    def read_score(source: RdbInput) -> bytes:
+        size = source.read_byte()
+        special_text = _SPECIAL_SCORES.get(size)
+        return _convert_text_score(
+            source.read_bytes(size) if special_text is None else special_text.encode()
+        )
+
+    return _read_elements(source, source.read_length(), 1, read_score)
 
 
 def _convert_text_score(text: bytes) -> bytes:
+    """Convert a score from decimal text to the binary format of `SortedSet.dump`."""
     score = parse_double(text)
     if score is None:
         raise CorruptEncoding("a score that is not a number")
@@ -136,69 +153,80 @@ def _convert_text_score(text: bytes) -> bytes:
 
 
 def _packed_reader(unpack: Unpack, strings_per_element: int = 1) -> _ValueReader:
-    """Read a value that is one string."""
+    """Return a reader for a collection that is packed into one string, which `unpack` decodes."""
 
     def read(source: RdbInput) -> Iterator[Chunk]:
-        pieces = (
+        chunks = (
             source.read_listpack()
             if unpack is decode_listpack
             else unpack((yield from source.read_string_in_steps()))
         )
-        for piece in pieces:
-            if len(piece) % strings_per_element:
+        for chunk in chunks:
+            if len(chunk) % strings_per_element:
                 raise CorruptEncoding("half an element")
-            yield piece
+            yield chunk
 
     return read
 
 
 def _packed_scores_reader(unpack: Unpack) -> _ValueReader:
+    """Return a reader for a packed sorted set, which alternates members and text scores."""
+
     def read(source: RdbInput) -> Iterator[Chunk]:
-        for piece in _packed_reader(unpack, 2)(source):
-            piece[1::2] = map(_convert_text_score, piece[1::2])
-            yield piece
+        for chunk in _packed_reader(unpack, 2)(source):
+            chunk[1::2] = map(_convert_text_score, chunk[1::2])
+            yield chunk
 
     return read
 
 
 def _read_ziplist_quicklist(source: RdbInput) -> Iterator[Chunk]:
+    """Read a list that is stored as a sequence of ziplists (before Redis 7.0)."""
     for _ in range(source.read_length()):
         yield from decode_ziplist((yield from source.read_string_in_steps()))
 
 
 def _read_listpack_quicklist(source: RdbInput) -> Iterator[Chunk]:
+    """Read a list that is stored as a sequence of listpacks and single large elements."""
     for _ in range(source.read_length()):
-        is_plain = source.read_length() == _QUICKLIST_PLAIN_NODE
-        if is_plain:
+        is_single_element = source.read_length() == _QUICKLIST_PLAIN_NODE
+        if is_single_element:
             yield [(yield from source.read_string_in_steps())]
         else:
             yield from source.read_listpack()
 
 
 def _read_expiring_fields(source: RdbInput) -> Iterator[Chunk]:
-    """Read fields whose times count from the first one that any of them has."""
-    first_ms = source.read_time_ms()
+    """Read a hash with field expiry, and yield each field, its value and its expiry time.
 
-    def due(source: RdbInput) -> bytes:
-        since_first_ms = source.read_length()
-        return b"%d" % (first_ms + since_first_ms - 1) if since_first_ms else b""
+    Each expiry is stored as an offset from the earliest one, plus 1. Zero means no expiry, and
+    becomes an empty string.
+    """
+    min_expiry_ms = source.read_time_ms()
 
-    return _read_elements(source, source.read_length(), 2, first=due)
+    def read_expiry(source: RdbInput) -> bytes:
+        offset_ms = source.read_length()
+        return b"%d" % (min_expiry_ms + offset_ms - 1) if offset_ms else b""
+
+    return _read_elements(source, source.read_length(), 2, first=read_expiry)
 
 
 def _read_packed_expiring_fields(source: RdbInput) -> Iterator[Chunk]:
-    source.read_time_ms()  # the first one that any field has
-    for piece in _packed_reader(decode_listpack, 3)(source):
-        piece[2::3] = [b"" if due == b"0" else due for due in piece[2::3]]
-        yield piece
+    """Read a hash with field expiry from a listpack of field, value and expiry (0 for none)."""
+    source.read_time_ms()  # the earliest expiry, which is not needed
+    for chunk in _packed_reader(decode_listpack, 3)(source):
+        chunk[2::3] = [b"" if expiry == b"0" else expiry for expiry in chunk[2::3]]
+        yield chunk
 
 
 def _read_valkey_expiring_fields(source: RdbInput) -> Iterator[Chunk]:
-    def due(source: RdbInput) -> bytes:
-        due_ms = source.read_time_ms()
-        return b"" if due_ms < 0 else b"%d" % due_ms
+    """Read Valkey's hash with field expiry, in which a negative time means no expiry."""
 
-    return _read_elements(source, source.read_length(), 2, due)
+    def read_expiry(source: RdbInput) -> bytes:
+        expires_at_ms = source.read_time_ms()
+        return b"" if expires_at_ms < 0 else b"%d" % expires_at_ms
+
+    return _read_elements(source, source.read_length(), 2, read_expiry)
 
 
 _READERS: Final[Mapping[int, tuple[type[Collection], _ValueReader]]] = {
@@ -225,21 +253,21 @@ _READERS_SINCE_LEVEL_4: Final[Mapping[int, tuple[type[Collection], _ValueReader]
     EXPIRING_HASH: (ExpiringHash, _read_expiring_fields),
     25: (ExpiringHash, _read_packed_expiring_fields),
     26: (Stream, lambda source: read_stream(source, 4)),  # since Redis 8.6
-    27: (Stream, lambda source: read_stream(source, 5)),  # since 8.8
+    27: (Stream, lambda source: read_stream(source, 5)),  # since Redis 8.8
 }
 _VALKEY_READERS: Final[Mapping[int, tuple[type[Collection], _ValueReader]]] = {
     22: (ExpiringHash, _read_valkey_expiring_fields),  # since Valkey 9
 }
 
-_LIST: Final = 1  # the forms that are written: plain ones, which Redis has read since 4.0
+_LIST: Final = 1  # Leto writes these unpacked types, which Redis has read since 4.0
 _SET: Final = 2
 _HASH: Final = 4
 _SORTED_SET: Final = 5
-STREAM: Final = 19  # since 7.0; before, a stream did not know all that ours does
+STREAM: Final = 19  # since Redis 7.0; older stream types lack some of the counters
 
 
 def rdb_type_of(value: Value) -> int:
-    """The number of the form in which `write_value` writes it."""
+    """Return the RDB type number of the encoding that `write_value` uses for this value."""
     match value:
         case bytes():
             return STRING
@@ -260,7 +288,7 @@ def rdb_type_of(value: Value) -> int:
 
 
 def write_value(value: Value) -> Iterator[bytes]:
-    """Write a value, a little at a time."""
+    """Yield the RDB encoding of a value in small parts, without its type byte."""
     if isinstance(value, bytes):
         yield encode_string(value)
     elif isinstance(value, Stream):
@@ -269,7 +297,7 @@ def write_value(value: Value) -> Iterator[bytes]:
         yield encode_length(len(value))
         strings = value.dump()
         for member, score in zip(strings, strings, strict=True):
-            yield (encode_string(member) + score[::-1])  # the lowest byte first
+            yield (encode_string(member) + score[::-1])  # RDB scores are little-endian
     elif isinstance(value, ExpiringHash):
         yield from _write_expiring_hash(value)
     else:
@@ -278,12 +306,16 @@ def write_value(value: Value) -> Iterator[bytes]:
 
 
 def _write_expiring_hash(value: ExpiringHash) -> Iterator[bytes]:
-    first_ms = value.next_expiry_ms
-    if first_ms is not None:
-        yield _TIME.pack(first_ms)
+    """Yield the RDB encoding of a hash with field expiry, or of an ordinary hash if none expires.
+
+    Each expiry is written as an offset from the earliest one, plus 1. Zero means no expiry.
+    """
+    min_expiry_ms = value.next_expiry_ms
+    if min_expiry_ms is not None:
+        yield _TIME.pack(min_expiry_ms)
     yield encode_length(len(value))
-    for field, content in value.fields.items():
-        if first_ms is not None:
-            due_ms = value.expires_at_ms(field)
-            yield encode_length(0 if due_ms is None else due_ms - first_ms + 1)
-        yield encode_string(field) + encode_string(content)
+    for field, field_value in value.fields.items():
+        if min_expiry_ms is not None:
+            expires_at_ms = value.expires_at_ms(field)
+            yield encode_length(0 if expires_at_ms is None else expires_at_ms - min_expiry_ms + 1)
+        yield encode_string(field) + encode_string(field_value)

@@ -1,8 +1,9 @@
-"""The dump of a whole server, as redis-server loads it when it starts.
+"""A streaming writer for RDB files that redis-server can load at startup.
 
-Responsible for what stands around the values: databases, expiry, libraries of functions, the checksum.
-Redis 5 reads it if there are neither streams nor functions, else it takes 7.0: these are written in no
-older form, since that would lose what they count.
+This module writes the records around the values: database selection, expiry times, function
+libraries and the checksum. Redis 5 can read the file unless it contains streams or functions, which
+need Redis 7.0, or expiring hash fields, which need 7.4. The older stream encoding is not used,
+because it would lose the stream's counters.
 """
 
 from collections.abc import Iterator
@@ -16,58 +17,61 @@ from leto.kv.storage.databases import DATABASE_COUNT, LIBRARIES_DB, FrozenDataba
 from leto.kv.storage.keyspace import FrozenKeyspace
 
 _HEADER: Final = b"REDIS0009"
-_PARTS_MAX: Final = 2_000  # of a piece: each must soon be done, however tiny its keys
+_PARTS_MAX: Final = 2_000  # per chunk, to limit the time that a chunk of many tiny keys takes
 
 
 def write_dump(databases: FrozenDatabases, chunk_bytes: int) -> Iterator[bytes]:
-    """Write pieces of about `piece_bytes`, below twice that, each when it is asked for."""
+    """Generate an RDB file lazily, in chunks of about `chunk_bytes` and less than twice that."""
     checksum = 0
-    for piece in _join_into_chunks(_write_parts(databases), chunk_bytes):
-        checksum = crc64(piece, checksum)
-        yield piece
+    for chunk in _join_into_chunks(_write_parts(databases), chunk_bytes):
+        checksum = crc64(chunk, checksum)
+        yield chunk
     yield checksum.to_bytes(CHECKSUM_BYTES, "little")
 
 
-def _join_into_chunks(parts: Iterator[bytes], piece_bytes: int) -> Iterator[bytes]:
-    gathered: list[bytes] = []
+def _join_into_chunks(parts: Iterator[bytes], chunk_bytes: int) -> Iterator[bytes]:
+    """Regroup parts of any size into chunks of about `chunk_bytes`, or of `_PARTS_MAX` parts."""
+    buffered: list[bytes] = []
     size_bytes = 0
     for part in parts:
-        for at in range(0, len(part), piece_bytes):
-            gathered.append(part[at : at + piece_bytes])
-            size_bytes += len(gathered[-1])
-            if size_bytes >= piece_bytes or len(gathered) >= _PARTS_MAX:
-                yield b"".join(gathered)
-                gathered, size_bytes = [], 0
-    yield b"".join(gathered)
+        for offset in range(0, len(part), chunk_bytes):
+            buffered.append(part[offset : offset + chunk_bytes])
+            size_bytes += len(buffered[-1])
+            if size_bytes >= chunk_bytes or len(buffered) >= _PARTS_MAX:
+                yield b"".join(buffered)
+                buffered, size_bytes = [], 0
+    yield b"".join(buffered)
 
 
 def _write_parts(databases: FrozenDatabases) -> Iterator[bytes]:
+    """Yield the file without its checksum: header, function libraries, databases and end marker."""
     yield _HEADER
-    created = b"%d" % (databases[0].stamp_ms // 1000)
-    yield b"%c%b%b" % (Opcode.AUX, encode_string(b"ctime"), encode_string(created))
+    created_at_s = b"%d" % (databases[0].stamp_ms // 1000)
+    yield b"%c%b%b" % (Opcode.AUX, encode_string(b"ctime"), encode_string(created_at_s))
     if LIBRARIES_DB in databases:
         for _, source, _ in databases[LIBRARIES_DB].entries():
             assert isinstance(source, bytes), "a library is its source"
             yield b"%c%b" % (Opcode.LIBRARY, encode_string(source))
-    for number, keys in databases.items():
-        if number < DATABASE_COUNT and keys.key_count:
-            yield b"%c%b" % (Opcode.DATABASE, encode_length(number))
-            yield from _write_keys(keys)
+    for db_index, keyspace in databases.items():
+        if db_index < DATABASE_COUNT and keyspace.key_count:
+            yield b"%c%b" % (Opcode.DATABASE, encode_length(db_index))
+            yield from _write_keys(keyspace)
     yield bytes([Opcode.END])
 
 
-def _write_keys(keys: FrozenKeyspace) -> Iterator[bytes]:
-    for key, value, due_ms in keys.entries():
-        if keys.key_filter is not None and not keys.key_filter(key):
-            continue  # another group has the current value
-        due = (
+def _write_keys(keyspace: FrozenKeyspace) -> Iterator[bytes]:
+    """Yield the RDB records of one database: the expiry, type, name and value of each key."""
+    for key, value, expires_at_ms in keyspace.entries():
+        if keyspace.key_filter is not None and not keyspace.key_filter(key):
+            continue  # the key now belongs to another shard
+        expiry_record = (
             b""
-            if due_ms is None
-            else b"%c%b" % (Opcode.EXPIRE_TIME_MS, due_ms.to_bytes(8, "little"))
+            if expires_at_ms is None
+            else b"%c%b" % (Opcode.EXPIRE_TIME_MS, expires_at_ms.to_bytes(8, "little"))
         )
-        head = b"%b%c%b" % (due, rdb_type_of(value), encode_string(key))
+        header = b"%b%c%b" % (expiry_record, rdb_type_of(value), encode_string(key))
         if isinstance(value, bytes):
-            yield head + encode_string(value)
+            yield header + encode_string(value)
         else:
-            yield head
+            yield header
             yield from write_value(value)
