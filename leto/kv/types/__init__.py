@@ -1,11 +1,13 @@
-"""A module for each type of value: the value, and the commands on it.
+"""The Redis data types and their commands.
 
-Strings are `strings`, `conditions` (conditions), `bounded_counters`, `bits`, `hyperloglog`, `lcs` (LCS) and, as
-numbers, `floats`; `hashes`, `expiring_hashes`
-(whose commands are `field_expiry`), `lists`, `sets`, `sorted_sets` and `streams` are collections, which `registry`
-tells apart in snapshots.
+- String values: `strings`, `conditions` (IFEQ and similar options), `bounded_counters` (INCREX),
+  `bits`, `hyperloglog`, `lcs`, and `floats` (arithmetic for INCRBYFLOAT).
+- Collections: `hashes`, `expiring_hashes` with its commands in `field_expiry`, `lists`, `sets`,
+  `sorted_sets` and `streams`.
+- `registry` maps the type codes in snapshots to the collection classes.
 
-Every command is total: an error is a reply, found before the first change.
+A command detects every error before its first change, and the client receives it as an error reply.
 
-Tests: `tests/properties/test_redis_*.py` compare each type with a real redis-server, and `tests/leto/kv` covers the rest.
+`tests/properties/test_redis_*.py` compare each type with a real redis-server, and `tests/leto/kv`
+covers the rest.
 """

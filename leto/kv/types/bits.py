@@ -1,9 +1,9 @@
-"""The commands that take a string for an array of bits, or for integers of a few bits each.
+"""Bitmap commands on string values: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD.
 
-Responsible for SETBIT, BITCOUNT, BITFIELD and their like. The first bit is the highest of the first
-byte; what is behind a string's end is 0.
+Bit 0 is the most significant bit of the first byte. Bits beyond the end of a string read as 0.
 
-Many bits are counted, sought and combined as one integer, which Python does as fast as C.
+To count, search or combine many bits, the string is converted to one large integer, on which Python
+is as fast as C.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -31,10 +31,10 @@ def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if bit_text not in {b"0", b"1"}:
         return errors.NOT_A_BIT
     value = keyspace.get_string(key) or b""
-    at, mask = offset // 8, 0x80 >> offset % 8
-    byte = value[at] if at < len(value) else 0
-    changed = byte | mask if bit_text == b"1" else byte & ~mask
-    keyspace.replace(key, overwrite_range(value, at, bytes((changed,))))
+    byte_index, mask = offset // 8, 0x80 >> offset % 8
+    byte = value[byte_index] if byte_index < len(value) else 0
+    new_byte = byte | mask if bit_text == b"1" else byte & ~mask
+    keyspace.replace(key, overwrite_range(value, byte_index, bytes((new_byte,))))
     return int(byte & mask > 0)
 
 
@@ -42,26 +42,30 @@ def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 def getbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     offset = required(_read_offset(arguments[2]), errors.BIT_OFFSET)
     value = keyspace.get_string(arguments[1]) or b""
-    at = offset // 8
-    return value[at] >> 7 - offset % 8 & 1 if at < len(value) else 0
+    byte_index = offset // 8
+    return value[byte_index] >> 7 - offset % 8 & 1 if byte_index < len(value) else 0
 
 
-def _read_offset(text: bytes, unit: int = 1) -> int | None:
-    number = parse_integer(text)
-    if number is None or not 0 <= number * unit < VALUE_BYTES_MAX * 8:
+def _read_offset(text: bytes, unit_bits: int = 1) -> int | None:
+    """Parse an offset in units of `unit_bits`; return it in bits, or None if it is invalid."""
+    offset = parse_integer(text)
+    if offset is None or not 0 <= offset * unit_bits < VALUE_BYTES_MAX * 8:
         return None
-    return number * unit
+    return offset * unit_bits
 
 
-# Ranges of bits.
+# Bit ranges.
 
 _Range: TypeAlias = tuple[int, int]
-"""The first bit, and the one behind the last; (0, 0) if there is none."""
+"""A half-open range of bit offsets. The empty range is (0, 0)."""
 
 
-def _read_range(words: Sequence[bytes], size_bytes: int) -> _Range:
-    """Read start [end [BYTE | BIT]], both included, negative ones counted from the end."""
-    first_text, last_text, unit = (*words, *(b"0", b"-1", b"BYTE")[len(words) :])
+def _read_range(args: Sequence[bytes], size_bytes: int) -> _Range:
+    """Parse `[start [end [BYTE | BIT]]]` into a bit range within a value of `size_bytes`.
+
+    Both ends are inclusive, and negative ones count from the end of the value.
+    """
+    first_text, last_text, unit = (*args, *(b"0", b"-1", b"BYTE")[len(args) :])
     first, last = parse_integer(first_text), parse_integer(last_text)
     if first is not None and unit.upper() not in {b"BYTE", b"BIT"}:
         raise CommandError(errors.SYNTAX)
@@ -69,66 +73,66 @@ def _read_range(words: Sequence[bytes], size_bytes: int) -> _Range:
         raise CommandError(errors.NOT_AN_INTEGER)
     unit_bits = 1 if unit.upper() == b"BIT" else 8
     length = size_bytes * 8 // unit_bits
-    start, end = [max(0, at + length) if at < 0 else at for at in (first, last)]
+    start, end = [max(0, index + length) if index < 0 else index for index in (first, last)]
     stop = min(end + 1, length)
     if start >= stop:
         return 0, 0
     return start * unit_bits, stop * unit_bits
 
 
-def _extract_bits(value: bytes, bits: _Range) -> int:
-    """Return a range of bits as an integer."""
-    start, stop = bits
+def _extract_bits(value: bytes, bit_range: _Range) -> int:
+    """Return the bits of `value` in the given range as an unsigned integer."""
+    start, stop = bit_range
     number = int.from_bytes(value[start // 8 : (stop + 7) // 8], "big")
     return (number >> -stop % 8) & ((1 << stop - start) - 1)
 
 
 @command("BITCOUNT key [start end [BYTE | BIT]]", "readonly; 2.6.0", "Count the bits that are set")
 def bitcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    words = arguments[2:]
-    if len(words) not in {0, 2, 3}:
+    range_args = arguments[2:]
+    if len(range_args) not in {0, 2, 3}:
         return errors.SYNTAX
-    _read_range(words, 0)  # what is wrong with it is found whatever the key holds
+    _read_range(range_args, 0)  # report invalid arguments before looking at the key
     value = keyspace.get_string(arguments[1])
     if value is None:
         return 0
     keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
-    if not words:
+    if not range_args:
         return int.from_bytes(value, "big").bit_count()
-    first, last = int(words[0]), int(words[1])
+    first, last = int(range_args[0]), int(range_args[1])
     if last < first < 0:
-        return 0  # also where both are before the first byte
-    return _extract_bits(value, _read_range(words, len(value))).bit_count()
+        return 0  # even if both indices are before the first byte
+    return _extract_bits(value, _read_range(range_args, len(value))).bit_count()
 
 
 @command("BITPOS key bit [start [end [BYTE | BIT]]]", "readonly; 2.8.7", "Find a set or clear bit")
 def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    _, key, bit_text, *words = arguments
+    _, key, bit_text, *range_args = arguments
     bit = read_integer(bit_text)
     if bit not in {0, 1}:
         return errors.NEITHER_0_NOR_1
-    if len(words) > 3:  # noqa: PLR2004 - start, end and unit
+    if len(range_args) > 3:  # noqa: PLR2004 - start, end and unit
         return errors.SYNTAX
-    _read_range(words, 0)  # what is wrong with it is found whatever the key holds
+    _read_range(range_args, 0)  # report invalid arguments before looking at the key
     value = keyspace.get_string(key)
     if value is None:
         return -1 if bit else 0
-    start, stop = _read_range(words, len(value))
+    start, stop = _read_range(range_args, len(value))
     keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
-    found = _extract_bits(value, (start, stop))
+    matching_bits = _extract_bits(value, (start, stop))
     if not bit:
-        found ^= (1 << stop - start) - 1
-    if found:
-        return stop - found.bit_length()
-    # Behind a string there are zeros, unless the client has said where to end.
-    return -1 if bit or len(words) > 1 or start == stop else stop
+        matching_bits ^= (1 << stop - start) - 1
+    if matching_bits:
+        return stop - matching_bits.bit_length()
+    # A string counts as padded with zeros, unless the client has given an explicit end.
+    return -1 if bit or len(range_args) > 1 or start == stop else stop
 
 
 _OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {b"AND": and_, b"OR": or_, b"XOR": xor}
 
 
 def _bits_in_exactly_one(numbers: Sequence[int]) -> int:
-    """The bits that exactly one of the numbers has."""
+    """Return the bits that are set in exactly one of the numbers (BITOP ONE)."""
     in_any = in_several = 0
     for number in numbers:
         in_several |= in_any & number
@@ -136,7 +140,7 @@ def _bits_in_exactly_one(numbers: Sequence[int]) -> int:
     return in_any & ~in_several
 
 
-# Of the first value, and of the others together; since `NEWEST_OPTIONS_LEVEL`.
+# Operations on the first value and the OR of all the others; since `NEWEST_OPTIONS_LEVEL`.
 _FIRST_VERSUS_REST_OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {
     b"DIFF": lambda first, others: first & ~others,
     b"DIFF1": lambda first, others: others & ~first,
@@ -153,8 +157,8 @@ NEWEST_OPERATIONS: Final = (*_FIRST_VERSUS_REST_OPERATIONS, b"ONE")
 def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, operation, destination, *keys = arguments
     name = operation.upper()
-    is_known = keyspace.command_level >= NEWEST_OPTIONS_LEVEL or name not in NEWEST_OPERATIONS
-    if not is_known or name not in {*_OPERATIONS, *NEWEST_OPERATIONS, b"NOT"}:
+    is_supported = keyspace.command_level >= NEWEST_OPTIONS_LEVEL or name not in NEWEST_OPERATIONS
+    if not is_supported or name not in {*_OPERATIONS, *NEWEST_OPERATIONS, b"NOT"}:
         return errors.SYNTAX
     if name == b"NOT" and len(keys) > 1:
         return errors.BITOP_NOT
@@ -166,60 +170,65 @@ def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if not length:
         keyspace.remove(destination)
         return 0
-    numbers = [int.from_bytes(value.ljust(length, b"\0"), "big") for value in values]
-    keyspace.put(destination, _apply_bitop(name, numbers, length).to_bytes(length, "big"))
+    operands = [int.from_bytes(value.ljust(length, b"\0"), "big") for value in values]
+    keyspace.put(destination, _apply_bitop(name, operands, length).to_bytes(length, "big"))
     return length
 
 
-def _apply_bitop(name: bytes, numbers: list[int], length: int) -> int:
+def _apply_bitop(name: bytes, operands: list[int], length: int) -> int:
+    """Apply the BITOP operation `name` to values of `length` bytes, given as integers."""
     if name == b"NOT":
-        return numbers[0] ^ (1 << 8 * length) - 1
+        return operands[0] ^ (1 << 8 * length) - 1
     if name == b"ONE":
-        return _bits_in_exactly_one(numbers)
+        return _bits_in_exactly_one(operands)
     if name in _FIRST_VERSUS_REST_OPERATIONS:
-        return _FIRST_VERSUS_REST_OPERATIONS[name](numbers[0], reduce(or_, numbers[1:]))
-    return reduce(_OPERATIONS[name], numbers)
+        return _FIRST_VERSUS_REST_OPERATIONS[name](operands[0], reduce(or_, operands[1:]))
+    return reduce(_OPERATIONS[name], operands)
 
 
-# Fields of bits.
+# Bit fields.
 
 
 @attrs.frozen
 class _Bitfield:
-    """An integer of so many bits, from an offset on."""
+    """The location and type of an integer in a string: its signedness, width and bit offset."""
 
     is_signed: bool
     bits: int
     offset: int
 
     def read(self, data: bytes | bytearray) -> int:
+        """Return the field's value. Bits beyond the end of `data` read as 0."""
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
         part = bytes(data[start:stop]).ljust(stop - start, b"\0")
         return self.wrap(_extract_bits(part, (self.offset % 8, self.offset % 8 + self.bits)))
 
     def write(self, data: bytearray, number: int) -> None:
+        """Store the low bits of `number` in the field. `data` must already be long enough."""
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
         shift = -(self.offset + self.bits) % 8
         mask = (1 << self.bits) - 1
-        around = int.from_bytes(data[start:stop], "big") & ~(mask << shift)
-        data[start:stop] = (around | (number & mask) << shift).to_bytes(stop - start, "big")
+        surrounding_bits = int.from_bytes(data[start:stop], "big") & ~(mask << shift)
+        data[start:stop] = (surrounding_bits | (number & mask) << shift).to_bytes(
+            stop - start, "big"
+        )
 
     def wrap(self, number: int) -> int:
-        """Return what is left of a number in so many bits."""
+        """Truncate a number to the field's width, with two's complement wraparound."""
         wrapped = number & ((1 << self.bits) - 1)
         return (
             wrapped - (1 << self.bits) if self.is_signed and wrapped >> self.bits - 1 else wrapped
         )
 
     def saturate(self, number: int) -> int:
-        """Return the nearest number that fits."""
-        least = -(1 << self.bits - 1) if self.is_signed else 0
-        return min(max(number, least), least + (1 << self.bits) - 1)
+        """Clamp a number to the range that the field can represent."""
+        minimum = -(1 << self.bits - 1) if self.is_signed else 0
+        return min(max(number, minimum), minimum + (1 << self.bits) - 1)
 
 
 @attrs.frozen
 class _BitfieldOperation:
-    """What BITFIELD is to do with one field."""
+    """One GET, SET or INCRBY operation of a BITFIELD command."""
 
     name: bytes  # GET, SET or INCRBY
     field: _Bitfield
@@ -227,13 +236,16 @@ class _BitfieldOperation:
     overflow: bytes  # WRAP, SAT or FAIL
 
     def apply(self, data: bytearray) -> int | None:
-        """Change the field; return its old value for SET, else the new one. None: it failed."""
+        """Apply the operation to `data`; return the new value for INCRBY, else the old value.
+
+        Return None and change nothing if the result overflows in FAIL mode.
+        """
         old = self.field.read(data)
         if self.name == b"GET":
             return old
         number = self.number + (old if self.name == b"INCRBY" else 0)
         if self.name == b"SET" and not self.field.is_signed:
-            number %= 1 << 64  # Redis takes a negative one for the greatest
+            number %= 1 << 64  # Redis treats a negative value as a huge unsigned one
         new = self.field.wrap(number) if self.overflow == b"WRAP" else self.field.saturate(number)
         if self.overflow == b"FAIL" and new != number:
             return None
@@ -248,14 +260,18 @@ class _BitfieldOperation:
     writes_with="SET INCRBY",
 )
 def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    steps = _read_bitfield_operations(arguments[2:])
+    operations = _read_bitfield_operations(arguments[2:])
     key = arguments[1]
     value = keyspace.get_string(key) or b""
-    ends = [step.field.offset + step.field.bits for step in steps if step.name != b"GET"]
-    if not ends:
-        return tuple([step.field.read(value) for step in steps])
-    data = bytearray(value.ljust((max(ends) + 7) // 8, b"\0"))
-    replies = tuple([step.apply(data) for step in steps])
+    write_ends = [
+        operation.field.offset + operation.field.bits
+        for operation in operations
+        if operation.name != b"GET"
+    ]
+    if not write_ends:
+        return tuple([operation.field.read(value) for operation in operations])
+    data = bytearray(value.ljust((max(write_ends) + 7) // 8, b"\0"))
+    replies = tuple([operation.apply(data) for operation in operations])
     keyspace.replace(key, bytes(data))
     return replies
 
@@ -264,33 +280,35 @@ def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "BITFIELD_RO key [GET encoding offset] ...", "readonly fast; 6.0.0", "Read integers in values"
 )
 def bitfield_ro(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    steps = _read_bitfield_operations(arguments[2:])
-    if any(step.name != b"GET" for step in steps):
+    operations = _read_bitfield_operations(arguments[2:])
+    if any(operation.name != b"GET" for operation in operations):
         return errors.BITFIELD_RO
     return bitfield(keyspace, arguments, stamp_ms)
 
 
 def _read_bitfield_operations(arguments: Request) -> list[_BitfieldOperation]:
-    steps: list[_BitfieldOperation] = []
+    """Parse the operations of BITFIELD. An OVERFLOW option applies to the operations after it."""
+    operations: list[_BitfieldOperation] = []
     overflow = b"WRAP"
-    words = iter(arguments)
-    for word in words:
-        name = word.upper()
-        if name == b"OVERFLOW" and (argument := next(words, None)) is not None:
-            overflow = argument.upper()
+    remaining = iter(arguments)
+    for arg in remaining:
+        name = arg.upper()
+        if name == b"OVERFLOW" and (mode := next(remaining, None)) is not None:
+            overflow = mode.upper()
             if overflow not in {b"WRAP", b"SAT", b"FAIL"}:
                 raise CommandError(errors.OVERFLOW_TYPE)
             continue
-        steps.append(_read_bitfield_operation(name, words, overflow))
-    return steps
+        operations.append(_read_bitfield_operation(name, remaining, overflow))
+    return operations
 
 
 def _read_bitfield_operation(
-    name: bytes, words: Iterator[bytes], overflow: bytes
+    name: bytes, args: Iterator[bytes], overflow: bytes
 ) -> _BitfieldOperation:
+    """Parse the type, offset and value of one GET, SET or INCRBY, consuming them from `args`."""
     has_number = name in {b"SET", b"INCRBY"}
-    type_text, offset_text = next(words, None), next(words, None)
-    number_text = next(words, None) if has_number else b"0"
+    type_text, offset_text = next(args, None), next(args, None)
+    number_text = next(args, None) if has_number else b"0"
     if not has_number and name != b"GET":
         raise CommandError(errors.SYNTAX)
     if type_text is None or offset_text is None or number_text is None:
@@ -299,8 +317,8 @@ def _read_bitfield_operation(
     bits = parse_integer(type_text[1:]) if is_signed or type_text[:1] == b"u" else None
     if bits is None or not 1 <= bits <= 63 + is_signed:
         raise CommandError(errors.BITFIELD_TYPE)
-    # Behind a #, fields are counted instead of bits.
-    unit = bits if offset_text[:1] == b"#" else 1
-    offset = required(_read_offset(offset_text.removeprefix(b"#"), unit), errors.BIT_OFFSET)
+    # An offset with the prefix # counts fields instead of bits.
+    unit_bits = bits if offset_text[:1] == b"#" else 1
+    offset = required(_read_offset(offset_text.removeprefix(b"#"), unit_bits), errors.BIT_OFFSET)
     number = read_integer(number_text)
     return _BitfieldOperation(name, _Bitfield(is_signed, bits, offset), number, overflow)

@@ -1,7 +1,7 @@
-"""INCREX: a counter with bounds and an expiry, such as a rate limiter needs.
+"""INCREX: a counter with bounds and an expiry, as used for rate limiting.
 
-Responsible for its options, and for what happens at a bound. Decimal numbers are those of
-`leto.kv.types.floats`: integers, too, so both kinds are computed alike.
+`leto.kv.types.floats` represents floating-point numbers as scaled integers, so BYINT and BYFLOAT
+share the same arithmetic.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ command = CommandGroup("string", level=4)
 
 @attrs.frozen
 class _NumberType:
-    """What there is to know of integers, or of decimal numbers."""
+    """The parsing, formatting, rounding and range of one kind of counter: integer or float."""
 
     parse: Callable[[bytes], int | None]
     encode: Callable[[int], bytes]
@@ -45,10 +45,10 @@ class _NumberType:
     round_result: Callable[[int], int]
     minimum: int
     maximum: int
-    parse_error_text: str  # in errors
+    parse_error_text: str  # follows the argument's name in the error message
 
     def read(self, name: str, text: bytes) -> int:
-        """Read an increment or a bound."""
+        """Parse an increment or a bound, or raise a `CommandError` that mentions `name`."""
         number = self.parse(text)
         if number is None:
             raise CommandError(ErrorReply(f"ERR {name} {self.parse_error_text}"))
@@ -56,6 +56,7 @@ class _NumberType:
 
 
 def _to_double_reply(number: int) -> Double:
+    """Convert a long double to a reply that keeps its exact decimal text."""
     text = format_long_double(number)
     return Double(parse_double(text) or 0.0, text)
 
@@ -82,21 +83,22 @@ _DECIMALS: Final = _NumberType(
 
 @attrs.define
 class _Options:
-    """What stands behind the key."""
+    """The options of an INCREX request."""
 
     number_type: _NumberType = _INTEGERS
     increment: int | None = None
-    bound_args: dict[bytes, bytes] = attrs.field(factory=dict)  # LBOUND and UBOUND
+    # The unparsed values of LBOUND and UBOUND.
+    bound_args: dict[bytes, bytes] = attrs.field(factory=dict)
     saturates: bool = False
-    expiry: bytes = b""  # EX and its like, or PERSIST
+    expiry: bytes = b""  # EX, PX, EXAT, PXAT or PERSIST
     time: bytes = b""
-    keeps_existing_expiry: bool = False  # ENX: an expiry that the key has is kept
+    keeps_existing_expiry: bool = False  # ENX: set the expiry only if the key has none
 
-    def read(self, words: list[bytes]) -> None:
-        """Read all options, none of which may come twice."""
-        rest = iter(words)
-        for word in rest:
-            option = word.upper()
+    def read(self, args: list[bytes]) -> None:
+        """Parse the arguments after the key. A repeated or conflicting option is a syntax error."""
+        remaining = iter(args)
+        for arg in remaining:
+            option = arg.upper()
             if option == b"SATURATE" and not self.saturates:
                 self.saturates = True
             elif option == b"ENX" and not self.keeps_existing_expiry and self.expiry != b"PERSIST":
@@ -104,9 +106,10 @@ class _Options:
             elif option == b"PERSIST" and not self.expiry and not self.keeps_existing_expiry:
                 self.expiry = option
             else:
-                self._read_value(option, required(next(rest, None), errors.SYNTAX))
+                self._read_value(option, required(next(remaining, None), errors.SYNTAX))
 
     def _read_value(self, option: bytes, text: bytes) -> None:
+        """Parse an option that takes a value: the increment, a bound or an expiry time."""
         if option in {b"BYINT", b"BYFLOAT"} and self.increment is None:
             self.number_type = _INTEGERS if option == b"BYINT" else _DECIMALS
             self.increment = self.number_type.read("Increment", text)
@@ -120,7 +123,7 @@ class _Options:
             raise CommandError(errors.SYNTAX)
 
     def read_bounds(self) -> tuple[int, int]:
-        """Read between which numbers the counter has to be."""
+        """Parse LBOUND and UBOUND, and return the counter's inclusive lower and upper bounds."""
         bounds = {b"LBOUND": self.number_type.minimum, b"UBOUND": self.number_type.maximum}
         for option, text in self.bound_args.items():
             bounds[option] = self.number_type.read(option.decode(), text)
@@ -130,11 +133,15 @@ class _Options:
         return max(lower, self.number_type.minimum), min(upper, self.number_type.maximum)
 
     def read_expiry_ms(self, stamp_ms: int) -> int | None:
-        """Compute when the key is to expire, None if no option says it."""
+        """Return the requested expiry as a Unix time in ms, or None if no time was given."""
         if self.keeps_existing_expiry and not self.expiry:
             raise CommandError(errors.ENX_WITHOUT_EXPIRY)
-        form = TIME_OPTIONS.get(self.expiry)
-        return None if form is None else read_expiry_ms(self.time, form, stamp_ms, "increx")
+        time_format = TIME_OPTIONS.get(self.expiry)
+        return (
+            None
+            if time_format is None
+            else read_expiry_ms(self.time, time_format, stamp_ms, "increx")
+        )
 
 
 @command(
@@ -143,25 +150,25 @@ class _Options:
     "Increment a number within bounds and set its expiry",
 )
 def increx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    _, key, *words = arguments
+    _, key, *args = arguments
     options = _Options()
-    options.read(words)
-    bounds, due_ms = options.read_bounds(), options.read_expiry_ms(stamp_ms)
+    options.read(args)
+    bounds, expires_at_ms = options.read_bounds(), options.read_expiry_ms(stamp_ms)
     text = keyspace.get_string(key)
-    kind = options.number_type
-    no_number = errors.NOT_A_FLOAT if kind is _DECIMALS else errors.NOT_AN_INTEGER
-    old = required(kind.parse(b"0" if text is None else text), no_number)
-    total = kind.round_result(old + (1 if options.increment is None else options.increment))
+    number_type = options.number_type
+    parse_error = errors.NOT_A_FLOAT if number_type is _DECIMALS else errors.NOT_AN_INTEGER
+    old = required(number_type.parse(b"0" if text is None else text), parse_error)
+    total = number_type.round_result(old + (1 if options.increment is None else options.increment))
     new = min(max(total, bounds[0]), bounds[1])
     if new != total and not options.saturates:
-        return kind.to_reply(old), kind.to_reply(0)
-    applied = kind.round_result(new - old)
-    if not kind.minimum <= applied <= kind.maximum:
+        return number_type.to_reply(old), number_type.to_reply(0)
+    applied_increment = number_type.round_result(new - old)
+    if not number_type.minimum <= applied_increment <= number_type.maximum:
         return errors.APPLIED_OVERFLOW
     had_expiry = keyspace.expires_at_ms(key) is not None
-    keyspace.replace(key, kind.encode(new))
+    keyspace.replace(key, number_type.encode(new))
     if options.expiry == b"PERSIST":
         keyspace.persist(key)
-    elif due_ms is not None and not (options.keeps_existing_expiry and had_expiry):
-        keyspace.expire_at(key, due_ms)
-    return kind.to_reply(new), kind.to_reply(applied)
+    elif expires_at_ms is not None and not (options.keeps_existing_expiry and had_expiry):
+        keyspace.expire_at(key, expires_at_ms)
+    return number_type.to_reply(new), number_type.to_reply(applied_increment)

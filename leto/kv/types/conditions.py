@@ -1,6 +1,6 @@
-"""Conditions on what a string is: IFEQ, IFNE and, by its digest, IFDEQ and IFDNE; DIGEST and DELEX.
+"""Conditions on the current value of a string key, and the commands DIGEST and DELEX.
 
-Responsible for reading a condition, and for whether a value meets it.
+IFEQ and IFNE compare the value itself. IFDEQ and IFDNE compare its XXH3 digest.
 """
 
 import re
@@ -26,13 +26,13 @@ _NEGATED_CONDITIONS: Final = (b"IFNE", b"IFDNE")
 
 @attrs.frozen
 class ValueCondition:
-    """What the old value is to be, or not to be."""
+    """A condition that a key's current value must meet for a command to take effect."""
 
-    option: bytes  # one of `MATCHING`
+    option: bytes  # one of `VALUE_CONDITIONS`
     operand: bytes  # a value or a digest
 
     def is_met_by(self, value: bytes | None) -> bool:
-        """Tell if a key with this value meets the condition; without a value, only an unequal one."""
+        """Return whether `value` meets the condition. A missing key meets only IFNE and IFDNE."""
         if value is None:
             return self.option in _NEGATED_CONDITIONS
         if self.option not in _DIGEST_CONDITIONS:
@@ -45,7 +45,7 @@ class ValueCondition:
 
 
 def digest_of(value: bytes) -> bytes:
-    """The digest that Redis computes of a string."""
+    """Return the 64-bit XXH3 digest of a value in hexadecimal, as Redis computes it."""
     return xxh3_64_hexdigest(value).encode()
 
 
@@ -64,18 +64,18 @@ def digest(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "Delete a key if its value meets a condition",
 )
 def delex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    _, key, *words = arguments
-    if not words:
+    _, key, *args = arguments
+    if not args:
         return int(keyspace.remove(key))
-    if len(words) != 2:  # noqa: PLR2004 - a condition and its value
+    if len(args) != 2:  # noqa: PLR2004 - a condition and its operand
         return errors.wrong_arity("delex")
     value = keyspace.get(key)
     if value is None:
         return 0
     if not isinstance(value, bytes):
         return errors.CONDITION_ON_NON_STRING
-    match = ValueCondition(words[0].upper(), words[1])
-    if match.option not in VALUE_CONDITIONS:
+    condition = ValueCondition(args[0].upper(), args[1])
+    if condition.option not in VALUE_CONDITIONS:
         return errors.NO_SUCH_CONDITION
-    is_met = match.is_met_by(value)
+    is_met = condition.is_met_by(value)
     return int(is_met and keyspace.remove(key))

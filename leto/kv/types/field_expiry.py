@@ -1,7 +1,7 @@
-"""When fields of hashes expire: HEXPIRE and its family, HGETEX, HSETEX, HGETDEL.
+"""Commands for the expiry of hash fields: the HEXPIRE and HTTL families, HGETEX, HSETEX, HGETDEL.
 
-Responsible for what these commands read, do and answer. A relative time counts from `stamp_ms`, the log's
-time, so all nodes compute the same due time.
+Relative times count from `stamp_ms`, the timestamp in the log, so all nodes compute the same expiry
+time.
 """
 
 from collections.abc import Callable
@@ -36,7 +36,10 @@ _NO_EXPIRY: Final = -1
 
 
 class _HashEditor:
-    """The fields of a hash, while a command changes them and when they expire."""
+    """A wrapper through which one command reads and changes a hash's fields and their expiry.
+
+    It converts a `Hash` to an `ExpiringHash` when necessary. The command calls `save` at the end.
+    """
 
     def __init__(self, keyspace: Keyspace, key: bytes, hash_: Hash) -> None:
         self._keyspace = keyspace
@@ -64,115 +67,130 @@ class _HashEditor:
         self._is_changed |= self._hash.remove(field)
 
     def persist(self, field: bytes) -> bool:
-        would_expire = isinstance(self._hash, ExpiringHash) and self._hash.persist(field)
-        self._is_changed |= would_expire
-        return would_expire
+        """Remove the field's expiry, and return whether it had one."""
+        had_expiry = isinstance(self._hash, ExpiringHash) and self._hash.persist(field)
+        self._is_changed |= had_expiry
+        return had_expiry
 
-    def expire_at(self, field: bytes, due_ms: int) -> bool:
-        """Let a field expire then; False if that has passed, so that the field is gone."""
-        if max(due_ms, self._keyspace.expiry_paused_until_ms) <= self._keyspace.stamp_ms:
+    def expire_at(self, field: bytes, expires_at_ms: int) -> bool:
+        """Set the field's expiry and return True; if that time has passed, delete it and return
+        False.
+
+        While expiry is paused, the field is kept even if the time has passed.
+        """
+        if max(expires_at_ms, self._keyspace.expiry_paused_until_ms) <= self._keyspace.stamp_ms:
             self.remove(field)
             return False
         if not isinstance(self._hash, ExpiringHash):
-            plain, self._hash = self._hash, self._keyspace.new_collection(ExpiringHash)
-            self._hash.copy_fields_from(plain)
-        self._hash.expire_at(field, due_ms)
+            original, self._hash = self._hash, self._keyspace.new_collection(ExpiringHash)
+            self._hash.copy_fields_from(original)
+        self._hash.expire_at(field, expires_at_ms)
         self._is_changed = True
         return True
 
     def save(self) -> None:
-        """Keep what has changed."""
+        """Store the hash in the keyspace if it has changed."""
         if self._is_changed:
             self._keyspace.save_collection(self._key, self._hash)
 
 
 @attrs.define
 class _Options:
-    """What HEXPIRE, HGETEX and HSETEX say in any order."""
+    """The parsed options of HEXPIRE, HGETEX or HSETEX, which may come in any order."""
 
-    fields: Request | None = None  # of HSETEX with their values
+    fields: Request | None = None  # for HSETEX, alternating fields and values
     condition: bytes = b""
     has_two_conditions: bool = False
-    expiry: bytes = b""  # the option that said when, or KEEPTTL, or PERSIST
+    expiry: bytes = b""  # EX, PX, EXAT, PXAT, KEEPTTL or PERSIST
     expires_at_ms: int | None = None
 
 
 @attrs.frozen(kw_only=True)
 class _Syntax:
-    """Which options one of these commands knows, and how it refuses the others."""
+    """The option parser for HEXPIRE, HGETEX or HSETEX, configured for one of these commands."""
 
     command: str
     conditions: tuple[bytes, ...] = ()
-    non_time_expiry_option: bytes = b""  # the option beside EX and its like
+    # PERSIST or KEEPTTL; empty if the command takes no expiry options.
+    non_time_expiry_option: bytes = b""
     args_per_field: int = 1
     invalid_count_error: ErrorReply = errors.INVALID_FIELD_COUNT
 
-    def read(self, words: Request, stamp_ms: int) -> _Options:
-        """Read what stands behind the key."""
-        options, at = _Options(), 0
-        while at < len(words):
-            word = words[at].upper()
-            if word == b"FIELDS":
-                size = self._read_fields(options, words[at + 1 :])
-            elif word in self.conditions:
-                size = self._read_condition(options, word)
+    def read(self, args: Request, stamp_ms: int) -> _Options:
+        """Parse the options of a request, or raise `CommandError`."""
+        options, index = _Options(), 0
+        while index < len(args):
+            option = args[index].upper()
+            if option == b"FIELDS":
+                consumed = self._read_fields(options, args[index + 1 :])
+            elif option in self.conditions:
+                consumed = self._read_condition(options, option)
             elif self.non_time_expiry_option and (
-                word in TIME_OPTIONS or word == self.non_time_expiry_option
+                option in TIME_OPTIONS or option == self.non_time_expiry_option
             ):
-                size = self._read_expiry(options, word, words[at + 1 :], stamp_ms)
+                consumed = self._read_expiry(options, option, args[index + 1 :], stamp_ms)
             else:
-                raise CommandError(errors.unknown_argument(words[at]))
-            at += size
+                raise CommandError(errors.unknown_argument(args[index]))
+            index += consumed
         if options.has_two_conditions:
             raise CommandError(errors.TWO_CONDITIONS)
         if options.fields is None:
             raise CommandError(errors.MISSING_FIELDS)
         return options
 
-    def _read_fields(self, options: _Options, behind: Request) -> int:
+    def _read_fields(self, options: _Options, following: Request) -> int:
+        """Parse the arguments after FIELDS; return how many were consumed, including FIELDS."""
         if options.fields is not None:
             raise CommandError(errors.FIELDS_TWICE)
-        if len(behind) < 2:  # noqa: PLR2004 - the count and a field
+        if len(following) < 2:  # noqa: PLR2004 - the count and a field
             raise CommandError(
                 errors.WRONG_ARGUMENT_COUNT
                 if self.non_time_expiry_option
                 else errors.TOO_FEW_FIELDS
             )
-        count = read_count(behind[0], 1, self.invalid_count_error, _INT32_MAX)
+        count = read_count(following[0], 1, self.invalid_count_error, _INT32_MAX)
         end = 1 + count * self.args_per_field
-        if end > len(behind):
+        if end > len(following):
             raise CommandError(errors.WRONG_ARGUMENT_COUNT)
-        options.fields = behind[1:end]
+        options.fields = following[1:end]
         return 1 + end
 
-    def _read_condition(self, options: _Options, word: bytes) -> int:
+    def _read_condition(self, options: _Options, option: bytes) -> int:
+        """Record a condition such as NX or FNX; return the number of arguments consumed (1).
+
+        HSETEX rejects a second condition immediately. HEXPIRE reports a conflict after parsing all
+        options.
+        """
         if options.condition and self.non_time_expiry_option:
             raise CommandError(errors.FNX_WITH_FXX)
-        options.has_two_conditions |= options.condition not in {b"", word}
-        options.condition = word
+        options.has_two_conditions |= options.condition not in {b"", option}
+        options.condition = option
         return 1
 
-    def _read_expiry(self, options: _Options, word: bytes, behind: Request, stamp_ms: int) -> int:
+    def _read_expiry(
+        self, options: _Options, option: bytes, following: Request, stamp_ms: int
+    ) -> int:
+        """Parse an expiry option and its time, if any; return the number of arguments consumed."""
         if options.expiry:
             raise CommandError(errors.only_one_expiry(self.non_time_expiry_option))
-        options.expiry = word
-        if word == self.non_time_expiry_option:
+        options.expiry = option
+        if option == self.non_time_expiry_option:
             return 1
-        if not behind:
+        if not following:
             raise CommandError(errors.MISSING_EXPIRE_TIME)
         options.expires_at_ms = _read_expiry_ms(
-            behind[0], TIME_OPTIONS[word], stamp_ms, self.command
+            following[0], TIME_OPTIONS[option], stamp_ms, self.command
         )
         return 2
 
 
-def _read_expiry_ms(text: bytes, form: TimeFormat, stamp_ms: int, name: str) -> int:
-    """Compute when fields expire."""
+def _read_expiry_ms(text: bytes, time_format: TimeFormat, stamp_ms: int, name: str) -> int:
+    """Parse a field's expiry argument into a Unix time in ms, or raise `CommandError`."""
     time = read_at_least(text, 0, errors.NEGATIVE_EXPIRE_TIME)
-    due_ms = form.to_unix_ms(time, stamp_ms)
-    if due_ms > FIELD_EXPIRY_MS_MAX:
+    expires_at_ms = time_format.to_unix_ms(time, stamp_ms)
+    if expires_at_ms > FIELD_EXPIRY_MS_MAX:
         raise CommandError(errors.invalid_expire_time(name))
-    return due_ms
+    return expires_at_ms
 
 
 @command(
@@ -196,46 +214,54 @@ def _read_expiry_ms(text: bytes, form: TimeFormat, stamp_ms: int, name: str) -> 
     "Set the expiry of fields as a Unix time in ms",
 ).with_argument(UNIX_MILLIS)
 def hexpire(
-    form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int
+    time_format: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    _, key, time, *words = arguments
+    """Set the expiry of fields, and reply with a code for each.
+
+    The code is -2 if the field is missing, 0 if the condition is not met, 1 if the expiry was set,
+    and 2 if the field was deleted because the time has passed.
+    """
+    _, key, time_text, *args = arguments
     hash_ = keyspace.get_for_update(key, Hash)
-    due_ms = _read_expiry_ms(time, form, stamp_ms, arguments[0].decode().lower())
-    options = _HEXPIRE.read(tuple(words), stamp_ms)
+    expires_at_ms = _read_expiry_ms(time_text, time_format, stamp_ms, arguments[0].decode().lower())
+    options = _HEXPIRE.read(tuple(args), stamp_ms)
     condition = EXPIRE_CONDITIONS.get(options.condition)
-    fields = _HashEditor(keyspace, key, hash_)
+    editor = _HashEditor(keyspace, key, hash_)
 
     def expire(field: bytes) -> int:
-        if field not in fields:
+        if field not in editor:
             return _NO_FIELD
-        if condition is not None and not condition(fields.expires_at_ms(field), due_ms):
+        if condition is not None and not condition(editor.expires_at_ms(field), expires_at_ms):
             return 0
-        return 1 if fields.expire_at(field, due_ms) else 2
+        return 1 if editor.expire_at(field, expires_at_ms) else 2
 
-    return _apply_to_fields(options.fields or (), expire, fields)
+    return _apply_to_fields(options.fields or (), expire, editor)
 
 
 def _apply_to_fields(
-    names: Request, change: Callable[[bytes], Reply], fields: _HashEditor
+    names: Request, change: Callable[[bytes], Reply], editor: _HashEditor
 ) -> Reply | Incremental[Reply]:
-    """Do something to each of these fields; the replies are one."""
+    """Apply `change` to each field name, save the hash, and return the array of results.
+
+    With many fields, the work is done incrementally.
+    """
 
     def change_all() -> Steps[Reply]:
         replies: list[Reply] = []
-        for number, name in enumerate(names, 1):
+        for done_count, name in enumerate(names, 1):
             replies.append(change(name))
-            if number % ELEMENTS_PER_STEP == 0:
+            if done_count % ELEMENTS_PER_STEP == 0:
                 yield
-        fields.save()
+        editor.save()
         return tuple(replies)
 
     return run_or_defer(change_all(), len(names))
 
 
-def _read_field_names(words: Request) -> Request:
-    """Read `FIELDS numfields field ...`, where it can stand only in this place."""
-    word, count_text, *names = words
-    if word.upper() != b"FIELDS":
+def _read_field_names(args: Request) -> Request:
+    """Parse `FIELDS numfields field ...`, which must be all of `args`, and return the names."""
+    keyword, count_text, *names = args
+    if keyword.upper() != b"FIELDS":
         raise CommandError(errors.MISPLACED_FIELDS)
     count = read_count(count_text, 1, errors.FIELD_COUNT_NOT_POSITIVE)
     if count != len(names):
@@ -249,15 +275,15 @@ def _read_field_names(words: Request) -> Request:
     "Let fields stay for good",
 )
 def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
+    editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     names = _read_field_names(arguments[2:])
 
     def persist(field: bytes) -> int:
-        if field not in fields:
+        if field not in editor:
             return _NO_FIELD
-        return 1 if fields.persist(field) else _NO_EXPIRY
+        return 1 if editor.persist(field) else _NO_EXPIRY
 
-    return _apply_to_fields(names, persist, fields)
+    return _apply_to_fields(names, persist, editor)
 
 
 @command(
@@ -266,15 +292,15 @@ def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | 
     "Return the values of fields and delete the fields",
 )
 def hgetdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
+    editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     names = _read_field_names(arguments[2:])
 
-    def take(field: bytes) -> bytes | None:
-        value = fields.get(field)
-        fields.remove(field)
+    def get_and_delete(field: bytes) -> bytes | None:
+        value = editor.get(field)
+        editor.remove(field)
         return value
 
-    return _apply_to_fields(names, take, fields)
+    return _apply_to_fields(names, get_and_delete, editor)
 
 
 _HEXPIRE: Final = _Syntax(
@@ -297,18 +323,18 @@ _HSETEX: Final = _Syntax(
     "Return the values of fields and change their expiry",
 )
 def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
+    editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     options = _HGETEX.read(arguments[2:], stamp_ms)
 
-    def touch(field: bytes) -> bytes | None:
-        value = fields.get(field)
+    def get_and_update_expiry(field: bytes) -> bytes | None:
+        value = editor.get(field)
         if value is not None and options.expires_at_ms is not None:
-            fields.expire_at(field, options.expires_at_ms)
+            editor.expire_at(field, options.expires_at_ms)
         elif value is not None and options.expiry:
-            fields.persist(field)
+            editor.persist(field)
         return value
 
-    return _apply_to_fields(options.fields or (), touch, fields)
+    return _apply_to_fields(options.fields or (), get_and_update_expiry, editor)
 
 
 @command(
@@ -318,21 +344,21 @@ def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Inc
 )
 def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     options = _HSETEX.read(arguments[2:], stamp_ms)
-    fields = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
+    editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     names, values = (options.fields or ())[::2], (options.fields or ())[1::2]
     if options.condition and any(
-        (name in fields) is (options.condition == b"FNX") for name in names
+        (name in editor) is (options.condition == b"FNX") for name in names
     ):
         return 0
 
     def set_all() -> Steps[Reply]:
-        for number, (name, value) in enumerate(zip(names, values, strict=True), 1):
-            fields.set(name, value, keeps_expiry=options.expiry == b"KEEPTTL")
+        for done_count, (name, value) in enumerate(zip(names, values, strict=True), 1):
+            editor.set(name, value, keeps_expiry=options.expiry == b"KEEPTTL")
             if options.expires_at_ms is not None:
-                fields.expire_at(name, options.expires_at_ms)
-            if number % ELEMENTS_PER_STEP == 0:
+                editor.expire_at(name, options.expires_at_ms)
+            if done_count % ELEMENTS_PER_STEP == 0:
                 yield
-        fields.save()
+        editor.save()
         return 1
 
     return run_or_defer(set_all(), len(names))
@@ -359,19 +385,22 @@ def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Inc
     "Return the Unix time in ms at which fields expire",
 ).with_argument(UNIX_MILLIS)
 def httl(
-    form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int
+    time_format: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    fields = _HashEditor(
+    """Reply with each field's expiry in `time_format`: -2 if it is missing, -1 if it has none."""
+    editor = _HashEditor(
         keyspace, arguments[1], keyspace.get_collection(arguments[1], Hash) or Hash()
     )
     names = _read_field_names(arguments[2:])
 
-    def time_of(field: bytes) -> int:
-        if field not in fields:
+    def expiry_of(field: bytes) -> int:
+        if field not in editor:
             return _NO_FIELD
-        due_ms = fields.expires_at_ms(field)
+        expires_at_ms = editor.expires_at_ms(field)
         return (
-            _NO_EXPIRY if due_ms is None else form.from_unix_ms(due_ms, stamp_ms, form.unit_ms - 1)
+            _NO_EXPIRY
+            if expires_at_ms is None
+            else time_format.from_unix_ms(expires_at_ms, stamp_ms, time_format.unit_ms - 1)
         )
 
-    return keyspace.build_reply(map(time_of, names), len(names), tuple)
+    return keyspace.build_reply(map(expiry_of, names), len(names), tuple)

@@ -1,7 +1,4 @@
-"""Hashes: fields with values under one key.
-
-Responsible for the value and for what its commands do.
-"""
+"""The hash type, which maps fields to values, and its commands."""
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
@@ -34,25 +31,25 @@ command = CommandGroup("hash")
 
 
 class Hash(Scannable):
-    """Values by field; few stand in the order in which the fields came."""
+    """A mapping from fields to values. A small hash keeps its fields in insertion order."""
 
     __slots__ = ("fields",)
 
     type_name: ClassVar[Simple] = Simple("hash")
     code: ClassVar[int] = 1
     empty_bytes: ClassVar[int] = 350
-    strings_per_element: ClassVar[int] = 2  # a field, its value
+    strings_per_element: ClassVar[int] = 2  # field and value
 
     def __init__(self) -> None:
         super().__init__()
-        self.fields: BucketedDict[bytes] = BucketedDict()  # to be read; written by the methods here
+        self.fields: BucketedDict[bytes] = BucketedDict()  # read-only outside this class
 
     def __len__(self) -> int:
-        """How many fields there are."""
+        """Return the number of fields."""
         return len(self.fields)
 
     def set(self, field: bytes, value: bytes) -> bool:
-        """Give a field a value; True if it is new."""
+        """Set the field's value, and return whether the field is new."""
         old = self.fields.set(field, value)
         if old is None:
             self.size_bytes += len(field) + len(value) + ELEMENT_OVERHEAD_BYTES
@@ -61,11 +58,11 @@ class Hash(Scannable):
         return old is None
 
     def replace(self, field: bytes, value: bytes) -> None:
-        """Give a field another value; the field expires when it would have."""
+        """Set the field's value. Unlike `set`, this keeps its expiry in an `ExpiringHash`."""
         self.set(field, value)
 
     def remove(self, field: bytes) -> bool:
-        """Take a field away; True if it was there."""
+        """Remove the field, and return whether it existed."""
         value = self.fields.pop(field)
         if value is None:
             return False
@@ -80,25 +77,25 @@ class Hash(Scannable):
         return copy
 
     def dump(self) -> Iterator[bytes]:
-        """Each field, with its value behind it."""
+        """Iterate over alternating fields and values."""
         return chain.from_iterable(self.fields.items())
 
     def load(self, strings: Sequence[bytes]) -> None:
-        """Take in fields with their values."""
+        """Add fields from alternating fields and values."""
         for field, value in zip(strings[::2], strings[1::2], strict=True):
             self.set(field, value)
 
     @classmethod
     def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
-        """Any fields with values are a hash."""
+        """Return whether the strings form complete pairs of field and value."""
         return len(strings) % 2 == 0
 
     def shrink(self, count: int) -> None:
-        """Let go of some fields."""
+        """Free about `count` fields of a discarded hash."""
         self.fields.shrink(count)
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
-        """List some fields with their values."""
+        """Return the next cursor and about `count` pairs of field and value, for HSCAN."""
         return self.fields.scan(cursor, count)
 
 
@@ -113,9 +110,10 @@ def hmset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return OK
 
 
-def _set_all(keyspace: Keyspace, arguments: Request, command: str) -> int:
+def _set_all(keyspace: Keyspace, arguments: Request, command_name: str) -> int:
+    """Set the fields of an HSET or HMSET request, and return how many are new."""
     if len(arguments) % 2:
-        raise CommandError(errors.wrong_arity(command))
+        raise CommandError(errors.wrong_arity(command_name))
     key = arguments[1]
     hash_ = keyspace.get_for_update(key, Hash)
     pairs = zip(arguments[2::2], arguments[3::2], strict=True)
@@ -179,6 +177,7 @@ def hdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def _get_fields(keyspace: Keyspace, key: bytes) -> BucketedDict[bytes]:
+    """Return the fields of the hash at `key` for reading; they are empty if the key is missing."""
     hash_ = keyspace.get_collection(key, Hash)
     return BucketedDict() if hash_ is None else hash_.fields
 
@@ -240,18 +239,18 @@ def hscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command(
     "HRANDFIELD key [count [WITHVALUES]]", "readonly; 6.2.0", "Return random fields of a hash"
 ).with_prng
-def hrandfield(keyspace: Keyspace, arguments: Request, chance: Prng) -> Reply | Incremental[Reply]:
+def hrandfield(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | Incremental[Reply]:
     _, key, *options = arguments
     count = read_sample_size(options[0]) if options else 1
-    has_values = [word.upper() for word in options[1:]] == [b"WITHVALUES"]
-    if options[1:] and not has_values:
+    with_values = [arg.upper() for arg in options[1:]] == [b"WITHVALUES"]
+    if options[1:] and not with_values:
         return errors.SYNTAX
     fields = _get_fields(keyspace, key)
 
-    chosen = iter_result_chunks(fields.sample(count, chance))
+    sampled_chunks = iter_result_chunks(fields.sample(count, prng))
     if not options:
-        return next(chain.from_iterable(chosen), None)
-    if has_values:
-        pairs = ([(field, fields.get(field)) for field in some] for some in chosen)
+        return next(chain.from_iterable(sampled_chunks), None)
+    if with_values:
+        pairs = ([(field, fields.get(field)) for field in chunk] for chunk in sampled_chunks)
         return keyspace.build_reply_from_parts(pairs, abs(count), PairsReply)
-    return keyspace.build_reply_from_parts(chosen, abs(count), tuple)
+    return keyspace.build_reply_from_parts(sampled_chunks, abs(count), tuple)

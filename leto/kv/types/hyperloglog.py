@@ -1,19 +1,20 @@
-"""HyperLogLog: about how many different elements there were, in 12 KB at most.
+"""HyperLogLog, which estimates a number of distinct elements in 12 KB: PFADD, PFCOUNT, PFMERGE.
 
-Responsible for PFADD, PFCOUNT and PFMERGE, and for the string that such a counter is: Redis's, so that
-either reads the other's and estimates the same number.
+A HyperLogLog is a string in Redis's format, so Leto and Redis can read each other's values and
+compute the same estimate.
 
-Each element is hashed; 14 bits of the hash choose a register, which keeps the greatest rank that it has
-seen: how many bits follow up to the first 1. The number of elements follows from the ranks (Ertl, *New
-cardinality estimation algorithms for HyperLogLog sketches*, 2017).
+Each element is hashed, and 14 bits of the hash select a register. The element's rank is the
+position of the first 1 in the remaining bits, and each register keeps the highest rank so far. The
+estimate is computed from the registers (Ertl, *New cardinality estimation algorithms for
+HyperLogLog sketches*, 2017).
 
     header   4 bytes  "HYLL"
-             1        0: dense, 1: sparse
-             3        0
-             8        Redis's last estimate; the highest bit says that it is none any more
-    dense    12288    the registers, six bits each, from the lowest bit of each byte on
+             1        encoding: 0 is dense, 1 is sparse
+             3        zero
+             8        Redis's cached estimate; the highest bit marks it as invalid
+    dense    12288    the registers, six bits each, starting at the lowest bit of each byte
     sparse            runs of registers: 00nnnnnn and 01nnnnnn nnnnnnnn are n + 1 zeros,
-                      1vvvvvnn is n + 1 times v + 1
+                      1vvvvvnn is n + 1 registers of rank v + 1
 """
 
 import math
@@ -39,12 +40,12 @@ _HEADER_BYTES: Final = 16
 _DENSE_HEADER: Final = _MAGIC + bytes(11) + b"\x80"
 _SPARSE_HEADER: Final = _MAGIC + b"\1" + bytes(10) + b"\x80"
 _DENSE_BYTES: Final = _HEADER_BYTES + _REGISTERS * 6 // 8
-_SPARSE_BYTES_MAX: Final = 1_000  # Redis's 3,000 would take a millisecond to change
+_SPARSE_BYTES_MAX: Final = 1_000  # with Redis's limit of 3,000, an update would take a millisecond
 _SPARSE_RANK_MAX: Final = 32
 _MERGED_PER_STEP: Final = 50  # about 3 ms
 
 _Ranks: TypeAlias = dict[int, int]
-"""By register, those above 0."""
+"""A mapping from register index to rank, for the registers that are not zero."""
 
 
 @command(
@@ -53,15 +54,15 @@ _Ranks: TypeAlias = dict[int, int]
 def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
     value = keyspace.get_string(key)
-    seen = [_register_and_rank(element) for element in arguments[2:]]
+    updates = [_register_and_rank(element) for element in arguments[2:]]
     if _is_dense(value):
-        changed = _update_dense(value, seen)
+        new_value = _update_dense(value, updates)
     else:
         ranks = _decode_sparse(value)
-        changed = _update_sparse(ranks, seen) or (_encode({}) if value is None else None)
-    if changed is None:
+        new_value = _update_sparse(ranks, updates) or (_encode({}) if value is None else None)
+    if new_value is None:
         return 0
-    keyspace.replace(key, changed)
+    keyspace.replace(key, new_value)
     return 1
 
 
@@ -70,10 +71,10 @@ def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     if len(arguments) > _MERGED_PER_STEP:
         keyspace = keyspace.view()
 
-    def count() -> Steps[Reply]:
+    def estimate_union() -> Steps[Reply]:
         return _estimate((yield from _merge(keyspace, arguments[1:])))
 
-    return start_steps(count())
+    return start_steps(estimate_union())
 
 
 @command(
@@ -92,44 +93,51 @@ def pfmerge(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
 
 
 def _merge(keyspace: Keyspace, keys: Request) -> Steps[bytearray]:
+    """Return the registers of the union of the HyperLogLogs at `keys`, yielding between batches."""
     merged = bytearray(_REGISTERS)
     keyspace.charge_work(_REGISTERS * len(keys))
-    for number, key in enumerate(keys):
-        if number and number % _MERGED_PER_STEP == 0:
+    for key_index, key in enumerate(keys):
+        if key_index and key_index % _MERGED_PER_STEP == 0:
             yield
         registers = _decode_registers(keyspace.get_string(key))
         merged = _max_registers(merged, registers) if len(keys) > 1 else registers
     return merged
 
 
-def _max_registers(some: bytearray, others: bytearray) -> bytearray:
-    """Take the higher one of each two registers: all at once, as digits of large numbers."""
-    first, second = int.from_bytes(some, "little"), int.from_bytes(others, "little")
-    is_first = (first | _TOP_BITS) - second & _TOP_BITS  # no digit borrows from the next
-    mask = is_first - (is_first >> 7) | is_first
+def _max_registers(registers: bytearray, other_registers: bytearray) -> bytearray:
+    """Return the element-wise maximum of two register arrays.
+
+    Each array is treated as one large integer with a byte per register, so all registers are
+    compared at once.
+    """
+    first, second = int.from_bytes(registers, "little"), int.from_bytes(other_registers, "little")
+    # The top bit of a byte stays set where first >= second. No byte borrows from the next.
+    first_is_max = (first | _TOP_BITS) - second & _TOP_BITS
+    mask = first_is_max - (first_is_max >> 7) | first_is_max
     return bytearray((second ^ (first ^ second) & mask).to_bytes(_REGISTERS, "little"))
 
 
 _TOP_BITS: Final = int.from_bytes(b"\x80" * _REGISTERS, "little")
-# What a byte adds to a register if it is shifted right by so much, or left.
+# Tables for `bytes.translate` that shift each byte right (left if negative) and keep six bits.
 _SHIFT_TABLES: Final = {
     shift: bytes([(byte >> shift if shift >= 0 else byte << -shift) & 63 for byte in range(256)])
     for shift in (0, 2, 4, 6, -2, -4)
 }
 
 
-# The string.
+# Encoding and decoding.
 
 
 def _is_dense(value: bytes | None) -> TypeGuard[bytes]:
+    """Return whether `value` has the header and the length of a dense HyperLogLog."""
     return value is not None and value[:5] == _DENSE_HEADER[:5] and len(value) == _DENSE_BYTES
 
 
 def _decode_registers(value: bytes | None) -> bytearray:
-    """Return the registers, a byte each."""
+    """Decode a dense or sparse HyperLogLog to one byte per register. None gives all zeros."""
     if _is_dense(value):
-        # Three bytes have four registers.
-        a, b, c = [value[_HEADER_BYTES + at :: 3] for at in range(3)]
+        # Every three bytes hold four 6-bit registers.
+        a, b, c = [value[_HEADER_BYTES + offset :: 3] for offset in range(3)]
         dense = bytearray(_REGISTERS)
         dense[0::4] = a.translate(_SHIFT_TABLES[0])
         dense[1::4] = _bitwise_or(a.translate(_SHIFT_TABLES[6]), b.translate(_SHIFT_TABLES[-2]))
@@ -144,11 +152,17 @@ def _decode_registers(value: bytes | None) -> bytearray:
 
 
 def _bitwise_or(low: bytes, high: bytes) -> bytes:
+    """Return the bitwise OR of two byte strings of equal length."""
     joined = int.from_bytes(low, "little") | int.from_bytes(high, "little")
     return joined.to_bytes(len(low), "little")
 
 
 def _decode_sparse(value: bytes | None) -> _Ranks:
+    """Decode a sparse HyperLogLog to its non-zero registers. None counts as empty.
+
+    Raises:
+        CommandError: The value is not a sparse HyperLogLog, or is corrupt.
+    """
     if value is None:
         return {}
     if value[:5] != _SPARSE_HEADER[:5] or len(value) < _HEADER_BYTES:
@@ -173,53 +187,58 @@ def _decode_sparse(value: bytes | None) -> _Ranks:
 
 
 def _encode(ranks: _Ranks) -> bytes:
-    """Return the string for these registers: a dense one if the other would be long."""
+    """Encode registers in the sparse format if they fit, and otherwise in the dense format."""
     if 2 * len(ranks) < _SPARSE_BYTES_MAX and max(ranks.values(), default=0) <= _SPARSE_RANK_MAX:
         sparse = _SPARSE_HEADER + b"".join(_encode_sparse_runs(ranks))
         if len(sparse) <= _SPARSE_BYTES_MAX:
             return sparse
     registers = [ranks.get(index, 0) for index in range(_REGISTERS)]
-    groups = zip(*[iter(registers)] * 4, strict=True)
-    words = [a | b << 6 | c << 12 | d << 18 for a, b, c, d in groups]
-    return _DENSE_HEADER + b"".join([word.to_bytes(3, "little") for word in words])
+    quads = zip(*[iter(registers)] * 4, strict=True)
+    packed_quads = [a | b << 6 | c << 12 | d << 18 for a, b, c, d in quads]
+    return _DENSE_HEADER + b"".join([packed.to_bytes(3, "little") for packed in packed_quads])
 
 
 def _encode_sparse_runs(ranks: _Ranks) -> Iterator[bytes]:
-    at = 0
+    """Yield the opcodes of the sparse format: each non-zero register, and the zeros between."""
+    next_index = 0
     for index in (*sorted(ranks), _REGISTERS):
-        zeros = index - at - 1  # and one more, as in each run
-        if zeros >= 0:
-            yield bytes((zeros,)) if zeros < 0x40 else (0x4000 | zeros).to_bytes(2, "big")  # noqa: PLR2004 - six bits
+        zero_run = index - next_index - 1  # a run stores its length minus one
+        if zero_run >= 0:
+            yield bytes((zero_run,)) if zero_run < 0x40 else (0x4000 | zero_run).to_bytes(2, "big")  # noqa: PLR2004 - a short run has a 6-bit length
         if index < _REGISTERS:
             yield bytes((0x80 | ranks[index] - 1 << 2,))
-        at = index + 1
+        next_index = index + 1
 
 
-def _update_sparse(ranks: _Ranks, seen: list[tuple[int, int]]) -> bytes | None:
-    """Return the string for registers that have seen more; None if all were as high."""
-    is_higher = False
-    for index, rank in seen:
+def _update_sparse(ranks: _Ranks, updates: list[tuple[int, int]]) -> bytes | None:
+    """Apply `(register index, rank)` updates; return the new encoding, or None if nothing rose."""
+    is_changed = False
+    for index, rank in updates:
         if rank > ranks.get(index, 0):
             ranks[index] = rank
-            is_higher = True
-    return _encode(ranks) if is_higher else None
+            is_changed = True
+    return _encode(ranks) if is_changed else None
 
 
-def _update_dense(value: bytes, seen: list[tuple[int, int]]) -> bytes | None:
-    """Raise registers inside a dense string: decoding all would take a hundred times as long."""
+def _update_dense(value: bytes, updates: list[tuple[int, int]]) -> bytes | None:
+    """Apply `(register index, rank)` updates to a dense value; return None if nothing rose.
+
+    Only the affected bytes are patched, because decoding all registers would take a hundred times
+    as long.
+    """
     data: bytearray | None = None
-    for index, rank in seen:
-        at, shift = divmod(index * 6, 8)
-        at += _HEADER_BYTES
-        pair = int.from_bytes((data or value)[at : at + 2], "little")
-        if pair >> shift & 63 < rank:
+    for index, rank in updates:
+        offset, shift = divmod(index * 6, 8)
+        offset += _HEADER_BYTES
+        two_bytes = int.from_bytes((data or value)[offset : offset + 2], "little")
+        if two_bytes >> shift & 63 < rank:
             data = data or bytearray(_DENSE_HEADER + value[_HEADER_BYTES:])
-            raised = pair & ~(63 << shift) | rank << shift
-            data[at : at + 2] = raised.to_bytes(2, "little")[: len(data) - at]
+            updated = two_bytes & ~(63 << shift) | rank << shift
+            data[offset : offset + 2] = updated.to_bytes(2, "little")[: len(data) - offset]
     return None if data is None else bytes(data)
 
 
-# The mathematics.
+# Hashing and estimation.
 
 _MASK: Final = 2**64 - 1
 _SEED: Final = 0xADC83B19
@@ -228,57 +247,60 @@ _ALPHA: Final = 0.5 / math.log(2)
 
 
 def _register_and_rank(element: bytes) -> tuple[int, int]:
-    """Return which register an element belongs to, and its rank there."""
+    """Hash an element, and return its register index and its rank."""
     hashed = _murmur_hash_64a(element)
-    rest = hashed >> _INDEX_BITS | 1 << _RANK_MAX - 1
-    return hashed % _REGISTERS, (rest & -rest).bit_length()
+    rank_bits = hashed >> _INDEX_BITS | 1 << _RANK_MAX - 1
+    return hashed % _REGISTERS, (rank_bits & -rank_bits).bit_length()
 
 
-def _murmur_hash_64a(text: bytes) -> int:
-    """MurmurHash64A, by Austin Appleby."""
-    hashed = _SEED ^ len(text) * _FACTOR & _MASK
-    whole = len(text) // 8
-    for (word,) in struct.iter_unpack("<Q", text[: whole * 8]):
-        mixed = word * _FACTOR & _MASK
+def _murmur_hash_64a(data: bytes) -> int:
+    """Compute Austin Appleby's MurmurHash64A with Redis's seed."""
+    hashed = _SEED ^ len(data) * _FACTOR & _MASK
+    block_count = len(data) // 8
+    for (block,) in struct.iter_unpack("<Q", data[: block_count * 8]):
+        mixed = block * _FACTOR & _MASK
         mixed = (mixed ^ mixed >> 47) * _FACTOR & _MASK
         hashed = (hashed ^ mixed) * _FACTOR & _MASK
-    if len(text) % 8:
-        hashed = (hashed ^ int.from_bytes(text[whole * 8 :], "little")) * _FACTOR & _MASK
+    if len(data) % 8:
+        hashed = (hashed ^ int.from_bytes(data[block_count * 8 :], "little")) * _FACTOR & _MASK
     hashed = (hashed ^ hashed >> 47) * _FACTOR & _MASK
     return hashed ^ hashed >> 47
 
 
 def _estimate(registers: bytearray) -> int:
-    """Estimate how many elements there were (Ertl's algorithm 6)."""
-    counts = [registers.count(rank) for rank in range(_RANK_MAX + 1)]
-    total = _REGISTERS * _tau(1 - counts[-1] / _REGISTERS)
-    for count in reversed(counts[1:-1]):
+    """Estimate the cardinality from the registers (Ertl's algorithm 6)."""
+    rank_histogram = [registers.count(rank) for rank in range(_RANK_MAX + 1)]
+    total = _REGISTERS * _tau(1 - rank_histogram[-1] / _REGISTERS)
+    for count in reversed(rank_histogram[1:-1]):
         total = (total + count) / 2
-    total += _REGISTERS * _sigma(counts[0] / _REGISTERS)
+    total += _REGISTERS * _sigma(rank_histogram[0] / _REGISTERS)
     return math.floor(_ALPHA * _REGISTERS * _REGISTERS / total + 0.5)
 
 
-def _sigma(share: float) -> float:
-    """Correct for registers that no element has reached."""
-    if share == 1:
+def _sigma(fraction: float) -> float:
+    """Compute Ertl's sigma, the correction for the `fraction` of registers that are zero."""
+    if fraction == 1:
         return math.inf
-    before, total, factor = -1.0, share, 1.0
-    while total != before:
-        share *= share
-        before = total
-        total += share * factor
+    previous, total, factor = -1.0, fraction, 1.0
+    while total != previous:
+        fraction *= fraction
+        previous = total
+        total += fraction * factor
         factor *= 2
     return total
 
 
-def _tau(share: float) -> float:
-    """Correct for registers that can rise no higher."""
-    if share in {0.0, 1.0}:
+def _tau(fraction: float) -> float:
+    """Compute Ertl's tau, the correction for registers that have reached the maximum rank.
+
+    `fraction` is the fraction of registers below that rank.
+    """
+    if fraction in {0.0, 1.0}:
         return 0.0
-    before, total, factor = -1.0, 1 - share, 1.0
-    while total != before:
-        share = math.sqrt(share)
-        before = total
+    previous, total, factor = -1.0, 1 - fraction, 1.0
+    while total != previous:
+        fraction = math.sqrt(fraction)
+        previous = total
         factor /= 2
-        total -= (1 - share) ** 2 * factor
+        total -= (1 - fraction) ** 2 * factor
     return total / 3

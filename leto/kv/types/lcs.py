@@ -1,11 +1,11 @@
 """LCS: the longest common subsequence of two strings.
 
-Responsible for finding the one that Redis finds, where there are several.
+If there are several, the result is the one that Redis returns.
 
-The usual table says for each pair of prefixes how long their subsequence is, and each length is
-that of its left neighbour or one more. So a row of it is kept as one integer, a bit a byte of the
-second string, and all bits are computed at once (Hyyrö, *Bit-parallel LCS-length computation
-revisited*, 2004): Python does in 10 ms what would take it 10 s number by number.
+In the usual dynamic programming table, each cell is equal to its left neighbour or one greater. A
+row is therefore stored as one integer, with a bit for each byte of the second string, and computed
+all at once (Hyyrö, *Bit-parallel LCS-length computation revisited*, 2004). Python then needs 10 ms
+for what would take 10 s cell by cell.
 """
 
 from collections.abc import Iterator
@@ -20,11 +20,11 @@ from leto.resp import MapReply, Reply, Request
 
 command = CommandGroup("string")
 
-_CELL_BYTES: Final = 4  # of Redis's table, which may occupy as much as a value
-_BYTES_MAX: Final = 50_000  # of both strings: 50 ms
+_CELL_BYTES: Final = 4  # Redis's cell size; it limits its table to the maximum size of a value
+_BYTES_MAX: Final = 50_000  # for both strings together: about 50 ms
 
 _Match: TypeAlias = tuple[int, int, int]
-"""Where a common part begins in the first string and in the second, and how long it is."""
+"""A common substring: its start in the first string, its start in the second, and its length."""
 
 
 @command(
@@ -49,48 +49,55 @@ def lcs(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
         return length
     if "IDX" in options:
         length_min, with_length = options.get_int("MINMATCHLEN", 0), "WITHMATCHLEN" in options
-        listed = [match for match in matches if match[2] >= length_min]
-        shown = [_match_reply(match, with_length=with_length) for match in listed]
-        return MapReply.of({b"matches": tuple(shown), b"len": length})
+        long_matches = [match for match in matches if match[2] >= length_min]
+        match_replies = [_match_reply(match, with_length=with_length) for match in long_matches]
+        return MapReply.of({b"matches": tuple(match_replies), b"len": length})
     return b"".join([first[start : start + size] for start, _, size in reversed(matches)])
 
 
 def _match_reply(match: _Match, *, with_length: bool) -> Reply:
+    """Format a match for LCS IDX: its inclusive range in each string, and maybe its length."""
     first_start, second_start, length = match
-    first = first_start, first_start + length - 1
-    second = second_start, second_start + length - 1
-    return (first, second, length) if with_length else (first, second)
+    first_range = first_start, first_start + length - 1
+    second_range = second_start, second_start + length - 1
+    return (first_range, second_range, length) if with_length else (first_range, second_range)
 
 
 def _find_matches(first: bytes, second: bytes) -> Iterator[_Match]:
-    """List the parts that make the subsequence, the last one first."""
+    """Backtrack through the LCS table, and yield the matching substrings from last to first."""
     rows = _compute_rows(first, second)
-    at, other = len(first), len(second)
-    while at and other:
+    first_end, second_end = len(first), len(second)
+    while first_end and second_end:
         length = 0
-        while length < min(at, other) and first[at - length - 1] == second[other - length - 1]:
+        while (
+            length < min(first_end, second_end)
+            and first[first_end - length - 1] == second[second_end - length - 1]
+        ):
             length += 1
         if length:
-            at -= length
-            other -= length
-            yield at, other, length
-        elif rows[at - 1] >> (other - 1) & 1:
-            other -= 1
-        else:  # it is longer with this byte of the second string than without
-            at -= 1
+            first_end -= length
+            second_end -= length
+            yield first_end, second_end, length
+        elif rows[first_end - 1] >> (second_end - 1) & 1:
+            second_end -= 1
+        else:  # the subsequence would be shorter without this byte of the second string
+            first_end -= 1
 
 
 def _compute_rows(first: bytes, second: bytes) -> list[int]:
-    """Return a row for each byte of the first string, with a 0 where a length is one more."""
-    backwards = second[::-1]
-    places = {
-        byte: int(b"0" + backwards.translate(b"0" * byte + b"1" + b"0" * (255 - byte)), 2)
+    """Compute the bit-parallel LCS table, with one row for each byte of `first`.
+
+    Bit j of a row is 0 if including byte j of `second` makes the subsequence longer.
+    """
+    reversed_second = second[::-1]
+    position_masks = {
+        byte: int(b"0" + reversed_second.translate(b"0" * byte + b"1" + b"0" * (255 - byte)), 2)
         for byte in dict.fromkeys(first)
     }
-    everywhere = (1 << len(second)) - 1
-    row, rows = everywhere, []
+    all_ones = (1 << len(second)) - 1
+    row, rows = all_ones, []
     for byte in first:
-        common = row & places[byte]
-        row = ((row + common) | (row - common)) & everywhere
+        matched = row & position_masks[byte]
+        row = ((row + matched) | (row - matched)) & all_ones
         rows.append(row)
     return rows

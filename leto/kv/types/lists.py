@@ -1,9 +1,7 @@
-"""Lists: byte strings in an order, cheap at both ends.
+"""The list type, a sequence of strings with fast access at both ends, and its commands.
 
-Responsible for the value and for what its commands do.
-
-A command that takes many elements out gives the key a new list of those that stay: the old one is freed
-a little at a time, like any value that a key has lost.
+LTRIM and LREM remove many elements by building a new list of the remaining ones. The old list is
+then freed incrementally, like any discarded value.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,12 +27,13 @@ from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, collect, iter_chunk
 
 command = CommandGroup("list")
 
-_OVERHEAD_BYTES: Final = 50  # of an element: a bytes object and its place in a run
-_SCANNED_PER_STEP: Final = 20 * ELEMENTS_AT_ONCE  # elements that are only compared
+_OVERHEAD_BYTES: Final = 50  # per element: a bytes object and its slot in a chunk
+# A search only compares elements, so its steps can be larger.
+_SCANNED_PER_STEP: Final = 20 * ELEMENTS_AT_ONCE
 
 
 class List(Collection):
-    """Elements by their index, the first one's 0."""
+    """A sequence of byte strings, indexed from 0."""
 
     __slots__ = ("elements",)
 
@@ -45,25 +44,25 @@ class List(Collection):
 
     def __init__(self) -> None:
         super().__init__()
-        self.elements = ChunkedList()  # to be read; written by the methods here
+        self.elements = ChunkedList()  # read-only outside this class
 
     def __len__(self) -> int:
-        """How many elements there are."""
+        """Return the number of elements."""
         return len(self.elements)
 
     def insert(self, index: int, element: bytes) -> None:
-        """Put an element before the one of that index; last, if the index is the length."""
+        """Insert an element before `index`, or append it if `index` is the length."""
         self.elements.insert(index, element)
         self.size_bytes += len(element) + _OVERHEAD_BYTES
 
     def remove(self, index: int) -> bytes:
-        """Take out the element of an index, -1 for the last one."""
+        """Remove and return the element at `index`; -1 means the last element."""
         element = self.elements.pop(index)
         self.size_bytes -= len(element) + _OVERHEAD_BYTES
         return element
 
     def replace(self, index: int, element: bytes) -> None:
-        """Put an element in the place of the one that an index has."""
+        """Replace the element at `index`."""
         self.size_bytes += len(element) - len(self.elements.replace(index, element))
 
     def copy(self) -> Self:
@@ -74,25 +73,25 @@ class List(Collection):
         return copy
 
     def dump(self) -> Iterator[bytes]:
-        """The elements."""
+        """Iterate over the elements in order."""
         return iter(self.elements)
 
     def load(self, strings: Sequence[bytes]) -> None:
-        """Take in elements behind the last one."""
+        """Append the strings as elements."""
         self.elements.extend(strings)
         self.size_bytes += sum(map(len, strings)) + len(strings) * _OVERHEAD_BYTES
 
     @classmethod
     def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
-        """Any strings are elements."""
+        """Return True, because any sequence of strings is a valid list."""
         return True
 
     def shrink(self, count: int) -> None:
-        """Let go of the last elements."""
+        """Free about `count` elements from the end of a discarded list."""
         self.elements.shrink(count)
 
 
-# The ends.
+# Pushing and popping.
 
 
 @command("LPUSH key element ...", "write denyoom fast; insert; 1.0.0", "Prepend elements to a list")
@@ -120,6 +119,7 @@ def rpushx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def _push(keyspace: Keyspace, arguments: Request, *, left: bool) -> Reply:
+    """Push the request's elements onto the left or right end, and return the new length."""
     key = arguments[1]
     list_ = keyspace.get_for_update(key, List)
     if left:
@@ -146,8 +146,9 @@ def rpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
 
 
 def _pop(
-    keyspace: Keyspace, arguments: Request, command: str, *, left: bool
+    keyspace: Keyspace, arguments: Request, command_name: str, *, left: bool
 ) -> Reply | Incremental[Reply]:
+    """Execute LPOP or RPOP: return one element, or an array if the request has a count."""
     match arguments[1:]:
         case (key,):
             popped = pop_elements(keyspace, key, 1, left=left)
@@ -155,22 +156,22 @@ def _pop(
         case (key, count_text):
             count = read_count(count_text, 0, errors.NOT_POSITIVE)
             if count > ELEMENTS_AT_ONCE:
-                many = _pop_many(keyspace, key, count, left=left)
-                if many is not None:
-                    return Incremental(many)
+                pop_steps = _pop_many(keyspace, key, count, left=left)
+                if pop_steps is not None:
+                    return Incremental(pop_steps)
             popped = pop_elements(keyspace, key, count, left=left)
             return NULL_ARRAY if popped is None else popped
         case _:
-            return errors.wrong_arity(command)
+            return errors.wrong_arity(command_name)
 
 
 def pop_elements(
     keyspace: Keyspace, key: bytes, count: int, *, left: bool
 ) -> tuple[bytes, ...] | None:
-    """Take so many elements from an end, or all if there are fewer; None if there is no list."""
-    found = keyspace.get_collection(key, List)
-    if found is None or not count:
-        return None if found is None else ()
+    """Pop up to `count` elements from the left or right end; return None if the key is missing."""
+    existing = keyspace.get_collection(key, List)
+    if existing is None or not count:
+        return None if existing is None else ()
     list_ = keyspace.get_for_update(key, List)
     index = 0 if left else -1
     popped = tuple([list_.remove(index) for _ in range(min(count, len(list_)))])
@@ -179,22 +180,27 @@ def pop_elements(
 
 
 def _pop_many(keyspace: Keyspace, key: bytes, count: int, *, left: bool) -> Steps[Reply] | None:
-    """Return the steps that pop very many elements; None if `pop_elements` is fast enough."""
-    found = keyspace.get_collection(key, List)
-    if found is None or min(count, len(found)) <= ELEMENTS_AT_ONCE:
+    """Return steps that pop up to `count` elements incrementally.
+
+    Return None if the key is missing, or if so few would be popped that `pop_elements` is fast
+    enough.
+    """
+    existing = keyspace.get_collection(key, List)
+    if existing is None or min(count, len(existing)) <= ELEMENTS_AT_ONCE:
         return None
 
-    def answer() -> "Steps[Reply]":
+    def pop_in_steps() -> "Steps[Reply]":
         list_ = keyspace.get_for_update(key, List)
         popped = yield from collect(
             list_.remove(0 if left else -1) for _ in range(min(count, len(list_)))
         )
         keyspace.save_collection(key, list_)
-        answered = tuple(popped)
-        yield  # to list a million elements takes a while, and so does it to forget the list
-        return answered
+        reply = tuple(popped)
+        # Copying a million elements is slow, and so is freeing the list; do them in separate steps.
+        yield
+        return reply
 
-    return answer()
+    return pop_in_steps()
 
 
 _IS_LEFT_BY_SIDE: Final = {b"LEFT": True, b"RIGHT": False}
@@ -226,15 +232,18 @@ def rpoplpush(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 def move_element(
     keyspace: Keyspace, source: bytes, destination: bytes, *, from_left: bool, to_left: bool
 ) -> bytes | None:
-    """Move an element from an end of a list to one of another, or of the same."""
-    giver = keyspace.get_for_update(source, List)
-    if not giver:
+    """Pop an element from `source`, push it onto `destination`, and return it.
+
+    Return None if `source` is missing. The two keys may be the same.
+    """
+    source_list = keyspace.get_for_update(source, List)
+    if not source_list:
         return None
-    taker = keyspace.get_for_update(destination, List)
-    element = giver.remove(0 if from_left else -1)
-    taker.insert(0 if to_left else len(taker), element)
-    keyspace.save_collection(source, giver)
-    keyspace.save_collection(destination, taker)
+    destination_list = keyspace.get_for_update(destination, List)
+    element = source_list.remove(0 if from_left else -1)
+    destination_list.insert(0 if to_left else len(destination_list), element)
+    keyspace.save_collection(source, source_list)
+    keyspace.save_collection(destination, destination_list)
     return element
 
 
@@ -244,23 +253,24 @@ def move_element(
     "Remove and return elements of the first list that has any",
 )
 def lmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    keys, end, count = read_multi_pop(arguments, (b"LEFT", b"RIGHT"))
-    left = _IS_LEFT_BY_SIDE[end]
+    keys, side, count = read_multi_pop(arguments, (b"LEFT", b"RIGHT"))
+    left = _IS_LEFT_BY_SIDE[side]
     for key in keys:
-        many = _pop_many(keyspace, key, count, left=left)
-        if many is not None:
-            return Incremental(_prefix_with_key(key, many))
+        pop_steps = _pop_many(keyspace, key, count, left=left)
+        if pop_steps is not None:
+            return Incremental(_prefix_with_key(key, pop_steps))
         popped = pop_elements(keyspace, key, count, left=left)
         if popped is not None:
             return key, popped
     return NULL_ARRAY
 
 
-def _prefix_with_key(key: bytes, popping: Steps[Reply]) -> Steps[Reply]:
-    return key, (yield from popping)
+def _prefix_with_key(key: bytes, pop_steps: Steps[Reply]) -> Steps[Reply]:
+    """Run the steps of a pop, and return LMPOP's reply: the key and the popped elements."""
+    return key, (yield from pop_steps)
 
 
-# By index.
+# Access by index.
 
 
 @command("LLEN key", "readonly fast; RO; 1.0.0", "Count the elements of a list")
@@ -304,50 +314,53 @@ def lrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
 
 
 def _normalize_range(first: int, last: int, length: int) -> tuple[int, int]:
-    """Turn what a client calls a range into two indices, the second behind the last element."""
-    start, stop = (max(0, at + length) if at < 0 else at for at in (first, last + 1))
+    """Convert inclusive, possibly negative indices to a half-open range within the list.
+
+    An empty range becomes (0, 0).
+    """
+    start, stop = (max(0, index + length) if index < 0 else index for index in (first, last + 1))
     if last == -1:
         stop = length
     return (start, min(stop, length)) if start < stop and start < length else (0, 0)
 
 
-_POPPED_MAX: Final = 1_000  # by LTRIM, one by one: 0.2 ms
+_POPPED_MAX: Final = 1_000  # LTRIM pops up to this many (0.2 ms), and otherwise rebuilds the list
 
 
 @command("LTRIM key start stop", "write; delete; 1.0.0", "Keep only a range of elements")
 def ltrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     key, first, last = arguments[1], read_integer(arguments[2]), read_integer(arguments[3])
-    found = keyspace.get_collection(key, List)
-    if found is None:
+    list_ = keyspace.get_collection(key, List)
+    if list_ is None:
         return OK
-    start, stop = _normalize_range(first, last, len(found))
-    surplus = len(found) - stop
-    if start + surplus > _POPPED_MAX:
+    start, stop = _normalize_range(first, last, len(list_))
+    tail_count = len(list_) - stop
+    if start + tail_count > _POPPED_MAX:
         return run_or_defer(
             _replace_elements(
-                keyspace, key, iter_chunks(found.elements.iter_range(start, stop)), OK
+                keyspace, key, iter_chunks(list_.elements.iter_range(start, stop)), OK
             ),
             stop - start,
         )
-    if start + surplus:
+    if start + tail_count:
         pop_elements(keyspace, key, start, left=True)
-        pop_elements(keyspace, key, surplus, left=False)
+        pop_elements(keyspace, key, tail_count, left=False)
     return OK
 
 
 def _replace_elements(
-    keyspace: Keyspace, key: bytes, parts: Iterable[list[bytes]], reply: Reply
+    keyspace: Keyspace, key: bytes, chunks: Iterable[list[bytes]], reply: Reply
 ) -> Steps[Reply]:
-    """Let only these elements be in a list."""
-    kept = keyspace.new_collection(List)
-    for elements in parts:
-        kept.load(elements)
+    """Replace the list at `key` with the elements of `chunks`, one per step; return `reply`."""
+    new_list = keyspace.new_collection(List)
+    for elements in chunks:
+        new_list.load(elements)
         yield
-    keyspace.save_collection(key, kept)
+    keyspace.save_collection(key, new_list)
     return reply
 
 
-# By value.
+# Access by value.
 
 
 def _find_indices(
@@ -358,26 +371,26 @@ def _find_indices(
     backwards: bool = False,
     compared_max: int | None = None,
 ) -> Steps[list[int]]:
-    """Find where a list has an element, the nearest to the end where it begins to look first.
+    """Return the indices of the first `count` occurrences of `element`, in search order.
 
-    Returns:
-        So many indices, or fewer.
+    The search starts at the tail if `backwards` is set, and examines at most `compared_max`
+    elements. It yields between batches in a long list.
     """
     elements = reversed(list_.elements) if backwards else iter(list_.elements)
     indices = range(len(list_) - 1, -1, -1) if backwards else range(len(list_))
     if compared_max is not None:
         indices = indices[:compared_max]
-    # A third of the time that a loop would take, which long lists are worth.
+    # These iterators take a third of the time of a Python loop, which matters for long lists.
     if len(indices) <= _SCANNED_PER_STEP:
         return list(islice(compress(indices, map(eq, elements, repeat(element))), count))
-    found: list[int] = []
-    for at in range(0, len(indices), _SCANNED_PER_STEP):
-        some = indices[at : at + _SCANNED_PER_STEP]
-        found += islice(compress(some, map(eq, elements, repeat(element))), count - len(found))
-        if len(found) == count:
+    matches: list[int] = []
+    for start in range(0, len(indices), _SCANNED_PER_STEP):
+        batch = indices[start : start + _SCANNED_PER_STEP]
+        matches += islice(compress(batch, map(eq, elements, repeat(element))), count - len(matches))
+        if len(matches) == count:
             break
         yield
-    return found
+    return matches
 
 
 @command(
@@ -386,44 +399,44 @@ def _find_indices(
     "Insert an element before or after another",
 )
 def linsert(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    _, key, place, pivot, element = arguments
-    if place.upper() not in {b"BEFORE", b"AFTER"}:
+    _, key, side, pivot, element = arguments
+    if side.upper() not in {b"BEFORE", b"AFTER"}:
         return errors.SYNTAX
-    found = keyspace.get_collection(key, List)
-    if found is None:
+    existing = keyspace.get_collection(key, List)
+    if existing is None:
         return 0
-    keyspace.charge_work(len(found))
+    keyspace.charge_work(len(existing))
 
-    def answer() -> "Steps[Reply]":
-        indices = yield from _find_indices(found, pivot, 1)
+    def find_and_insert() -> "Steps[Reply]":
+        indices = yield from _find_indices(existing, pivot, 1)
         if not indices:
             return -1
         list_ = keyspace.get_for_update(key, List)
-        list_.insert(indices[0] + (place.upper() == b"AFTER"), element)
+        list_.insert(indices[0] + (side.upper() == b"AFTER"), element)
         keyspace.save_collection(key, list_)
         return len(list_)
 
-    return run_or_defer(answer(), len(found))
+    return run_or_defer(find_and_insert(), len(existing))
 
 
 @command("LREM key count element", "write; delete; 1.0.0", "Remove elements by their value")
 def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     _, key, count_text, element = arguments
     count = read_integer(count_text)
-    found = keyspace.get_collection(key, List)
-    if found is None:
+    existing = keyspace.get_collection(key, List)
+    if existing is None:
         return 0
-    keyspace.charge_work(len(found))
-    removed_max = min(abs(count), len(found)) or len(found)
+    keyspace.charge_work(len(existing))
+    removed_max = min(abs(count), len(existing)) or len(existing)
 
-    def answer() -> "Steps[Reply]":
-        indices = yield from _find_indices(found, element, removed_max, backwards=count < 0)
+    def find_and_remove() -> "Steps[Reply]":
+        indices = yield from _find_indices(existing, element, removed_max, backwards=count < 0)
         if not indices:
             return 0
         if len(indices) > 1:
             return (
                 yield from _replace_elements(
-                    keyspace, key, _chunks_without_indices(found, indices), len(indices)
+                    keyspace, key, _chunks_without_indices(existing, indices), len(indices)
                 )
             )
         list_ = keyspace.get_for_update(key, List)
@@ -431,19 +444,20 @@ def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         keyspace.save_collection(key, list_)
         return 1
 
-    return run_or_defer(answer(), len(found))
+    return run_or_defer(find_and_remove(), len(existing))
 
 
 def _chunks_without_indices(list_: List, indices: list[int]) -> Iterator[list[bytes]]:
-    """List the elements with other indices, piece by piece."""
+    """Yield the list's elements in chunks, omitting those at `indices`."""
     removed = dict.fromkeys(indices)
-    for numbered in iter_chunks(enumerate(list_.elements)):
-        yield [element for index, element in numbered if index not in removed]
+    for indexed_chunk in iter_chunks(enumerate(list_.elements)):
+        yield [element for index, element in indexed_chunk if index not in removed]
 
 
 def _read_rank(text: bytes) -> int:
+    """Parse the RANK option of LPOS: a non-zero integer, negative to search from the tail."""
     rank = read_integer(text)
-    if rank == INTEGER_MIN:  # whose negation is no 64-bit integer
+    if rank == INTEGER_MIN:  # its negation does not fit in 64 bits
         raise CommandError(errors.NOT_NEGATABLE)
     if rank == 0:
         raise CommandError(errors.RANK_ZERO)
@@ -465,10 +479,11 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     list_ = keyspace.get_collection(arguments[1], List)
     if list_ is None:
         return () if "COUNT" in options else None
-    rank, compared_max = options.get_int("RANK", 1), options.get_int("MAXLEN", 0)  # 0: all
+    # A MAXLEN of 0 means no limit.
+    rank, compared_max = options.get_int("RANK", 1), options.get_int("MAXLEN", 0)
     skipped = min(abs(rank) - 1, len(list_))
     count = min(options.get_int("COUNT", 0 if "COUNT" in options else 1), len(list_)) or len(list_)
-    indices = _find_indices(
+    search_steps = _find_indices(
         list_,
         arguments[2],
         skipped + count,
@@ -476,11 +491,13 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         compared_max=compared_max or None,
     )
 
-    def answer() -> "Steps[Reply]":
-        found = (yield from indices)[skipped:]
+    def build_reply() -> "Steps[Reply]":
+        matches = (yield from search_steps)[skipped:]
         if "COUNT" in options:
-            return tuple(found)
-        return found[0] if found else None
+            return tuple(matches)
+        return matches[0] if matches else None
 
-    looks = min(len(list_), compared_max or len(list_))
-    return keyspace.run_steps(answer(), looks * ELEMENTS_AT_ONCE // _SCANNED_PER_STEP)
+    comparison_count = min(len(list_), compared_max or len(list_))
+    return keyspace.run_steps(
+        build_reply(), comparison_count * ELEMENTS_AT_ONCE // _SCANNED_PER_STEP
+    )

@@ -1,4 +1,4 @@
-"""The types of collections, by their code in snapshots."""
+"""The mapping from the type codes in snapshots to the collection classes."""
 
 from typing import Final
 

@@ -1,7 +1,4 @@
-"""Sets: members under one key, each once.
-
-Responsible for the value and for what its commands do.
-"""
+"""The set type, a collection of unique members, and its commands."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
@@ -30,16 +27,16 @@ from leto.steps import (
 command = CommandGroup("set")
 
 INTSET_MEMBERS_MAX: Final = 512
-"""Up to so many members that are all integers, Redis keeps a set sorted (`set-max-intset-entries`)."""
+"""The size up to which Redis keeps a set of integers sorted (`set-max-intset-entries`)."""
 
 _INTEGER_BYTES_MAX: Final = 20
 
 Members: TypeAlias = BucketedDict[bytes]
-"""Each member is its own value."""
+"""The members of a set, stored as a dictionary that maps each member to itself."""
 
 
 class Set(Scannable):
-    """Members; few stand in the order in which they came."""
+    """A set of byte strings. A small set keeps its members in insertion order."""
 
     __slots__ = ("members",)
 
@@ -50,14 +47,14 @@ class Set(Scannable):
 
     def __init__(self) -> None:
         super().__init__()
-        self.members: Members = BucketedDict()  # to be read; written by the methods here
+        self.members: Members = BucketedDict()  # read-only outside this class
 
     def __len__(self) -> int:
-        """How many members there are."""
+        """Return the number of members."""
         return len(self.members)
 
     def add(self, member: bytes) -> bool:
-        """Take a member in; True if it is new."""
+        """Add a member, and return whether it is new."""
         if member in self.members:
             return False
         self.members.set(member, member)
@@ -65,7 +62,7 @@ class Set(Scannable):
         return True
 
     def remove(self, member: bytes) -> bool:
-        """Take a member away; True if it was there."""
+        """Remove a member, and return whether it existed."""
         if self.members.pop(member) is None:
             return False
         self.size_bytes -= len(member) + ELEMENT_OVERHEAD_BYTES
@@ -79,31 +76,34 @@ class Set(Scannable):
         return copy
 
     def dump(self) -> Iterator[bytes]:
-        """Each member."""
+        """Iterate over the members."""
         return iter(self.members)
 
     def load(self, strings: Sequence[bytes]) -> None:
-        """Take in members."""
+        """Add the strings as members, ignoring duplicates."""
         for member in strings:
             if self.members.set(member, member) is None:
                 self.size_bytes += len(member) + ELEMENT_OVERHEAD_BYTES
 
     @classmethod
     def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
-        """Any strings are members."""
+        """Return True, because any sequence of strings is a valid set."""
         return True
 
     def shrink(self, count: int) -> None:
-        """Let go of some members."""
+        """Free about `count` members of a discarded set."""
         self.members.shrink(count)
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
-        """List some members."""
-        next_cursor, found = self.members.scan(cursor, count)
-        members = tuple([member for member, _ in found])
-        are_all = not (cursor or next_cursor)
+        """Return the next cursor and about `count` members, for SSCAN.
+
+        If one call covers the whole set, integers are sorted as in Redis.
+        """
+        next_cursor, items = self.members.scan(cursor, count)
+        members = tuple([member for member, _ in items])
+        is_complete_scan = not (cursor or next_cursor)
         return next_cursor, [
-            (member,) for member in (_sort_like_intset(members) if are_all else members)
+            (member,) for member in (_sort_like_intset(members) if is_complete_scan else members)
         ]
 
 
@@ -133,16 +133,16 @@ def srem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "Move a member from one set to another",
 )
 def smove(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    _, key, other_key, member = arguments
-    members = _get_members(keyspace, key)
+    _, source, destination, member = arguments
+    members = _get_members(keyspace, source)
     if not members:
-        return 0  # whatever the other key holds
-    _get_members(keyspace, other_key)  # an error if the other key does not hold a set
+        return 0  # as in Redis, the type of the destination is not checked
+    _get_members(keyspace, destination)  # raises WRONGTYPE if the destination is not a set
     if member not in members:
         return 0
-    if key != other_key:
-        srem(keyspace, (b"", key, member), 0)
-        sadd(keyspace, (b"", other_key, member), 0)
+    if source != destination:
+        srem(keyspace, (b"", source, member), 0)
+        sadd(keyspace, (b"", destination, member), 0)
     return 1
 
 
@@ -152,29 +152,31 @@ def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     if len(options) > 1:
         return errors.SYNTAX
     count = read_count(options[0], 0, errors.NOT_POSITIVE) if options else 1
-    found = keyspace.get_collection(key, Set)
+    existing = keyspace.get_collection(key, Set)
 
-    def answer() -> "Steps[Reply]":
+    def pop_in_steps() -> "Steps[Reply]":
         set_ = keyspace.get_for_update(key, Set)
-        chosen = yield from set_.members.sample(count, keyspace.next_prng())
-        if len(chosen) == len(set_):
-            keyspace.remove(key)  # frees many members a few at a time
-        elif chosen:
-            for members in iter_small_chunks(chosen):
+        popped = yield from set_.members.sample(count, keyspace.next_prng())
+        if len(popped) == len(set_):
+            keyspace.remove(key)  # a removed key is freed incrementally
+        elif popped:
+            for members in iter_small_chunks(popped):
                 for member in members:
                     set_.remove(member)
                 yield
             keyspace.save_collection(key, set_)
         if not options:
-            return chosen[0] if chosen else None
-        answered = SetReply(tuple(chosen))
-        yield  # to list a million members takes a while, and so does it to forget the list
-        return answered
+            return popped[0] if popped else None
+        reply = SetReply(tuple(popped))
+        # Copying a million members is slow, and so is freeing the list; do them in separate steps.
+        yield
+        return reply
 
-    return keyspace.run_steps(answer(), min(count, 0 if found is None else len(found)))
+    return keyspace.run_steps(pop_in_steps(), min(count, 0 if existing is None else len(existing)))
 
 
 def _get_members(keyspace: Keyspace, key: bytes) -> Members:
+    """Return the members of the set at `key` for reading; they are empty if the key is missing."""
     set_ = keyspace.get_collection(key, Set)
     return BucketedDict() if set_ is None else set_.members
 
@@ -198,7 +200,10 @@ def scard(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def _sort_like_intset(members: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """What a client is told: a few integers come sorted, as Redis keeps them."""
+    """Sort the members numerically if Redis would store them as an intset; else keep their order.
+
+    Redis uses an intset for a small set whose members are all integers in canonical form.
+    """
     if not 1 < len(members) <= INTSET_MEMBERS_MAX or not members[0].removeprefix(b"-").isdigit():
         return members
     if max(map(len, members)) > _INTEGER_BYTES_MAX:
@@ -207,7 +212,7 @@ def _sort_like_intset(members: tuple[bytes, ...]) -> tuple[bytes, ...]:
         integers = tuple([b"%d" % number for number in sorted(map(int, members))])
     except ValueError:
         return members
-    # All other ways to write an integer, such as 007, are longer.
+    # Any non-canonical spelling of an integer, such as 007, is longer than the canonical one.
     return integers if sum(map(len, integers)) == sum(map(len, members)) else members
 
 
@@ -216,7 +221,10 @@ def _ordered_members_reply(members: tuple[bytes, ...]) -> SetReply:
 
 
 def _reply_builder_for(count: int) -> Callable[[tuple[bytes, ...]], SetReply]:
-    """What makes the reply from so many members; a long one is made in parts, which have no order."""
+    """Return the function that builds a set reply of up to `count` members.
+
+    A small reply is ordered like an intset. A large one is built in chunks, and is not sorted.
+    """
     return _ordered_members_reply if count <= ELEMENTS_AT_ONCE else SetReply
 
 
@@ -232,83 +240,90 @@ def sscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 @command("SRANDMEMBER key [count]", "readonly; 1.0.0", "Return random members").with_prng
-def srandmember(keyspace: Keyspace, arguments: Request, chance: Prng) -> Reply | Incremental[Reply]:
+def srandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | Incremental[Reply]:
     _, key, *options = arguments
     if len(options) > 1:
         return errors.SYNTAX
     count = read_sample_size(options[0]) if options else 1
     members = _get_members(keyspace, key)
 
-    chosen = iter_result_chunks(members.sample(count, chance))
+    sampled_chunks = iter_result_chunks(members.sample(count, prng))
     if options:
-        return keyspace.build_reply_from_parts(chosen, abs(count), tuple)
-    return next(chain.from_iterable(chosen), None)
+        return keyspace.build_reply_from_parts(sampled_chunks, abs(count), tuple)
+    return next(chain.from_iterable(sampled_chunks), None)
 
 
-# Of several sets.
+# Operations on several sets.
 
 _Combine: TypeAlias = Callable[[Sequence[Members]], Iterator[list[bytes]]]
-"""Lists members, those together that one step finds."""
+"""A set operation. It yields the members of the result in chunks, one for each step of work."""
 
 
 def _intersection(sets: Sequence[Members]) -> Iterator[list[bytes]]:
-    """List the members that are in every set."""
+    """Yield the members that are in every set, in chunks."""
     smallest, *others = sorted(sets, key=len)
     for members in iter_small_chunks(smallest):
         for other in others:
-            members = [member for member in members if member in other]  # noqa: PLW2901 - fewer
+            members = [member for member in members if member in other]  # noqa: PLW2901 - narrows the chunk
         yield members
 
 
 def _union(sets: Sequence[Members]) -> Iterator[list[bytes]]:
-    """List the members that are in any set."""
+    """Yield the members that are in any set, in chunks and without duplicates.
+
+    The final empty chunks are steps that free the temporary set.
+    """
     if sum(map(len, sets)) <= ELEMENTS_AT_ONCE:
         yield list(dict.fromkeys(chain.from_iterable(sets)))
         return
-    found: Members = BucketedDict()  # a dict of a million takes a while each time that it grows
+    seen: Members = BucketedDict()  # a plain dict with a million keys would stall on each resize
     for members in iter_small_chunks(chain.from_iterable(sets)):
-        yield [member for member in members if found.set(member, member) is None]
-    while len(found):
-        found.shrink(ELEMENTS_PER_STEP)
+        yield [member for member in members if seen.set(member, member) is None]
+    while len(seen):
+        seen.shrink(ELEMENTS_PER_STEP)
         yield []
 
 
 def _union_with_duplicates(sets: Sequence[Members]) -> Iterator[list[bytes]]:
-    """List the members of each set, some more than once: the set that stores them keeps each once."""
+    """Yield the members of all sets in chunks, for SUNIONSTORE, whose result drops duplicates."""
     return iter_small_chunks(chain.from_iterable(sets))
 
 
 def _difference(sets: Sequence[Members]) -> Iterator[list[bytes]]:
-    """List the first set's members that are in no other."""
+    """Yield the members of the first set that are in no other set, in chunks."""
     first, *others = sets
     for members in iter_small_chunks(first):
         for other in others:
-            members = [member for member in members if member not in other]  # noqa: PLW2901 - fewer
+            members = [member for member in members if member not in other]  # noqa: PLW2901 - narrows the chunk
         yield members
 
 
 def _get_sets(keyspace: Keyspace, keys: Request) -> tuple[list[Members], int]:
-    """Return the sets, and how many members they have together."""
+    """Return the sets at `keys`, and their total number of members."""
     return run_steps(_get_sets_in_steps(keyspace, keys))
 
 
 def _get_sets_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Members], int]]:
+    """Return the sets at `keys` and their total number of members, yielding between batches."""
     sets: list[Members] = []
-    for number, key in enumerate(keys, 1):
+    for done_count, key in enumerate(keys, 1):
         sets.append(_get_members(keyspace, key))
-        if number % ELEMENTS_AT_ONCE == 0:
+        if done_count % ELEMENTS_AT_ONCE == 0:
             yield
     return sets, sum(map(len, sets))
 
 
 def _combine_many_sets(keyspace: Keyspace, keys: Request, combine: _Combine) -> Steps[Reply]:
-    """List what very many sets make; `keyspace` does not change meanwhile."""
+    """Apply a set operation to very many keys incrementally, and return the reply.
+
+    `keyspace` must be a view that does not change between steps.
+    """
     sets, _ = yield from _get_sets_in_steps(keyspace, keys)
-    found: list[bytes] = untrack_gc([])
+    result: list[bytes] = untrack_gc([])
     for members in combine(sets):
-        found += members
+        result += members
         yield
-    return SetReply(tuple(found))
+    return SetReply(tuple(result))
 
 
 @command("SINTER key ...", "readonly; 1.0.0", "Return the intersection of sets").with_argument(
@@ -321,6 +336,7 @@ def _combine_many_sets(keyspace: Keyspace, keys: Request, combine: _Combine) -> 
 def reply_with_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Execute SINTER, SUNION or SDIFF; `combine` is the set operation."""
     if len(arguments) > ELEMENTS_AT_ONCE:
         return Incremental(_combine_many_sets(keyspace.view(), arguments[1:], combine))
     sets, count = _get_sets(keyspace, arguments[1:])
@@ -341,25 +357,28 @@ def reply_with_combined(
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    """Give the first key what the others' sets make."""
-    _, key, *keys = arguments
+    """Execute SINTERSTORE, SUNIONSTORE or SDIFFSTORE; `combine` is the set operation.
 
-    def store_many() -> "Steps[Reply]":
+    The result replaces the destination key, and the reply is its size.
+    """
+    _, destination, *keys = arguments
+
+    def look_up_and_store() -> "Steps[Reply]":
         sets, _ = yield from _get_sets_in_steps(keyspace, tuple(keys))
         return (yield from store(sets))
 
     def store(sets: list[Members]) -> "Steps[Reply]":
-        stored = keyspace.new_collection(Set)
+        result = keyspace.new_collection(Set)
         for members in combine(sets):
-            stored.load(members)
+            result.load(members)
             yield
-        keyspace.remove(key)
-        if stored:
-            keyspace.save_collection(key, stored)
-        return len(stored)
+        keyspace.remove(destination)
+        if result:
+            keyspace.save_collection(destination, result)
+        return len(result)
 
     if len(keys) > ELEMENTS_AT_ONCE:
-        return Incremental(store_many())
+        return Incremental(look_up_and_store())
     sets, count = _get_sets(keyspace, tuple(keys))
     return keyspace.run_steps(store(sets), count)
 
@@ -375,13 +394,13 @@ def sintercard(
         return errors.TOO_MANY_KEYS
     options = read_options(arguments, LIMIT=count_parser(0, errors.NEGATIVE_LIMIT))
     limit = options.get_int("LIMIT", 0)
-    sets, count = _get_sets(keyspace, arguments[2 : 2 + key_count])
+    sets, member_count = _get_sets(keyspace, arguments[2 : 2 + key_count])
 
-    def answer() -> "Steps[Reply]":
-        found = 0
+    def count_common() -> "Steps[Reply]":
+        common_count = 0
         for members in _intersection(sets):
-            found += len(members)
+            common_count += len(members)
             yield
-        return min(found, limit or found)
+        return min(common_count, limit or common_count)
 
-    return keyspace.run_steps(answer(), count)
+    return keyspace.run_steps(count_common(), member_count)

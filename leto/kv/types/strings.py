@@ -1,7 +1,7 @@
-"""The commands on string values: GET, SET and their relatives, counters, APPEND, MGET, MSET.
+"""Commands on string values: GET, SET and their variants, counters, APPEND, MGET and MSET.
 
-Responsible for what each does to the keyspace and answers. A relative time counts from `stamp_ms`, the
-log's time, so all nodes compute the same due time.
+Relative times count from `stamp_ms`, the timestamp in the log, so all nodes compute the same expiry
+time.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,8 @@ from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, parse_intege
 
 command = CommandGroup("string", level=1)
 
-# proto-max-bulk-len; part of the replicated meaning of APPEND, so no setting.
+# Redis's proto-max-bulk-len. It is not configurable, because replicated commands such as APPEND
+# must have the same result on every node.
 VALUE_BYTES_MAX: Final = 512 * 1024 * 1024
 
 
@@ -36,72 +37,79 @@ def get(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "Set a key's value",
 )
 def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    if len(arguments) == 3:  # noqa: PLR2004 - the plain SET, by far the most frequent
+    if len(arguments) == 3:  # noqa: PLR2004 - fast path for SET without options
         keyspace.put(arguments[1], arguments[2])
         return OK
-    _, key, value, *words = arguments
-    options = _read_options(words, _SET_OPTIONS)
-    due_ms = options.read_expiry_ms(stamp_ms, "set")
+    _, key, value, *option_args = arguments
+    options = _read_options(option_args, _SET_OPTIONS)
+    expires_at_ms = options.read_expiry_ms(stamp_ms, "set")
     old = keyspace.get(key)
     is_string = old is None or isinstance(old, bytes)
     if not is_string and (options.get or options.match is not None):
         return errors.WRONG_TYPE
     if options.needs_newest_level and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
         return errors.SYNTAX
-    said = old if options.get and isinstance(old, bytes) else None
+    returned_value = old if options.get and isinstance(old, bytes) else None
     if options.condition == (b"XX" if old is None else b"NX"):
-        return said
+        return returned_value
     if options.match is not None and not options.match.is_met_by(
         old if isinstance(old, bytes) else None
     ):
-        return said
+        return returned_value
     if options.expiry == b"KEEPTTL":
         keyspace.replace(key, value)
     else:
         keyspace.put(key, value)
-    if due_ms is not None:
-        keyspace.expire_at(key, due_ms)
-    return said if options.get else OK
+    if expires_at_ms is not None:
+        keyspace.expire_at(key, expires_at_ms)
+    return returned_value if options.get else OK
 
 
 _SET_OPTIONS: Final = (b"NX", b"XX", *VALUE_CONDITIONS, b"GET", b"KEEPTTL", *TIME_OPTIONS)
 _MSETEX_OPTIONS: Final = (b"NX", b"XX", b"KEEPTTL", *TIME_OPTIONS)
-_KEYS_MAX: Final = 2**30 - 1  # in one MSETEX; Redis's
+_KEYS_MAX: Final = 2**30 - 1  # per MSETEX, as in Redis
 _GETEX_OPTIONS: Final = (b"PERSIST", *TIME_OPTIONS)
 
 
 @attrs.define
 class _Options:
-    """What stands behind SET's value and GETEX's key, as far as it has been read."""
+    """The parsed options of SET, GETEX or MSETEX."""
 
     condition: bytes | None = None  # NX or XX
-    match: ValueCondition | None = None  # what the old value has to be
+    match: ValueCondition | None = None  # IFEQ, IFNE, IFDEQ or IFDNE
     get: bool = False
-    expiry: bytes | None = None  # the option that said when, or KEEPTTL, or PERSIST
+    expiry: bytes | None = None  # EX, PX, EXAT, PXAT, KEEPTTL or PERSIST
     expiry_time: bytes = b""
 
     @property
     def needs_newest_level(self) -> bool:
-        """Whether there are options that only the newest servers know, or take together."""
+        """True if the options need `NEWEST_OPTIONS_LEVEL`: any value condition but a lone IFEQ."""
         match = self.match
         return match is not None and (match.option != b"IFEQ" or self.condition is not None)
 
-    def read_expiry_ms(self, stamp_ms: int, command: str) -> int | None:
-        """Compute when the key expires; None if no option says it."""
-        form = TIME_OPTIONS.get(self.expiry or b"")
-        return None if form is None else read_expiry_ms(self.expiry_time, form, stamp_ms, command)
+    def read_expiry_ms(self, stamp_ms: int, command_name: str) -> int | None:
+        """Return the requested expiry as a Unix time in ms, or None if no time was given."""
+        time_format = TIME_OPTIONS.get(self.expiry or b"")
+        return (
+            None
+            if time_format is None
+            else read_expiry_ms(self.expiry_time, time_format, stamp_ms, command_name)
+        )
 
 
-def _read_options(words: Sequence[bytes], known: Sequence[bytes]) -> _Options:
-    """Read options; one may come again, and then counts as it came last."""
+def _read_options(args: Sequence[bytes], allowed: Sequence[bytes]) -> _Options:
+    """Parse the options of SET, GETEX or MSETEX, accepting only those in `allowed`.
+
+    If an option is repeated, its last value counts. Conflicting options are a syntax error.
+    """
     options = _Options()
-    rest = iter(words)
-    for word in rest:
-        option = word.upper()
-        if option not in known:
+    remaining = iter(args)
+    for arg in remaining:
+        option = arg.upper()
+        if option not in allowed:
             raise CommandError(errors.SYNTAX)
         has_argument = option in VALUE_CONDITIONS or option in TIME_OPTIONS
-        argument = next(rest, None) if has_argument else b""
+        argument = next(remaining, None) if has_argument else b""
         if argument is None:
             raise CommandError(errors.SYNTAX)
         match option:
@@ -146,22 +154,31 @@ def psetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 
 
 def _set_with_ttl(
-    keyspace: Keyspace, arguments: Request, stamp_ms: int, command: str, form: TimeFormat
+    keyspace: Keyspace,
+    arguments: Request,
+    stamp_ms: int,
+    command_name: str,
+    time_format: TimeFormat,
 ) -> Reply:
+    """Execute SETEX or PSETEX; `time_format` gives the unit of the time to live."""
     _, key, time_text, value = arguments
-    due_ms = read_expiry_ms(time_text, form, stamp_ms, command)
+    expires_at_ms = read_expiry_ms(time_text, time_format, stamp_ms, command_name)
     keyspace.put(key, value)
-    keyspace.expire_at(key, due_ms)
+    keyspace.expire_at(key, expires_at_ms)
     return OK
 
 
-def read_expiry_ms(text: bytes, form: TimeFormat, stamp_ms: int, command: str) -> int:
-    """Compute when a key expires."""
+def read_expiry_ms(text: bytes, time_format: TimeFormat, stamp_ms: int, command_name: str) -> int:
+    """Parse a key's expiry argument into a Unix time in ms.
+
+    Raises:
+        CommandError: The time is not a positive integer, or the result overflows.
+    """
     time = read_integer(text)
-    due_ms = form.to_unix_ms(time, stamp_ms)
-    if time <= 0 or due_ms > INTEGER_MAX:
-        raise CommandError(errors.invalid_expire_time(command))
-    return due_ms
+    expires_at_ms = time_format.to_unix_ms(time, stamp_ms)
+    if time <= 0 or expires_at_ms > INTEGER_MAX:
+        raise CommandError(errors.invalid_expire_time(command_name))
+    return expires_at_ms
 
 
 @command(
@@ -184,8 +201,8 @@ def getdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command("DELIFEQ key match", "write fast; 0.2.0", "Delete a key if it has this value", level=2)
 def delifeq(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    _, key, match = arguments
-    return int(keyspace.get_string(key) == match and keyspace.remove(key))
+    _, key, expected = arguments
+    return int(keyspace.get_string(key) == expected and keyspace.remove(key))
 
 
 @command(
@@ -194,14 +211,14 @@ def delifeq(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "Return the value of a key and change its expiry",
 )
 def getex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    _, key, *words = arguments
-    options = _read_options(words, _GETEX_OPTIONS)
+    _, key, *option_args = arguments
+    options = _read_options(option_args, _GETEX_OPTIONS)
     value = keyspace.get_string(key)
     if value is None:
         return None
-    due_ms = options.read_expiry_ms(stamp_ms, "getex")
-    if due_ms is not None:
-        keyspace.expire_at(key, due_ms)
+    expires_at_ms = options.read_expiry_ms(stamp_ms, "getex")
+    if expires_at_ms is not None:
+        keyspace.expire_at(key, expires_at_ms)
     elif options.expiry is not None:
         keyspace.persist(key)
     return value
@@ -214,8 +231,8 @@ def getrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     value = keyspace.get_string(arguments[1]) or b""
     if end < start < 0:
         return b""
-    first, last = (at if at >= 0 else max(0, at + len(value)) for at in (start, end))
-    # Compiled by mypyc 2.4, a slice of bytes that ended before it began would raise.
+    first, last = (index if index >= 0 else max(0, index + len(value)) for index in (start, end))
+    # In code compiled by mypyc 2.4, a slice of bytes raises if it ends before it starts.
     return value[first : max(first, last + 1)]
 
 
@@ -254,7 +271,7 @@ def setrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def overwrite_range(value: bytes, offset: int, part: bytes) -> bytes:
-    """Put a part into a value, which grows by zeros if it ends before."""
+    """Return `value` with `part` written at `offset`, padding a short value with zero bytes."""
     return value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
 
 
@@ -276,12 +293,13 @@ def incrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command("DECRBY key decrement", "write denyoom fast; 1.0.0", "Decrement an integer value")
 def decrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     decrement = read_integer(arguments[2])
-    if decrement == INTEGER_MIN:  # whose negation is no 64-bit integer
+    if decrement == INTEGER_MIN:  # its negation does not fit in 64 bits
         return errors.DECREMENT_OVERFLOW
     return _increment(keyspace, arguments[1], -decrement)
 
 
 def _increment(keyspace: Keyspace, key: bytes, increment: int) -> Reply:
+    """Add to the integer at `key` (0 if missing), keep its expiry, and return the new value."""
     old = keyspace.get_string(key)
     number = 0 if old is None else parse_integer(old)
     if number is None:
@@ -343,21 +361,21 @@ def msetnx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 )
 def msetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     count = read_count(arguments[1], 1, errors.INVALID_KEY_COUNT, _KEYS_MAX)
-    after = 2 + 2 * count
-    if after > len(arguments):
+    pairs_end = 2 + 2 * count
+    if pairs_end > len(arguments):
         return errors.WRONG_PAIR_COUNT
-    options = _read_options(arguments[after:], _MSETEX_OPTIONS)
-    due_ms = options.read_expiry_ms(stamp_ms, "msetex")
-    keys, values = arguments[2:after:2], arguments[3:after:2]
+    options = _read_options(arguments[pairs_end:], _MSETEX_OPTIONS)
+    expires_at_ms = options.read_expiry_ms(stamp_ms, "msetex")
+    keys, values = arguments[2:pairs_end:2], arguments[3:pairs_end:2]
     if options.condition is not None:
-        is_wanted = options.condition == b"XX"
-        if any((keyspace.get(key) is not None) is not is_wanted for key in keys):
+        must_exist = options.condition == b"XX"
+        if any((keyspace.get(key) is not None) is not must_exist for key in keys):
             return 0
     for key, value in zip(keys, values, strict=True):
         if options.expiry == b"KEEPTTL":
             keyspace.replace(key, value)
         else:
             keyspace.put(key, value)
-        if due_ms is not None:
-            keyspace.expire_at(key, due_ms)
+        if expires_at_ms is not None:
+            keyspace.expire_at(key, expires_at_ms)
     return 1

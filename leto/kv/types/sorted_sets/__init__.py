@@ -1,6 +1,11 @@
-"""Sorted sets, and places on the earth, which are kept in them.
+"""Sorted sets, and the geospatial indexes that are stored in them.
 
-Reading order: `commands` (the value, and ZADD and its like), `ranges` (ZRANGE in all its forms), `algebra`
-(ZUNION, ZINTER, ZDIFF), `geo` (GEOADD and its like), `geohash` (how a place becomes a score), `polygons`
-(which places are in one).
+Modules, in reading order:
+
+- `commands`: the value type, and ZADD, ZSCORE, ZPOPMIN and similar commands.
+- `ranges`: ZRANGE and the other range commands.
+- `algebra`: ZUNION, ZINTER and ZDIFF.
+- `geo`: GEOADD, GEOSEARCH and the other geospatial commands.
+- `geohash`: encodes positions as scores, and finds the cells to search.
+- `polygons`: geometry for GEOSEARCH BYPOLYGON.
 """

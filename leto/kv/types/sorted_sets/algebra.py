@@ -1,7 +1,4 @@
-"""Unions, intersections and differences of sorted sets.
-
-Responsible for how scores are weighed and combined, and for the commands that do it.
-"""
+"""Union, intersection and difference of sorted sets, with WEIGHTS and AGGREGATE."""
 
 import math
 from collections.abc import Callable, Iterable, Iterator
@@ -37,7 +34,7 @@ command = CommandGroup("sorted-set")
 
 
 def _nan_to_zero(score: float) -> float:
-    """What infinity times zero, or less infinity, counts as."""
+    """Replace NaN with 0, as Redis does for the results of `inf * 0` and `inf - inf`."""
     return 0.0 if math.isnan(score) else score
 
 
@@ -46,19 +43,20 @@ _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"MIN": min,
     b"MAX": max,
 }
-_COUNT: Final = b"COUNT"  # every member has the score 1; since `NEWEST_OPTIONS_LEVEL`
+# AGGREGATE COUNT sums a score of 1 per input; since `NEWEST_OPTIONS_LEVEL`.
+_COUNT: Final = b"COUNT"
 
 
 @attrs.define
 class _Input:
-    """A sorted set or a set, and what its scores are multiplied by."""
+    """One input of an operation: a sorted set or a set, and the weight of its scores."""
 
     value: SortedSet | Set
     weight: float = 1.0
-    ignores_scores: bool = False  # the scores do not matter
+    ignores_scores: bool = False  # AGGREGATE COUNT: every score counts as 1
 
     def entries(self) -> Iterable[Entry]:
-        """List the members with their scores, 1 in a set."""
+        """Return the unweighted `(score, member)` pairs. In a plain set, each score is 1."""
         if isinstance(self.value, SortedSet):
             if self.ignores_scores:
                 return ((1.0, member) for member, _ in self.value.entries.items())
@@ -66,7 +64,7 @@ class _Input:
         return ((1.0, member) for member in self.value.members)
 
     def weighted_score(self, member: bytes) -> float | None:
-        """Return what a member's score counts, None if it is none."""
+        """Return the member's score times the weight, or None if this input lacks the member."""
         if isinstance(self.value, Set):
             return self.weight if member in self.value.members else None
         score = self.value.score(member)
@@ -77,22 +75,26 @@ class _Input:
 
 @attrs.define
 class _Operation:
-    """What a command combines, and how: as far as its words have been read."""
+    """The inputs and options of a union, intersection or difference."""
 
     inputs: list[_Input]
     command_level: int
     aggregate: Callable[[float, float], float] = _AGGREGATES[b"SUM"]
     with_scores: bool = False
-    limit: int = 0  # of members; 0: none
+    limit: int = 0  # ZINTERCARD's LIMIT; 0 means no limit
 
-    def read(self, words: Request, sizes: dict[bytes, int]) -> None:
-        """Take in the words behind the keys, of which the command knows these."""
-        if b"WEIGHTS" in sizes:
-            sizes = sizes | {b"WEIGHTS": len(self.inputs)}
-        for name, values in split_options(words, sizes):
+    def read(self, args: Request, arg_counts: dict[bytes, int]) -> None:
+        """Parse the options after the keys.
+
+        `arg_counts` maps each option that the command accepts to its number of arguments.
+        """
+        if b"WEIGHTS" in arg_counts:
+            arg_counts = arg_counts | {b"WEIGHTS": len(self.inputs)}
+        for name, values in split_options(args, arg_counts):
             self._read_option(name, values)
 
     def _read_option(self, name: bytes, values: Request) -> None:
+        """Apply one option with its arguments, or raise `CommandError`."""
         match name:
             case b"WEIGHTS":
                 for source, text in zip(self.inputs, values, strict=True):
@@ -114,41 +116,48 @@ class _Operation:
 
     @property
     def entry_count(self) -> int:
-        """How many members the inputs have together."""
+        """The total number of members in all inputs."""
         return sum([len(source.value) for source in self.inputs])
 
     def inputs_by_size(self) -> list[_Input]:
-        """Order the inputs as Redis does: the last digits of a sum depend on it."""
+        """Return the inputs from smallest to largest.
+
+        Redis uses this order, and the rounding of a floating-point sum depends on it.
+        """
         return sorted(self.inputs, key=lambda source: len(source.value))
 
 
 _Combine: TypeAlias = Callable[[_Operation], Iterator[list[Entry]]]
-"""Lists the members of the result, those together that one step finds, in no order that means anything."""
+"""An operation on sorted sets. It yields the unordered result in chunks, one for each step."""
 
 
 def _union(operation: _Operation) -> Iterator[list[Entry]]:
+    """Yield the entries of the union in chunks, with weighted and aggregated scores.
+
+    The smaller inputs are accumulated in a temporary dictionary, and then merged with the largest.
+    Empty chunks are steps without output.
+    """
     *others, largest = operation.inputs_by_size()
-    scores: BucketedDict[float] = (
-        BucketedDict()
-    )  # a dict of a million takes a while each time that it grows
+    # A plain dict with a million keys would stall on each resize.
+    scores: BucketedDict[float] = BucketedDict()
     for source in others:
         for entries in iter_small_chunks(source.entries()):
             for score, member in entries:
-                weighed = _nan_to_zero(score * source.weight)
+                weighted = _nan_to_zero(score * source.weight)
                 old = scores.get(member)
-                scores.set(member, weighed if old is None else operation.aggregate(old, weighed))
+                scores.set(member, weighted if old is None else operation.aggregate(old, weighted))
             yield []
-    # These members come first: a snapshot holds members in the order in which they came.
-    for found in iter_small_chunks(scores.items()):
+    # Yield these members first. The order matters, because snapshots keep insertion order.
+    for accumulated in iter_small_chunks(scores.items()):
         yield [
             (_aggregate_scores(operation, score, largest.weighted_score(member)), member)
-            for member, score in found
+            for member, score in accumulated
         ]
     for entries in iter_small_chunks(largest.entries()):
         if scores:
-            entries = [entry for entry in entries if entry[1] not in scores]  # noqa: PLW2901 - fewer
+            entries = [entry for entry in entries if entry[1] not in scores]  # noqa: PLW2901 - narrows the chunk
         if largest.weight != 1:
-            entries = [(_nan_to_zero(score * largest.weight), member) for score, member in entries]  # noqa: PLW2901 - the same members
+            entries = [(_nan_to_zero(score * largest.weight), member) for score, member in entries]  # noqa: PLW2901 - applies the weight
         yield entries
     while scores:
         scores.shrink(ELEMENTS_PER_STEP)
@@ -156,16 +165,18 @@ def _union(operation: _Operation) -> Iterator[list[Entry]]:
 
 
 def _aggregate_scores(operation: _Operation, score: float, other: float | None) -> float:
+    """Aggregate `score` with a member's score in another input, if it has one there."""
     return score if other is None else operation.aggregate(score, _nan_to_zero(other))
 
 
 def _intersect(operation: _Operation) -> Iterator[list[Entry]]:
+    """Yield the entries of the intersection in chunks, stopping once the limit is reached."""
     smallest, *others = operation.inputs_by_size()
     count = 0
     for entries in iter_small_chunks(smallest.entries()):
-        found = list(_intersect_entries(operation, smallest, others, entries))
-        yield found
-        count += len(found)
+        common = list(_intersect_entries(operation, smallest, others, entries))
+        yield common
+        count += len(common)
         if operation.limit and count >= operation.limit:
             break
 
@@ -173,41 +184,46 @@ def _intersect(operation: _Operation) -> Iterator[list[Entry]]:
 def _intersect_entries(
     operation: _Operation, smallest: _Input, others: list[_Input], entries: list[Entry]
 ) -> Iterator[Entry]:
+    """Yield the `entries` of the smallest input that are in all others, with merged scores."""
     for score, member in entries:
         total = _nan_to_zero(score * smallest.weight)
         for source in others:
-            other = source.weighted_score(member)
-            if other is None:
+            other_score = source.weighted_score(member)
+            if other_score is None:
                 break
-            total = operation.aggregate(total, other)
+            total = operation.aggregate(total, other_score)
         else:
             yield total, member
 
 
 def _subtract(operation: _Operation) -> Iterator[list[Entry]]:
+    """Yield the entries of the first input whose members are in no other input, in chunks."""
     first, *others = operation.inputs
     for entries in iter_small_chunks(first.entries()):
         for source in others:
-            entries = [entry for entry in entries if source.weighted_score(entry[1]) is None]  # noqa: PLW2901 - fewer
+            entries = [entry for entry in entries if source.weighted_score(entry[1]) is None]  # noqa: PLW2901 - narrows the chunk
         yield entries
 
 
 def _read_operation(keyspace: Keyspace, arguments: Request) -> _Operation:
-    """Read the number of keys, the keys, and what stands behind them."""
-    name = arguments[0].decode().lower()
-    count_text, *words = arguments[2 if name.endswith("store") else 1 :]
+    """Parse `numkeys key ... [option ...]` from a request, and look up the input keys.
+
+    A missing key counts as an empty set.
+    """
+    command_name = arguments[0].decode().lower()
+    count_text, *args = arguments[2 if command_name.endswith("store") else 1 :]
     key_count = read_integer(count_text)
     if key_count < 1:
-        raise CommandError(errors.no_input_key(name))
-    if key_count > len(words):
+        raise CommandError(errors.no_input_key(command_name))
+    if key_count > len(args):
         raise CommandError(errors.SYNTAX)
     operation = _Operation([], keyspace.command_level)
-    for key in words[:key_count]:
+    for key in args[:key_count]:
         value = keyspace.get(key)
         if not isinstance(value, SortedSet | Set | None):
             raise CommandError(errors.WRONG_TYPE)
         operation.inputs.append(_Input(Set() if value is None else value))
-    operation.read(tuple(words[key_count:]), option_arg_counts(arguments[0]))
+    operation.read(tuple(args[key_count:]), option_arg_counts(arguments[0]))
     return operation
 
 
@@ -227,10 +243,11 @@ def _read_operation(keyspace: Keyspace, arguments: Request) -> _Operation:
 def reply_with_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Execute ZUNION, ZINTER or ZDIFF: apply `combine`, and reply with the sorted result."""
     operation = _read_operation(keyspace, arguments)
-    parts = iter_result_chunks(sort_chunks(combine(operation)))
+    chunks = iter_result_chunks(sort_chunks(combine(operation)))
     count, with_scores = operation.entry_count, operation.with_scores
-    return members_reply_from_parts(keyspace, parts, count, with_scores=with_scores)
+    return members_reply_from_parts(keyspace, chunks, count, with_scores=with_scores)
 
 
 @command(
@@ -241,14 +258,14 @@ def zintercard(
 ) -> Reply | Incremental[Reply]:
     operation = _read_operation(keyspace, arguments)
 
-    def answer() -> Steps[Reply]:
-        found = 0
+    def count_common() -> Steps[Reply]:
+        common_count = 0
         for entries in _intersect(operation):
-            found += len(entries)
+            common_count += len(entries)
             yield
-        return min(found, operation.limit or found)
+        return min(common_count, operation.limit or common_count)
 
-    return keyspace.run_steps(answer(), operation.entry_count)
+    return keyspace.run_steps(count_common(), operation.entry_count)
 
 
 @command(
@@ -267,6 +284,7 @@ def zintercard(
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Execute ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE: store the result of `combine`."""
     operation = _read_operation(keyspace, arguments)
     steps = store_sorted_set(keyspace, arguments[1], combine(operation))
     return keyspace.run_steps(steps, operation.entry_count)

@@ -1,7 +1,6 @@
-"""Sorted sets: members with scores under one key.
+"""The sorted set type, and the commands that add, look up, remove or pop members.
 
-Responsible for the value, and for the commands that name members or take them from an end. Those that
-choose members by a range are in `ranges`, those that combine several sets in `algebra`.
+`ranges` has the commands on ranges, and `algebra` those that combine several sorted sets.
 """
 
 import math
@@ -45,39 +44,40 @@ from leto.steps import (
 command = CommandGroup("sorted-set")
 
 Entry: TypeAlias = tuple[float, bytes]
-"""A score and its member: so they compare as Redis orders them."""
+"""A `(score, member)` pair. Tuple comparison gives Redis's order: by score, then by member."""
 
-SCORE: Final = struct.Struct(">d")  # in a dump
-_ENTRY_OVERHEAD_BYTES: Final = ELEMENT_OVERHEAD_BYTES + 96  # an entry, its score, its place
+SCORE: Final = struct.Struct(">d")  # the format of a score in `SortedSet.dump`
+# The tuple, its float and its slot in `order`.
+_ENTRY_OVERHEAD_BYTES: Final = ELEMENT_OVERHEAD_BYTES + 96
 
 
 class SortedSet(Scannable):
-    """Scores by member, and both in order."""
+    """A set of members with scores, indexed both by member and in score order."""
 
     __slots__ = ("entries", "order")
 
     type_name: ClassVar[Simple] = Simple("zset")
     code: ClassVar[int] = 4
     empty_bytes: ClassVar[int] = 900
-    strings_per_element: ClassVar[int] = 2  # a member, its score
+    strings_per_element: ClassVar[int] = 2  # member and score
 
     def __init__(self) -> None:
         super().__init__()
-        # Both to be read; written by the methods here.
+        # Both indexes are read-only outside this class.
         self.entries: BucketedDict[Entry] = BucketedDict()
-        self.order: CowSortedList[Entry] = CowSortedList()  # lowest first
+        self.order: CowSortedList[Entry] = CowSortedList()  # ascending
 
     def __len__(self) -> int:
-        """How many members there are."""
+        """Return the number of members."""
         return len(self.entries)
 
     def score(self, member: bytes) -> float | None:
-        """Return the score of a member, None if it is none."""
+        """Return the member's score, or None if it is not in the set."""
         entry = self.entries.get(member)
         return None if entry is None else entry[0]
 
     def set(self, member: bytes, score: float) -> bool:
-        """Give a member a score; True if it is new."""
+        """Add a member or change its score; return whether the member is new."""
         old = self.entries.get(member)
         if old is None:
             self.size_bytes += len(member) + _ENTRY_OVERHEAD_BYTES
@@ -90,18 +90,21 @@ class SortedSet(Scannable):
         return old is None
 
     def extend(self, entries: list[Entry]) -> None:
-        """Take in members that are new: many of them sooner than each by `set`."""
+        """Add entries whose members are all new. This is faster than calling `set` for each."""
         self.order.update(self.add_unordered(entries))
 
     def add_unordered(self, entries: list[Entry]) -> list[Entry]:
-        """Add new members to `entries` only; the caller adds them to `order` later."""
+        """Add new entries to the member index only, and return them.
+
+        The caller must add them to `order` later.
+        """
         for entry in entries:
             self.entries.set(entry[1], untrack_gc(entry))
             self.size_bytes += len(entry[1]) + _ENTRY_OVERHEAD_BYTES
         return entries
 
     def remove(self, member: bytes) -> bool:
-        """Take a member away; True if it was there."""
+        """Remove a member, and return whether it existed."""
         entry = self.entries.pop(member)
         if entry is None:
             return False
@@ -109,18 +112,18 @@ class SortedSet(Scannable):
         self.size_bytes -= len(member) + _ENTRY_OVERHEAD_BYTES
         return True
 
-    def pop_rank_range(self, first: int, after: int) -> Steps[list[Entry]]:
-        """Take away the members whose ranks begin at `first` and end before `after`."""
-        taken: list[Entry] = []
-        for ranks in iter_small_chunks(range(first, after)):
-            entries = list(self.order.islice(first, first + len(ranks)))
-            del self.order[first : first + len(ranks)]
+    def pop_rank_range(self, start: int, stop: int) -> Steps[list[Entry]]:
+        """Remove and return the entries with ranks in `[start, stop)`, in batches."""
+        popped: list[Entry] = []
+        for ranks in iter_small_chunks(range(start, stop)):
+            entries = list(self.order.islice(start, start + len(ranks)))
+            del self.order[start : start + len(ranks)]
             for _, member in entries:
                 self.entries.pop(member)
                 self.size_bytes -= len(member) + _ENTRY_OVERHEAD_BYTES
-            taken += entries
+            popped += entries
             yield
-        return taken
+        return popped
 
     def copy(self) -> Self:
         """Return an independent copy."""
@@ -131,19 +134,21 @@ class SortedSet(Scannable):
         return copy
 
     def dump(self) -> Iterator[bytes]:
-        """Each member, with its score behind it."""
+        """Yield each member, followed by its score packed with `SCORE`."""
         for member, (score, _) in self.entries.items():
             yield member
             yield SCORE.pack(score)
 
     def load(self, strings: Sequence[bytes]) -> None:
-        """Take in members with their scores."""
+        """Add new members from strings in the format of `dump`."""
         scores = [score for (score,) in SCORE.iter_unpack(b"".join(strings[1::2]))]
         self.extend(list(zip(scores, strings[::2], strict=True)))
 
     @classmethod
     def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
-        """Each member once, and each score a number."""
+        """Return whether the strings are pairs of a unique member and a packed score other than
+        NaN.
+        """
         scores, members = strings[1::2], strings[::2]
         return (
             len(scores) == len(members) == len(dict.fromkeys(members))
@@ -152,27 +157,27 @@ class SortedSet(Scannable):
         )
 
     def load_checked(self, strings: Sequence[bytes]) -> bool:
-        """Take in members that the value does not have yet."""
-        count = len(self) + len(strings) // 2
-        return super().load_checked(strings) and len(self) == count
+        """Load a chunk of a dump; return False if it is invalid or repeats an existing member."""
+        expected_count = len(self) + len(strings) // 2
+        return super().load_checked(strings) and len(self) == expected_count
 
     def shrink(self, count: int) -> None:
-        """Let go of some members: each takes as long as several elements of other types."""
+        """Free part of a discarded sorted set. One member costs about four elements of `count`."""
         self.entries.shrink(count // 4)
         self.order.shrink(count // 4)
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
-        """List some members with their scores."""
-        cursor, found = self.entries.scan(cursor, count)
-        return cursor, [(member, format_double(score)) for member, (score, _) in found]
+        """Return the next cursor and about `count` members with their scores, for ZSCAN."""
+        cursor, items = self.entries.scan(cursor, count)
+        return cursor, [(member, format_double(score)) for member, (score, _) in items]
 
 
-_MEMBER: Final = itemgetter(1)  # of an entry
-_EMPTY_SORTED_SET: Final = SortedSet()  # what a key without a value holds, to be read
+_MEMBER: Final = itemgetter(1)  # returns the member of an entry
+_EMPTY_SORTED_SET: Final = SortedSet()  # stands in for a missing key; never modified
 
 
 def get_sorted_set(keyspace: Keyspace, key: bytes) -> SortedSet:
-    """Return a sorted set to be read, an empty one if there is none."""
+    """Return the sorted set at `key` for reading, or an empty one if the key is missing."""
     value = keyspace.get_collection(key, SortedSet)
     return _EMPTY_SORTED_SET if value is None else value
 
@@ -180,21 +185,21 @@ def get_sorted_set(keyspace: Keyspace, key: bytes) -> SortedSet:
 def members_reply(
     keyspace: Keyspace, entries: Iterable[Entry], count: int, *, with_scores: bool
 ) -> Reply | Incremental[Reply]:
-    """Answer so many members, perhaps with their scores."""
+    """Build an array reply from `count` entries: their members, and optionally their scores."""
     if with_scores:
         return keyspace.build_reply(map(_member_and_score, entries), count, PairsReply)
     return keyspace.build_reply(map(_MEMBER, entries), count, tuple)
 
 
 def members_reply_from_parts(
-    keyspace: Keyspace, parts: Iterator[list[Entry]], count: int, *, with_scores: bool
+    keyspace: Keyspace, chunks: Iterator[list[Entry]], count: int, *, with_scores: bool
 ) -> Reply | Incremental[Reply]:
-    """Answer members that steps find in parts, perhaps with their scores."""
+    """Build a reply like `members_reply`, from entries that arrive in one chunk per step."""
     if with_scores:
-        pairs = (list(map(_member_and_score, entries)) for entries in parts)
+        pairs = (list(map(_member_and_score, entries)) for entries in chunks)
         return keyspace.build_reply_from_parts(pairs, count, PairsReply)
     return keyspace.build_reply_from_parts(
-        (list(map(_MEMBER, part)) for part in parts), count, tuple
+        (list(map(_MEMBER, chunk)) for chunk in chunks), count, tuple
     )
 
 
@@ -203,42 +208,48 @@ def _member_and_score(entry: Entry) -> tuple[bytes, Double]:
     return member, Double(score)
 
 
-def store_sorted_set(keyspace: Keyspace, key: bytes, parts: Iterable[list[Entry]]) -> Steps[Reply]:
-    """Give a key a new sorted set in place of what it has; return how many members that has."""
-    value = SortedSet()
-    in_order = yield from sort_chunks(map(value.add_unordered, parts))
-    for entries in iter_chunks(release(in_order)):
-        value.order.extend_sorted(entries)
+def store_sorted_set(keyspace: Keyspace, key: bytes, chunks: Iterable[list[Entry]]) -> Steps[Reply]:
+    """Replace `key` with a sorted set built from `chunks`, and return its size.
+
+    The members must be unique. If there are none, the key is deleted.
+    """
+    sorted_set = SortedSet()
+    sorted_entries = yield from sort_chunks(map(sorted_set.add_unordered, chunks))
+    for entries in iter_chunks(release(sorted_entries)):
+        sorted_set.order.extend_sorted(entries)
         yield
-    if value:
-        keyspace.put(key, value)
+    if sorted_set:
+        keyspace.put(key, sorted_set)
     else:
         keyspace.remove(key)
-    return len(value)
+    return len(sorted_set)
 
 
-def split_options(words: Request, sizes: Mapping[bytes, int]) -> Iterator[tuple[bytes, Request]]:
-    """Cut words into options, each with as many values as it takes.
+def split_options(
+    args: Request, arg_counts: Mapping[bytes, int]
+) -> Iterator[tuple[bytes, Request]]:
+    """Yield each option in `args` as its upper-case name and its values.
 
-    What is none of these, or has too few values, comes as an option without a name: a syntax
-    error, but one that a client is told only if the options before it are right.
+    `arg_counts` maps each known option to its number of values. An unknown or incomplete option is
+    yielded with an empty name, and ends the iteration. This lets the caller report errors in
+    earlier options before the syntax error.
     """
-    at = 0
-    while at < len(words):
-        name = words[at].upper()
-        after = at + 1 + sizes.get(name, len(words))
-        if after > len(words):
+    index = 0
+    while index < len(args):
+        name = args[index].upper()
+        end = index + 1 + arg_counts.get(name, len(args))
+        if end > len(args):
             yield b"", ()
             return
-        yield name, words[at + 1 : after]
-        at = after
+        yield name, args[index + 1 : end]
+        index = end
 
 
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 
 
 def zadd_options(arguments: Request) -> list[bytes]:
-    """The words between ZADD's key and the first score."""
+    """Return the options between the key and the first score of a ZADD request, in upper case."""
     return list(takewhile(_ADD_OPTIONS.__contains__, map(bytes.upper, arguments[2:])))
 
 
@@ -257,7 +268,7 @@ def zadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
         return errors.XX_WITH_NX
     if sum([option in options for option in (b"NX", b"GT", b"LT")]) > 1:
         return errors.GT_LT_OR_NX
-    if b"INCR" in options and len(pairs) > 2:  # noqa: PLR2004 - a score, a member
+    if b"INCR" in options and len(pairs) > 2:  # noqa: PLR2004 - one score and one member
         return errors.INCR_WITH_SEVERAL_PAIRS
     return _add_members(keyspace, arguments[1], options, pairs)
 
@@ -270,51 +281,59 @@ def zincrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def _add_members(keyspace: Keyspace, key: bytes, options: list[bytes], pairs: Request) -> Reply:
+    """Add or update the alternating scores and members in `pairs`, for ZADD and ZINCRBY.
+
+    Reply with the new score for INCR, the number of changed members for CH, and otherwise the
+    number of added members.
+    """
     scores = [parse_double(text) for text in pairs[::2]]
     if None in scores:
         return errors.NOT_A_FLOAT
-    value = keyspace.get_for_update(key, SortedSet)
+    sorted_set = keyspace.get_for_update(key, SortedSet)
     added = changed = 0
     score = None
-    for given, member in zip(scores, pairs[1::2], strict=True):
-        assert given is not None, "all were read"
-        old = value.score(member)
-        score = _new_score(options, old, given)
-        if score is None or score == old:
+    for given_score, member in zip(scores, pairs[1::2], strict=True):
+        assert given_score is not None, "all were read"
+        old_score = sorted_set.score(member)
+        score = _new_score(options, old_score, given_score)
+        if score is None or score == old_score:
             continue
-        if math.isnan(score):  # by INCR alone, which has one member
+        if math.isnan(score):  # only with INCR, which has one member, so nothing has changed yet
             return errors.NOT_A_NUMBER
-        added += value.set(member, score)
+        added += sorted_set.set(member, score)
         changed += 1
     if changed:
-        keyspace.save_collection(key, value)
+        keyspace.save_collection(key, sorted_set)
     if b"INCR" in options:
         return None if score is None else Double(score)
     return changed if b"CH" in options else added
 
 
-def _new_score(options: list[bytes], old: float | None, given: float) -> float | None:
-    """Compute what score a member gets; None if the options leave it alone."""
-    if old is None:
-        return None if b"XX" in options else given
+def _new_score(options: list[bytes], old_score: float | None, given_score: float) -> float | None:
+    """Return a member's score after ZADD, or None if NX, XX, GT or LT prevents the update.
+
+    `old_score` is None for a new member.
+    """
+    if old_score is None:
+        return None if b"XX" in options else given_score
     if not options:
-        return given
-    score = old + given if b"INCR" in options else given
-    stays = (
+        return given_score
+    score = old_score + given_score if b"INCR" in options else given_score
+    is_skipped = (
         b"NX" in options
-        or (b"GT" in options and score <= old)
-        or (b"LT" in options and score >= old)
+        or (b"GT" in options and score <= old_score)
+        or (b"LT" in options and score >= old_score)
     )
-    return None if stays else score
+    return None if is_skipped else score
 
 
 @command("ZREM key member ...", "write fast; delete; 1.2.0", "Remove members of a sorted set")
 def zrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
-    value = keyspace.get_for_update(key, SortedSet)
-    removed = sum([value.remove(member) for member in arguments[2:]])
+    sorted_set = keyspace.get_for_update(key, SortedSet)
+    removed = sum([sorted_set.remove(member) for member in arguments[2:]])
     if removed:
-        keyspace.save_collection(key, value)
+        keyspace.save_collection(key, sorted_set)
     return removed
 
 
@@ -330,8 +349,8 @@ def zscore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command("ZMSCORE key member ...", "readonly fast; 6.2.0", "Return the scores of several members")
 def zmscore(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = get_sorted_set(keyspace, arguments[1])
-    return tuple([_score_reply(value.score(member)) for member in arguments[2:]])
+    sorted_set = get_sorted_set(keyspace, arguments[1])
+    return tuple([_score_reply(sorted_set.score(member)) for member in arguments[2:]])
 
 
 def _score_reply(score: float | None) -> Double | None:
@@ -353,18 +372,19 @@ def zrevrank(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def _rank_reply(keyspace: Keyspace, arguments: Request, *, highest_first: bool) -> Reply:
+    """Execute ZRANK or ZREVRANK, with the optional WITHSCORE."""
     _, key, member, *options = arguments
     if len(options) > 1:
         return errors.wrong_arity(arguments[0].decode().lower())
     if options and options[0].upper() != b"WITHSCORE":
         return errors.SYNTAX
-    value = get_sorted_set(keyspace, key)
-    entry = value.entries.get(member)
+    sorted_set = get_sorted_set(keyspace, key)
+    entry = sorted_set.entries.get(member)
     if entry is None:
         return NULL_ARRAY if options else None
-    rank = value.order.bisect_left(entry)
+    rank = sorted_set.order.bisect_left(entry)
     if highest_first:
-        rank = len(value) - 1 - rank
+        rank = len(sorted_set) - 1 - rank
     return (rank, Double(entry[0])) if options else rank
 
 
@@ -381,29 +401,30 @@ def zpopmax(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
 
 
 def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | Incremental[Reply]:
-    _, key, *counts = arguments
-    if len(counts) > 1:
+    """Execute ZPOPMIN or ZPOPMAX. Without a count, the reply is a flat member and score."""
+    _, key, *count_args = arguments
+    if len(count_args) > 1:
         return errors.SYNTAX
-    count = read_count(counts[0], 0, errors.NOT_POSITIVE) if counts else 1
-    value = get_sorted_set(keyspace, key)
+    count = read_count(count_args[0], 0, errors.NOT_POSITIVE) if count_args else 1
+    sorted_set = get_sorted_set(keyspace, key)
 
-    def answer() -> "Steps[Reply]":
+    def pop_in_steps() -> "Steps[Reply]":
         entries = yield from pop_members(keyspace, key, count, highest=highest)
         pairs = yield from collect(map(_member_and_score, release(entries)))
-        return PairsReply(tuple(pairs)) if counts or not pairs else pairs[0]
+        return PairsReply(tuple(pairs)) if count_args or not pairs else pairs[0]
 
-    return keyspace.run_steps(answer(), min(count, len(value)))
+    return keyspace.run_steps(pop_in_steps(), min(count, len(sorted_set)))
 
 
 def pop_members(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[list[Entry]]:
-    """Take so many members, or all, from an end of what is a sorted set if it is there."""
-    value = keyspace.get_for_update(key, SortedSet)
-    count = min(count, len(value))
+    """Remove and return up to `count` of the lowest or highest entries, in the order of popping."""
+    sorted_set = keyspace.get_for_update(key, SortedSet)
+    count = min(count, len(sorted_set))
     if not count:
         return []
-    first = len(value) - count if highest else 0
-    entries = yield from value.pop_rank_range(first, first + count)
-    keyspace.save_collection(key, value)
+    start = len(sorted_set) - count if highest else 0
+    entries = yield from sorted_set.pop_rank_range(start, start + count)
+    keyspace.save_collection(key, sorted_set)
     return entries[::-1] if highest else entries
 
 
@@ -413,17 +434,17 @@ def pop_members(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) ->
     "Remove and return members of the first sorted set that has any",
 )
 def zmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    keys, end, count = read_multi_pop(arguments, (b"MIN", b"MAX"))
+    keys, side, count = read_multi_pop(arguments, (b"MIN", b"MAX"))
     for key in keys:
-        value = get_sorted_set(keyspace, key)
-        if value:
-            steps = _pop_with_key(keyspace, key, count, highest=end == b"MAX")
-            return keyspace.run_steps(steps, min(count, len(value)))
+        sorted_set = get_sorted_set(keyspace, key)
+        if sorted_set:
+            steps = _pop_with_key(keyspace, key, count, highest=side == b"MAX")
+            return keyspace.run_steps(steps, min(count, len(sorted_set)))
     return NULL_ARRAY
 
 
 def _pop_with_key(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[Reply]:
-    """Answer the key, too."""
+    """Pop up to `count` members, and return ZMPOP's reply: the key and the popped entries."""
     entries = yield from pop_members(keyspace, key, count, highest=highest)
     return key, tuple((yield from collect(map(_member_and_score, release(entries)))))
 
@@ -440,17 +461,20 @@ def zscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command(
     "ZRANDMEMBER key [count [WITHSCORES]]", "readonly; 6.2.0", "Return random members"
 ).with_prng
-def zrandmember(keyspace: Keyspace, arguments: Request, chance: Prng) -> Reply | Incremental[Reply]:
+def zrandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | Incremental[Reply]:
     _, key, *options = arguments
     count = read_sample_size(options[0]) if options else 1
-    has_scores = [word.upper() for word in options[1:]] == [b"WITHSCORES"]
-    if options[1:] and not has_scores:
+    with_scores = [arg.upper() for arg in options[1:]] == [b"WITHSCORES"]
+    if options[1:] and not with_scores:
         return errors.SYNTAX
     entries = get_sorted_set(keyspace, key).entries
-    chosen = iter_result_chunks(entries.sample(count, chance))
+    sampled_chunks = iter_result_chunks(entries.sample(count, prng))
     if not options:
-        return next(chain.from_iterable(chosen), None)
-    if not has_scores:
-        return keyspace.build_reply_from_parts(chosen, abs(count), tuple)
-    found = ([entry for entry in map(entries.get, some) if entry is not None] for some in chosen)
-    return members_reply_from_parts(keyspace, found, abs(count), with_scores=True)
+        return next(chain.from_iterable(sampled_chunks), None)
+    if not with_scores:
+        return keyspace.build_reply_from_parts(sampled_chunks, abs(count), tuple)
+    entry_chunks = (
+        [entry for entry in map(entries.get, chunk) if entry is not None]
+        for chunk in sampled_chunks
+    )
+    return members_reply_from_parts(keyspace, entry_chunks, abs(count), with_scores=True)

@@ -1,7 +1,7 @@
-"""Places: sorted sets whose scores are positions.
+"""The geospatial commands. An index is a sorted set whose scores encode positions.
 
-Responsible for the commands that store places and search them. What a score says of a
-position is in `geohash`.
+`geohash` converts between positions and scores. A search scans the score ranges of the cells around
+its center, and then filters the members by the exact shape.
 """
 
 import math
@@ -46,7 +46,7 @@ _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"CH")
 _POLYGON: Final = b"BYPOLYGON"  # since `NEWEST_OPTIONS_LEVEL`
 _VERTICES_MIN: Final = 3
-_REDIS_ORDER_LEVEL: Final = 3  # the command level from which on places come in Redis's order
+_REDIS_ORDER_LEVEL: Final = 3  # from this command level on, unsorted results are in Redis's order
 
 
 @command(
@@ -55,18 +55,20 @@ _REDIS_ORDER_LEVEL: Final = 3  # the command level from which on places come in 
     "Add places to a geospatial index",
 )
 def geoadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    words = [word.upper() for word in arguments[2:]]
-    options = list(takewhile(_ADD_OPTIONS.__contains__, words))
-    places = arguments[2 + len(options) :]
-    if len(places) % 3 or (b"NX" in options and b"XX" in options):
+    """Encode each position as a score, and add the members with ZADD."""
+    upper_args = [arg.upper() for arg in arguments[2:]]
+    options = list(takewhile(_ADD_OPTIONS.__contains__, upper_args))
+    triples = arguments[2 + len(options) :]
+    if len(triples) % 3 or (b"NX" in options and b"XX" in options):
         return errors.SYNTAX
     pairs: list[bytes] = []
-    for longitude, latitude, member in zip(places[::3], places[1::3], places[2::3], strict=True):
+    for longitude, latitude, member in zip(triples[::3], triples[1::3], triples[2::3], strict=True):
         pairs += (b"%d" % encode_position(_read_position(longitude, latitude)), member)
     return zadd(keyspace, (b"ZADD", arguments[1], *options, *pairs), stamp_ms)
 
 
 def _read_position(longitude_text: bytes, latitude_text: bytes) -> Position:
+    """Parse a longitude and a latitude; raise `CommandError` if invalid or out of range."""
     longitude = required(parse_double(longitude_text), errors.NOT_A_FLOAT)
     latitude = required(parse_double(latitude_text), errors.NOT_A_FLOAT)
     if abs(longitude) > LONGITUDE_MAX or abs(latitude) > LATITUDE_MAX:
@@ -76,8 +78,8 @@ def _read_position(longitude_text: bytes, latitude_text: bytes) -> Position:
 
 @command("GEOPOS key [member ...]", "readonly; 3.2.0", "Return longitudes and latitudes")
 def geopos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = get_sorted_set(keyspace, arguments[1])
-    scores = [value.score(member) for member in arguments[2:]]
+    sorted_set = get_sorted_set(keyspace, arguments[1])
+    scores = [sorted_set.score(member) for member in arguments[2:]]
     return tuple(
         [
             NULL_ARRAY if score is None else _position_reply(decode_position(score))
@@ -87,26 +89,26 @@ def geopos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def _position_reply(position: Position) -> tuple[Double, ...]:
-    """A position as Redis writes it, with up to 17 places behind the point."""
+    """Format a position as Redis does, with up to 17 decimal places."""
     texts = [(b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in position]
     return tuple([Double(degrees, text) for degrees, text in zip(position, texts, strict=True)])
 
 
 @command("GEOHASH key [member ...]", "readonly; 3.2.0", "Return geohashes")
 def geohash(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = get_sorted_set(keyspace, arguments[1])
-    scores = [value.score(member) for member in arguments[2:]]
+    sorted_set = get_sorted_set(keyspace, arguments[1])
+    scores = [sorted_set.score(member) for member in arguments[2:]]
     return tuple([None if score is None else format_geohash(score) for score in scores])
 
 
 @command("GEODIST key member1 member2 [M | KM | FT | MI]", "readonly; 3.2.0", "Return a distance")
 def geodist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    _, key, member, other, *units = arguments
+    _, key, member, other_member, *units = arguments
     if len(units) > 1:
         return errors.SYNTAX
     unit_m = required(_UNITS_M.get(units[0].upper() if units else b"M"), errors.NO_SUCH_UNIT)
-    value = get_sorted_set(keyspace, key)
-    score, other_score = value.score(member), value.score(other)
+    sorted_set = get_sorted_set(keyspace, key)
+    score, other_score = sorted_set.score(member), sorted_set.score(other_member)
     if score is None or other_score is None:
         return None
     return b"%.4f" % (distance_m(decode_position(score), decode_position(other_score)) / unit_m)
@@ -114,7 +116,7 @@ def geodist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @attrs.frozen
 class _GeoMatch:
-    """A member that a search has found."""
+    """A member inside the search area, with its position and its distance from the center."""
 
     member: bytes
     score: float
@@ -124,34 +126,34 @@ class _GeoMatch:
 
 @attrs.define
 class _Search:
-    """What is searched for, as far as the words have been read."""
+    """A geospatial search in one sorted set: its parsed options, and the steps that execute it."""
 
     value: SortedSet
     command_level: int
     center: Position = (0.0, 0.0)
-    center_option: bytes = b""  # the word that said it
+    center_option: bytes = b""  # FROMMEMBER, FROMLONLAT or BYPOLYGON
     shape: bytes = b""  # BYRADIUS, BYBOX or BYPOLYGON
     polygon: Polygon | None = None
     east_m: float = 0.0  # the radius, or half the width
     north_m: float = 0.0  # the radius, or half the height
     unit_m: float = 1.0
     order: bytes = b""  # ASC or DESC
-    count: int = 0  # all
+    count: int = 0  # 0 means no limit
     accepts_any: bool = False
-    with_options: dict[bytes, None] = attrs.field(
-        factory=dict[bytes, None]
-    )  # WITHDIST and its like
+    # WITHDIST, WITHHASH and WITHCOORD.
+    with_options: dict[bytes, None] = attrs.field(factory=dict[bytes, None])
     destination: bytes | None = None
     stores_distances: bool = False
 
-    def read(self, words: Request, sizes: Mapping[bytes, int]) -> None:
-        """Take in words, of which the command knows these, with so many values each."""
-        if _POLYGON in sizes:
-            sizes = {**sizes, _POLYGON: _polygon_arg_count(words)}
-        for name, values in split_options(words, sizes):
+    def read(self, args: Request, arg_counts: Mapping[bytes, int]) -> None:
+        """Parse search options. `arg_counts` gives each accepted option's argument count."""
+        if _POLYGON in arg_counts:
+            arg_counts = {**arg_counts, _POLYGON: _polygon_arg_count(args)}
+        for name, values in split_options(args, arg_counts):
             self._read_option(name, values)
 
     def _read_option(self, name: bytes, values: Request) -> None:
+        """Apply one option; raise `CommandError` if it is unknown or conflicts with another."""
         match name:
             case b"FROMMEMBER" | b"FROMLONLAT" if self.center_option in {b"", name}:
                 self._read_center(name, values)
@@ -174,32 +176,35 @@ class _Search:
                 raise CommandError(errors.SYNTAX)
 
     def _read_center(self, name: bytes, values: Request) -> None:
+        """Set the center from the arguments of FROMLONLAT or FROMMEMBER."""
         self.center_option = name
         if name == b"FROMLONLAT":
             self.center = _read_position(*values)
-        elif self.value:  # without one, nothing is found anyway
+        elif self.value:  # a missing key gives an empty result, not an unknown-member error
             self.center = decode_position(
                 required(self.value.score(values[0]), errors.NO_SUCH_GEO_MEMBER)
             )
 
     def _read_shape(self, name: bytes, values: Request) -> None:
+        """Parse the dimensions and unit of BYRADIUS or BYBOX into distances from the center."""
         self.shape = name
         *texts, unit = values
-        names = ("width", "height") if name == b"BYBOX" else ("radius",)
+        dimensions = ("width", "height") if name == b"BYBOX" else ("radius",)
         sizes: list[float] = []
-        for what, text in zip(names, texts, strict=True):
+        for dimension, text in zip(dimensions, texts, strict=True):
             size = parse_double(text)
             if size is None:
-                raise CommandError(errors.not_numeric(what))
+                raise CommandError(errors.not_numeric(dimension))
             sizes.append(size)
         if min(sizes) < 0:
-            raise CommandError(errors.negative_value(" or ".join(reversed(names))))
+            raise CommandError(errors.negative_value(" or ".join(reversed(dimensions))))
         self.unit_m = required(_UNITS_M.get(unit.upper()), errors.NO_SUCH_UNIT)
-        # Half of a width, a whole radius.
-        reach_m = [size * self.unit_m / len(names) for size in sizes]
-        self.east_m, self.north_m = reach_m[0], reach_m[-1]
+        # Halve the width and height of a box, but keep a radius as it is.
+        extents_m = [size * self.unit_m / len(dimensions) for size in sizes]
+        self.east_m, self.north_m = extents_m[0], extents_m[-1]
 
     def _read_polygon(self, values: Request) -> None:
+        """Parse the vertices of BYPOLYGON, and derive the center and extent of the search."""
         if self.command_level < NEWEST_OPTIONS_LEVEL:
             raise CommandError(errors.SYNTAX)
         count = read_count(values[0], 1, errors.INVALID_VERTEX_COUNT)
@@ -212,11 +217,13 @@ class _Search:
         self.east_m, self.north_m = self.polygon.extent_m(self.center)
 
     def validate(self, command: bytes) -> None:
-        """Tell what is missing, or does not fit, when all words have been read."""
+        """Raise `CommandError` if required options are missing or options conflict."""
         if self.destination is not None and self.with_options:
-            is_search = command.upper() == b"GEOSEARCHSTORE"
-            storing = "GEOSEARCHSTORE" if is_search else "STORE option in GEORADIUS"
-            raise CommandError(errors.store_with_details(storing))
+            is_geosearchstore = command.upper() == b"GEOSEARCHSTORE"
+            store_description = (
+                "GEOSEARCHSTORE" if is_geosearchstore else "STORE option in GEORADIUS"
+            )
+            raise CommandError(errors.store_with_details(store_description))
         if not self.center_option:
             raise CommandError(errors.not_exactly_one("FROMMEMBER or FROMLONLAT", command))
         if not self.shape:
@@ -225,35 +232,43 @@ class _Search:
             raise CommandError(errors.ANY_WITHOUT_COUNT)
 
     def candidates(self) -> tuple[Iterator[Entry], int]:
-        """List what is in the cells around the center, and say how many that are."""
+        """Return the entries in the geohash cells that cover the search area, and their number.
+
+        Redis's own cells are used where possible, so that unsorted results come in the same order.
+        """
         order, area = self.value.order, (self.center, self.east_m, self.north_m)
         reach_m = math.hypot(self.east_m, self.north_m) if self.shape == b"BYBOX" else self.east_m
-        is_in_order = self.command_level >= _REDIS_ORDER_LEVEL and self.polygon is None
-        found = redis_search_cells(*area, reach_m) if is_in_order else None
-        ranges = [((low, b""), (high, b"")) for low, high in found or covering_cells(*area)]
+        uses_redis_order = self.command_level >= _REDIS_ORDER_LEVEL and self.polygon is None
+        redis_cells = redis_search_cells(*area, reach_m) if uses_redis_order else None
+        ranges = [((low, b""), (high, b"")) for low, high in redis_cells or covering_cells(*area)]
         count = sum([order.bisect_left(high) - order.bisect_left(low) for low, high in ranges])
-        entries = [order.irange(*ends, (True, False)) for ends in ranges]
+        entries = [order.irange(*bounds, (True, False)) for bounds in ranges]
         return chain.from_iterable(entries), count
 
     def find_matches(self, candidates: Iterator[Entry]) -> Steps[list[_GeoMatch]]:
-        """Find what is asked for."""
-        found: list[_GeoMatch] = []
+        """Return the candidates inside the shape, sorted and limited as the options require.
+
+        COUNT without ANY implies ascending distance. With ANY, the search stops as soon as it has
+        enough matches.
+        """
+        matches: list[_GeoMatch] = []
         for entries in iter_small_chunks(candidates):
-            found += self._filter_by_shape(entries)
+            matches += self._filter_by_shape(entries)
             yield
-            if self.accepts_any and len(found) >= self.count:
-                del found[self.count :]
+            if self.accepts_any and len(matches) >= self.count:
+                del matches[self.count :]
                 break
         order = self.order or (b"ASC" if self.count and not self.accepts_any else b"")
         if order:
             sign = 1 if order == b"ASC" else -1
-            distances = ((sign * place.distance_m, at) for at, place in enumerate(found))
-            in_order = yield from sort_in_steps(distances)
-            chosen = islice(release(in_order), self.count or None)
-            return (yield from collect(found[at] for _, at in chosen))
-        return found[: self.count] if self.count else found
+            distances = ((sign * match.distance_m, index) for index, match in enumerate(matches))
+            sorted_distances = yield from sort_in_steps(distances)
+            selected = islice(release(sorted_distances), self.count or None)
+            return (yield from collect(matches[index] for _, index in selected))
+        return matches[: self.count] if self.count else matches
 
     def _filter_by_shape(self, entries: list[Entry]) -> Iterator[_GeoMatch]:
+        """Yield a match for each entry that lies inside the circle, box or polygon."""
         longitude, latitude = self.center
         north_degrees = math.degrees(self.north_m / EARTH_RADIUS_M)
         is_box = self.shape == b"BYBOX"
@@ -261,32 +276,32 @@ class _Search:
             position = decode_position(score)
             if self.polygon is not None:
                 if self.polygon.contains(position):
-                    way_m = distance_m(self.center, position)
-                    yield _GeoMatch(member, score, position, way_m)
+                    center_distance_m = distance_m(self.center, position)
+                    yield _GeoMatch(member, score, position, center_distance_m)
                 continue
             if abs(position[1] - latitude) > north_degrees:
-                continue  # which is soon said of many
+                continue  # a cheap test that rejects many candidates
             if is_box and distance_m((longitude, position[1]), position) > self.east_m:
                 continue
-            way_m = distance_m(self.center, position)
-            if is_box or way_m <= self.east_m:
-                yield _GeoMatch(member, score, position, way_m)
+            center_distance_m = distance_m(self.center, position)
+            if is_box or center_distance_m <= self.east_m:
+                yield _GeoMatch(member, score, position, center_distance_m)
 
-    def to_entry(self, place: _GeoMatch) -> Entry:
-        """What is stored of a place."""
-        score = place.distance_m / self.unit_m if self.stores_distances else place.score
-        return score, place.member
+    def to_entry(self, match: _GeoMatch) -> Entry:
+        """Convert a match to the entry to store: its score is the geohash, or the distance."""
+        score = match.distance_m / self.unit_m if self.stores_distances else match.score
+        return score, match.member
 
-    def to_reply(self, place: _GeoMatch) -> Reply:
-        """Answer a place, with what is to be shown of it."""
+    def to_reply(self, match: _GeoMatch) -> Reply:
+        """Format a match: its member, followed by the details that the WITH options request."""
         if not self.with_options:
-            return place.member
+            return match.member
         details: dict[bytes, Reply] = {
-            b"WITHDIST": b"%.4f" % (place.distance_m / self.unit_m),
-            b"WITHHASH": int(place.score),
-            b"WITHCOORD": _position_reply(place.position),
+            b"WITHDIST": b"%.4f" % (match.distance_m / self.unit_m),
+            b"WITHHASH": int(match.score),
+            b"WITHCOORD": _position_reply(match.position),
         }
-        return place.member, *[
+        return match.member, *[
             detail for name, detail in details.items() if name in self.with_options
         ]
 
@@ -348,38 +363,47 @@ def georadiusbymember(
     return _search(keyspace, arguments, arguments[1], arguments[5:], area)
 
 
-def _polygon_arg_count(words: Request) -> int:
-    """Count the values behind BYPOLYGON: as many as it says, or all that there are."""
-    names = [word.upper() for word in words]
-    if _POLYGON not in names:
+def _polygon_arg_count(args: Request) -> int:
+    """Return how many arguments belong to BYPOLYGON: the vertex count and the coordinates.
+
+    The result is capped at the number of remaining arguments, but is at least 1. It is 0 if the
+    option is absent.
+    """
+    upper_args = [arg.upper() for arg in args]
+    if _POLYGON not in upper_args:
         return 0
-    behind = words[names.index(_POLYGON) + 1 :]
-    count = parse_integer(behind[0]) if behind else None
-    return max(min(1 + 2 * (count or 0), len(behind)), 1)
+    following = args[upper_args.index(_POLYGON) + 1 :]
+    vertex_count = parse_integer(following[0]) if following else None
+    return max(min(1 + 2 * (vertex_count or 0), len(following)), 1)
 
 
 def _search(
     keyspace: Keyspace,
     arguments: Request,
     key: bytes,
-    words: Request,
-    area: Request = (),
+    option_args: Request,
+    area_args: Request = (),
     destination: bytes | None = None,
 ) -> Reply | Incremental[Reply]:
-    value = get_sorted_set(keyspace, key)
-    search = _Search(value, keyspace.command_level, destination=destination)
-    search.read(area, option_arg_counts(b"GEOSEARCH"))
-    search.read(words, option_arg_counts(arguments[0]))
-    search.validate(arguments[0])
-    candidates, count = search.candidates()
+    """Search the index at `key`, and reply with the matches or store them.
 
-    def answer() -> Steps[Reply]:
-        places = yield from search.find_matches(candidates)
+    `option_args` are the request's options. The GEORADIUS commands also pass their positional
+    center and radius as `area_args`, rewritten in the syntax of GEOSEARCH.
+    """
+    sorted_set = get_sorted_set(keyspace, key)
+    search = _Search(sorted_set, keyspace.command_level, destination=destination)
+    search.read(area_args, option_arg_counts(b"GEOSEARCH"))
+    search.read(option_args, option_arg_counts(arguments[0]))
+    search.validate(arguments[0])
+    candidates, candidate_count = search.candidates()
+
+    def search_in_steps() -> Steps[Reply]:
+        matches = yield from search.find_matches(candidates)
         if search.destination is None:
-            return tuple((yield from collect(map(search.to_reply, release(places)))))
-        entries = map(search.to_entry, release(places))
+            return tuple((yield from collect(map(search.to_reply, release(matches)))))
+        entries = map(search.to_entry, release(matches))
         return (
             yield from store_sorted_set(keyspace, search.destination, iter_small_chunks(entries))
         )
 
-    return keyspace.run_steps(answer(), count)
+    return keyspace.run_steps(search_in_steps(), candidate_count)

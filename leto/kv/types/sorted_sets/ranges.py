@@ -1,8 +1,8 @@
-"""Ranges of sorted sets: members chosen by rank, by score or by name.
+"""Commands that read, count, store or remove a range of a sorted set.
 
-Responsible for what ranges mean, and for the commands that read, count, store and remove one.
-Whatever chooses them, the members of a range have successive ranks: a `range` of those is what
-the functions here compute with.
+A range is given by rank, by score or lexicographically. In each case its members have consecutive
+ranks, so it is parsed into a selector: a function that returns those ranks as a Python `range` for
+a given sorted set.
 """
 
 import math
@@ -33,60 +33,67 @@ from leto.steps import Incremental, Steps, iter_small_chunks
 command = CommandGroup("sorted-set")
 
 _RankSelector: TypeAlias = Callable[[SortedSet], range]
-"""Tells the ranks of the members that a request means, lowest first."""
+"""A function that returns the ascending ranks that a parsed range selects in a sorted set."""
 
 _RangeParser: TypeAlias = Callable[[bytes, bytes], _RankSelector]
 
 
 def _read_rank_range(low: bytes, high: bytes) -> _RankSelector:
-    """Read two ranks, both included, negative ones counted from the end."""
+    """Parse two inclusive ranks into a selector. Negative ranks count from the end."""
     first, last = read_integer(low), read_integer(high)
-    return lambda value: range(len(value))[first : last + 1 if last != -1 else None]
+    return lambda sorted_set: range(len(sorted_set))[first : last + 1 if last != -1 else None]
 
 
 def _read_score_range(low: bytes, high: bytes) -> _RankSelector:
-    """Read two scores, each included unless a parenthesis is before it."""
-    edges: list[Entry | None] = []
+    """Parse two score bounds into a selector. A bound is inclusive unless it starts with `(`."""
+    bounds: list[Entry | None] = []
     for text, is_low in ((low, True), (high, False)):
         is_excluded = text.startswith(b"(")
         score = required(parse_double(text[is_excluded:] or b"0"), errors.INVALID_SCORE_RANGE)
         if is_excluded != is_low:
-            edges.append((score, b""))
-        else:  # behind all that have this score
-            edges.append(None if score == math.inf else (math.nextafter(score, math.inf), b""))
-    return lambda value: _ranks_between(value, *edges)
+            bounds.append((score, b""))
+        else:  # the boundary lies after all members with this score
+            bounds.append(None if score == math.inf else (math.nextafter(score, math.inf), b""))
+    return lambda sorted_set: _ranks_between(sorted_set, *bounds)
 
 
 def _read_lex_range(low: bytes, high: bytes) -> _RankSelector:
-    """Read two members, `[` including and `(` excluding them, or `-` and `+` for the ends."""
-    edges: list[bytes | None] = []
+    """Parse two lexicographic bounds into a selector.
+
+    The prefix `[` makes a bound inclusive and `(` exclusive. `-` and `+` are the two ends of the
+    set.
+    """
+    bounds: list[bytes | None] = []
     for text, is_low in ((low, True), (high, False)):
         match text[:1], text[1:]:
             case (b"-", b""):
-                edges.append(b"")
+                bounds.append(b"")
             case (b"+", b""):
-                edges.append(None)
-            case (b"[" | b"(" as mark, member):
-                is_excluded = mark == b"("
-                edges.append(member if is_excluded != is_low else member + b"\0")
+                bounds.append(None)
+            case (b"[" | b"(" as prefix, member):
+                is_excluded = prefix == b"("
+                bounds.append(member if is_excluded != is_low else member + b"\0")
             case _:
                 raise CommandError(errors.INVALID_LEX_RANGE)
 
-    def choose(value: SortedSet) -> range:
-        # Members of one score are meant; with others Redis looks at nothing but the names, too.
+    def select_ranks(sorted_set: SortedSet) -> range:
+        # Lexicographic ranges assume equal scores. Like Redis, compare only members regardless.
         low, high = [
-            len(value) if edge is None else bisect_left(value.order, edge, key=itemgetter(1))
-            for edge in edges
+            len(sorted_set)
+            if bound is None
+            else bisect_left(sorted_set.order, bound, key=itemgetter(1))
+            for bound in bounds
         ]
         return range(low, max(low, high))
 
-    return choose
+    return select_ranks
 
 
-def _ranks_between(value: SortedSet, first: Entry | None, after: Entry | None) -> range:
-    """The ranks from one place in the order up to another; None is the end."""
+def _ranks_between(sorted_set: SortedSet, lower: Entry | None, upper: Entry | None) -> range:
+    """Return the ranks of the entries in `[lower, upper)`. None means the end of the set."""
     start, stop = (
-        len(value) if edge is None else value.order.bisect_left(edge) for edge in (first, after)
+        len(sorted_set) if bound is None else sorted_set.order.bisect_left(bound)
+        for bound in (lower, upper)
     )
     return range(start, max(start, stop))
 
@@ -98,17 +105,20 @@ _READERS: Final = {b"": _read_rank_range, _BY_SCORE: _read_score_range, _BY_LEX:
 
 @attrs.define
 class _Options:
-    """How a range is meant: what the command says, and the words behind it that have been read."""
+    """The options of a range command, implied by its name or parsed from its arguments."""
 
-    by: bytes = b""  # by rank
+    by: bytes = b""  # BYSCORE or BYLEX; empty for a range by rank
     is_reverse: bool = False
     with_scores: bool = False
     offset: int = 0
-    count: int = -1  # all
+    count: int = -1  # negative means no limit
 
-    def read(self, words: Request, known: Mapping[bytes, int]) -> None:
-        """Take in the words behind a range, of which the command knows these."""
-        for name, values in split_options(words, known):
+    def read(self, args: Request, arg_counts: Mapping[bytes, int]) -> None:
+        """Parse the options after the range, or raise `CommandError`.
+
+        `arg_counts` maps each option that the command accepts to its number of arguments.
+        """
+        for name, values in split_options(args, arg_counts):
             match name:
                 case b"LIMIT":
                     self.offset, self.count = map(read_integer, values)
@@ -126,19 +136,25 @@ class _Options:
             raise CommandError(errors.WITHSCORES_WITH_BYLEX)
 
     def read_range(self, start: bytes, end: bytes) -> _RankSelector:
-        """Read where the range begins and ends."""
+        """Parse the two bounds into a selector.
+
+        A reversed score or lex range has its maximum first.
+        """
         if self.is_reverse and self.by:
             start, end = end, start
         return _READERS[self.by](start, end)
 
     def select_entries(
-        self, value: SortedSet, choose: _RankSelector
+        self, sorted_set: SortedSet, select_ranks: _RankSelector
     ) -> tuple[Iterator[Entry], int]:
-        """List the members that are meant, and say how many they are."""
-        ranks = choose(value)
+        """Return the selected entries, after applying REV and LIMIT, and their number."""
+        ranks = select_ranks(sorted_set)
         if self.is_reverse:
-            # Ranks were given from the highest on, scores and names as they are.
-            ranks = ranks[::-1] if self.by else range(len(value))[::-1][ranks.start : ranks.stop]
+            # With REV, ranks count from the highest member. Score and lex bounds keep their
+            # meaning.
+            ranks = (
+                ranks[::-1] if self.by else range(len(sorted_set))[::-1][ranks.start : ranks.stop]
+            )
         if self.by:
             if self.offset < 0:
                 return iter(()), 0
@@ -146,7 +162,7 @@ class _Options:
         if not ranks:
             return iter(()), 0
         low, high = sorted((ranks[0], ranks[-1]))
-        return value.order.islice(low, high + 1, reverse=self.is_reverse), len(ranks)
+        return sorted_set.order.islice(low, high + 1, reverse=self.is_reverse), len(ranks)
 
 
 _ZRANGE_OPTIONS: Final = {b"BYSCORE": 0, b"BYLEX": 0, b"REV": 0, b"LIMIT": 2}
@@ -186,14 +202,16 @@ def zrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
 def legacy_range(
     new_options: Callable[[], _Options], keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Execute one of the older range commands, whose name implies REV, BYSCORE or BYLEX."""
     return _range_reply(keyspace, arguments, new_options(), _LEGACY_RANGE_OPTIONS)
 
 
 def _range_reply(
-    keyspace: Keyspace, arguments: Request, options: _Options, known: Mapping[bytes, int]
+    keyspace: Keyspace, arguments: Request, options: _Options, arg_counts: Mapping[bytes, int]
 ) -> Reply | Incremental[Reply]:
-    found = _select_range(keyspace, options, arguments[1:], known)
-    return members_reply(keyspace, *found, with_scores=options.with_scores)
+    """Execute ZRANGE or a variant: parse the request, and reply with the selected members."""
+    entries_and_count = _select_range(keyspace, options, arguments[1:], arg_counts)
+    return members_reply(keyspace, *entries_and_count, with_scores=options.with_scores)
 
 
 @command(
@@ -211,13 +229,13 @@ def zrangestore(
 
 
 def _select_range(
-    keyspace: Keyspace, options: _Options, source: Request, known: Mapping[bytes, int]
+    keyspace: Keyspace, options: _Options, range_args: Request, arg_counts: Mapping[bytes, int]
 ) -> tuple[Iterator[Entry], int]:
-    """What `key start stop [option ...]` means, and how many that are."""
-    key, start, end, *words = source
-    options.read(tuple(words), known)
-    choose = options.read_range(start, end)
-    return options.select_entries(get_sorted_set(keyspace, key), choose)
+    """Parse `key start stop [option ...]`, and return the selected entries and their number."""
+    key, start, end, *option_args = range_args
+    options.read(tuple(option_args), arg_counts)
+    select_ranks = options.read_range(start, end)
+    return options.select_entries(get_sorted_set(keyspace, key), select_ranks)
 
 
 @command("ZCOUNT key min max", "readonly fast; 2.0.0", "Count a range by scores").with_argument(
@@ -227,10 +245,11 @@ def _select_range(
     _read_lex_range
 )
 def count_range(
-    read: _RangeParser, keyspace: Keyspace, arguments: Request, _stamp_ms: int
+    parse_range: _RangeParser, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply:
-    choose = read(arguments[2], arguments[3])
-    return len(choose(get_sorted_set(keyspace, arguments[1])))
+    """Execute ZCOUNT or ZLEXCOUNT; `parse_range` determines the kind of range."""
+    select_ranks = parse_range(arguments[2], arguments[3])
+    return len(select_ranks(get_sorted_set(keyspace, arguments[1])))
 
 
 @command(
@@ -243,19 +262,20 @@ def count_range(
     "ZREMRANGEBYLEX key min max", "write; delete; 2.8.9", "Remove a range by names"
 ).with_argument(_read_lex_range)
 def remove_range(
-    read: _RangeParser, keyspace: Keyspace, arguments: Request, _stamp_ms: int
+    parse_range: _RangeParser, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    key, choose = arguments[1], read(arguments[2], arguments[3])
-    found = get_sorted_set(keyspace, key)
-    ranks = choose(found)
-    if len(ranks) == len(found):  # a key's removal takes no time, however many members it has
+    """Execute ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX; return the count removed."""
+    key, select_ranks = arguments[1], parse_range(arguments[2], arguments[3])
+    existing = get_sorted_set(keyspace, key)
+    ranks = select_ranks(existing)
+    if len(ranks) == len(existing):  # deleting the whole key takes constant time
         keyspace.remove(key)
         return len(ranks)
 
     def remove() -> "Steps[Reply]":
-        value = keyspace.get_for_update(key, SortedSet)
-        yield from value.pop_rank_range(ranks.start, ranks.stop)
-        keyspace.save_collection(key, value)
+        sorted_set = keyspace.get_for_update(key, SortedSet)
+        yield from sorted_set.pop_rank_range(ranks.start, ranks.stop)
+        keyspace.save_collection(key, sorted_set)
         return len(ranks)
 
     return keyspace.run_steps(remove(), len(ranks)) if ranks else 0

@@ -1,7 +1,14 @@
-"""Streams.
+"""The stream type and its commands.
 
-Reading order: `value` (entries, and groups of consumers), `commands` (XADD, XRANGE and their like), `producers`
-(which entries are not added again), `xread` (XREAD), `consumer_groups` (XGROUP, XREADGROUP, XACK, XPENDING),
-`claims` (XCLAIM, XAUTOCLAIM, XNACK), `info` (XINFO), `references` (XDELEX, XACKDEL), `records` (how snapshots
-write them).
+Modules, in reading order:
+
+- `records`: stream ids, and the ordered container for entries and pending entries.
+- `value`: the stream, its consumer groups, and their format in snapshots.
+- `commands`: XADD, XRANGE, XTRIM and the other commands on entries.
+- `producers`: deduplication for XADD IDMP and IDMPAUTO.
+- `xread`: XREAD, and the options that it shares with XREADGROUP.
+- `consumer_groups`: XGROUP, XREADGROUP, XACK and XPENDING.
+- `claims`: XCLAIM, XAUTOCLAIM and XNACK.
+- `info`: XINFO.
+- `references`: XDELEX, XACKDEL, and the policies KEEPREF, DELREF and ACKED.
 """

@@ -1,7 +1,8 @@
-"""XCLAIM and XAUTOCLAIM give entries that one consumer has not acknowledged to another; XNACK releases entries.
+"""Commands that change the owner of pending stream entries: XCLAIM, XAUTOCLAIM and XNACK.
 
-Responsible for which pending entries change hands, and for what the group remembers of that. When XCLAIM or
-XAUTOCLAIM finds that a pending entry was deleted, the group forgets the entry.
+XCLAIM and XAUTOCLAIM transfer unacknowledged entries to another consumer. If such an entry has been
+deleted from the stream, they remove it from the pending entries list instead. XNACK releases
+entries, so that any consumer can claim them.
 """
 
 from itertools import islice
@@ -30,9 +31,9 @@ from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, run_or_defer
 
 command = CommandGroup("stream")
 
-_DEFAULT_CLAIM_COUNT: Final = 100  # entries by XAUTOCLAIM; Redis's, too
+_DEFAULT_CLAIM_COUNT: Final = 100  # XAUTOCLAIM's default COUNT, as in Redis
 _CLAIM_COUNT_MAX: Final = (2**63 - 1) // 16
-_SCANNED_PER_CLAIM: Final = 10  # by XAUTOCLAIM, for each that it may claim
+_SCANNED_PER_CLAIM: Final = 10  # XAUTOCLAIM scans at most this many times COUNT entries
 
 _READ_COUNT: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CLAIM_COUNT_MAX)
 
@@ -43,19 +44,19 @@ _READ_COUNT: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CLAIM_COU
     "Hand pending entries to another consumer",
 )
 def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    key, name, consumer, idle = arguments[1:5]
-    require_group(keyspace, key, name)
-    least_ms = _read_number(idle, "min-idle-time", "XCLAIM")
+    key, group_name, consumer, min_idle_text = arguments[1:5]
+    require_group(keyspace, key, group_name)
+    min_idle_ms = _read_number(min_idle_text, "min-idle-time", "XCLAIM")
     ids: list[StreamId] = []
     for text in arguments[5:]:
         stream_id = parse_id(text)
         if stream_id is None:
             break
         ids.append(stream_id)
-    claim = _Claim(consumer, least_ms, stamp_ms)
+    claim = _Claim(consumer, min_idle_ms, stamp_ms)
     claim.read(arguments[5 + len(ids) :])
     stream = keyspace.get_for_update(key, Stream)
-    group = stream.groups[name]
+    group = stream.groups[group_name]
     group.last_id = max(group.last_id, claim.last_id)
     stream.touch_consumer(group, consumer, stamp_ms)
     claimed = []
@@ -73,42 +74,44 @@ def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     return tuple(claimed)
 
 
-def _read_number(text: bytes, argument: str, command_name: str) -> int:
+def _read_number(text: bytes, argument_name: str, command_name: str) -> int:
+    """Parse an integer, or raise a `CommandError` that names the argument and the command."""
     number = parse_integer(text)
     if number is None:
-        raise CommandError(errors.invalid_claim_argument(argument, command_name))
+        raise CommandError(errors.invalid_claim_argument(argument_name, command_name))
     return number
 
 
 @attrs.define
 class _Claim:
-    """What XCLAIM and XAUTOCLAIM make of pending entries."""
+    """The options of an XCLAIM or XAUTOCLAIM request, and the transfer of entries under them."""
 
-    consumer: bytes  # that gets them
-    min_idle_ms: int  # since the last delivery
+    consumer: bytes  # the new owner
+    min_idle_ms: int  # minimum time since the last delivery
     stamp_ms: int
-    delivered_ms: int | None = None  # IDLE, TIME: when the entry shall have been delivered
+    delivered_ms: int | None = None  # IDLE or TIME: the delivery time to record
     delivery_count: int = UNKNOWN  # RETRYCOUNT
-    is_forced: bool = False  # FORCE: takes entries that are not pending, too
-    is_just_id: bool = False  # JUSTID: the entries are not shown, nor counted as delivered
-    last_id: StreamId = FIRST_ID  # LASTID: of the group, at least
+    is_forced: bool = False  # FORCE: also claim entries that are not pending
+    is_just_id: bool = False  # JUSTID: return only ids, and do not increment delivery counts
+    last_id: StreamId = FIRST_ID  # LASTID: raise the group's last delivered id to this
 
     def read(self, options: Request) -> None:
-        """Read the options of XCLAIM."""
-        words = iter(options)
-        for word in words:
-            option = word.upper()
+        """Parse the options that follow the ids of XCLAIM."""
+        remaining = iter(options)
+        for arg in remaining:
+            option = arg.upper()
             if option == b"FORCE":
                 self.is_forced = True
             elif option == b"JUSTID":
                 self.is_just_id = True
             else:
-                argument = next(words, None)
+                argument = next(remaining, None)
                 if argument is None or option not in _CLAIM_OPTIONS:
-                    raise CommandError(errors.unknown_option("XCLAIM", word))
+                    raise CommandError(errors.unknown_option("XCLAIM", arg))
                 self._read_argument(option, argument)
 
     def _read_argument(self, option: bytes, argument: bytes) -> None:
+        """Parse the value of LASTID, RETRYCOUNT, TIME or IDLE."""
         if option == b"LASTID":
             self.last_id = read_id(argument)
             return
@@ -119,11 +122,15 @@ class _Claim:
             self.delivered_ms = number if option == b"TIME" else self.stamp_ms - number
 
     def is_idle_enough(self, delivery: Delivery) -> bool:
-        """Tell if a pending entry has been idle for long enough."""
+        """Return whether at least `min_idle_ms` have passed since the entry's last delivery."""
         return self.min_idle_ms <= 0 or self.stamp_ms - delivery.time_ms >= self.min_idle_ms
 
     def transfer(self, stream: Stream, group: ConsumerGroup, delivery: Delivery) -> Reply:
-        """Give a pending entry to the consumer, and show it."""
+        """Assign a pending entry to the claiming consumer, and return it (or its id) for the reply.
+
+        The delivery time becomes now and the delivery count increases, unless options override
+        that.
+        """
         time_ms = self.stamp_ms
         if self.delivered_ms is not None and 0 <= self.delivered_ms <= self.stamp_ms:
             time_ms = self.delivered_ms
@@ -147,16 +154,16 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
     "Hand entries that were pending for long to another consumer",
 )
 def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    key, name, consumer, idle, first = arguments[1:6]
-    least_ms = _read_number(idle, "min-idle-time", "XAUTOCLAIM")
-    first_id = read_start(first)
-    claim = _Claim(consumer, least_ms, stamp_ms)
+    key, group_name, consumer, min_idle_text, start_text = arguments[1:6]
+    min_idle_ms = _read_number(min_idle_text, "min-idle-time", "XAUTOCLAIM")
+    first_id = read_start(start_text)
+    claim = _Claim(consumer, min_idle_ms, stamp_ms)
     options = read_options(arguments, COUNT=_READ_COUNT)
     claim.is_just_id, count = "JUSTID" in options, options.get_int("COUNT", _DEFAULT_CLAIM_COUNT)
-    require_group(keyspace, key, name)
+    require_group(keyspace, key, group_name)
     stream = keyspace.get_for_update(key, Stream)
-    stream.touch_consumer(stream.groups[name], consumer, stamp_ms)
-    reply = _claim_from(stream, stream.groups[name], claim, first_id, count)
+    stream.touch_consumer(stream.groups[group_name], consumer, stamp_ms)
+    reply = _claim_from(stream, stream.groups[group_name], claim, first_id, count)
     keyspace.save_collection(key, stream)
     return reply
 
@@ -164,13 +171,18 @@ def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 def _claim_from(
     stream: Stream, group: ConsumerGroup, claim: _Claim, first_id: StreamId, count: int
 ) -> Reply:
-    """Claim up to `count` pending entries, but look at no more than some for each."""
-    looked_at_max = count * _SCANNED_PER_CLAIM
-    records = list(islice(group.pending.between(first_id, AFTER_LAST_ID), looked_at_max + 1))
+    """Scan the pending entries from `first_id`, and claim those that are idle, for XAUTOCLAIM.
+
+    Stop after `count` claimed or deleted entries, or after scanning `_SCANNED_PER_CLAIM` times that
+    many. Return the next cursor (0-0 at the end), the claimed entries, and the ids of deleted
+    entries.
+    """
+    scanned_max = count * _SCANNED_PER_CLAIM
+    records = list(islice(group.pending.between(first_id, AFTER_LAST_ID), scanned_max + 1))
     claimed: list[Reply] = []
     deleted: list[Reply] = []
-    for number, record in enumerate(records):
-        if number == looked_at_max or len(claimed) + len(deleted) == count:
+    for scanned_count, record in enumerate(records):
+        if scanned_count == scanned_max or len(claimed) + len(deleted) == count:
             return format_id(record), tuple(claimed), tuple(deleted)
         delivery = Delivery.decode(record)
         if stream.entries.get(delivery.stream_id) is None:
@@ -188,69 +200,73 @@ def _claim_from(
     level=4,
 )
 def xnack(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-    key, name, mode = arguments[1:4]
-    require_group(keyspace, key, name)
+    key, group_name, mode = arguments[1:4]
+    require_group(keyspace, key, group_name)
     if mode.upper() not in _RELEASE_MODES:
         return errors.INVALID_XNACK_MODE
     release = _Release(mode.upper(), stamp_ms)
     release.read(arguments[4:])
     stream = keyspace.get_for_update(key, Stream)
-    group = stream.groups[name]
+    group = stream.groups[group_name]
 
     def release_all() -> "Steps[Reply]":
-        count = 0
-        for number, stream_id in enumerate(release.ids, 1):
-            count += release.release(stream, group, stream_id)
-            if number % ELEMENTS_PER_STEP == 0:
+        released_count = 0
+        for done_count, stream_id in enumerate(release.ids, 1):
+            released_count += release.release(stream, group, stream_id)
+            if done_count % ELEMENTS_PER_STEP == 0:
                 yield
-        if count:
+        if released_count:
             keyspace.save_collection(key, stream)
-        return count
+        return released_count
 
     return run_or_defer(release_all(), len(release.ids))
 
 
-# What becomes of the number of deliveries: one less, the same, or as many as can be counted.
+# SILENT decrements the delivery count, FAIL keeps it, and FATAL sets it to the maximum.
 _RELEASE_MODES: Final = (b"SILENT", b"FAIL", b"FATAL")
 _IDS_MAX: Final = 2**31 - 1
 
 
 @attrs.define
 class _Release:
-    """What XNACK makes of entries, as far as its words have been read."""
+    """The options of an XNACK request, and the release of entries under them."""
 
     mode: bytes
     stamp_ms: int
     ids: list[StreamId] = attrs.field(factory=list)
-    delivery_count: int | None = None  # RETRYCOUNT: replaces what the mode says
-    is_forced: bool = False  # FORCE: releases entries that are not pending, too
+    delivery_count: int | None = None  # RETRYCOUNT: overrides the mode
+    is_forced: bool = False  # FORCE: also release entries that are not pending
 
-    def read(self, words: Request) -> None:
-        """Read what comes behind the mode."""
-        texts: Request = ()
-        at = 0
-        while at < len(words):
-            word, rest = words[at].upper(), words[at + 1 :]
-            at += 1
-            if word == b"IDS" and rest:
-                count = read_count(rest[0], 1, errors.XNACK_ID_COUNT_NOT_POSITIVE, _IDS_MAX)
-                if count >= len(rest):
+    def read(self, args: Request) -> None:
+        """Parse the arguments after the mode: IDS, RETRYCOUNT and FORCE, in any order."""
+        id_texts: Request = ()
+        index = 0
+        while index < len(args):
+            option, following = args[index].upper(), args[index + 1 :]
+            index += 1
+            if option == b"IDS" and following:
+                count = read_count(following[0], 1, errors.XNACK_ID_COUNT_NOT_POSITIVE, _IDS_MAX)
+                if count >= len(following):
                     raise CommandError(errors.XNACK_WRONG_ID_COUNT)
-                texts = rest[1 : 1 + count]
-                at += 1 + count
-            elif word == b"RETRYCOUNT" and rest:
-                self.delivery_count = read_at_least(rest[0], 0, errors.NEGATIVE_RETRY_COUNT)
-                at += 1
-            elif word == b"FORCE":
+                id_texts = following[1 : 1 + count]
+                index += 1 + count
+            elif option == b"RETRYCOUNT" and following:
+                self.delivery_count = read_at_least(following[0], 0, errors.NEGATIVE_RETRY_COUNT)
+                index += 1
+            elif option == b"FORCE":
                 self.is_forced = True
             else:
-                raise CommandError(errors.unknown_option("XNACK", words[at - 1]))
-        if not texts:
+                raise CommandError(errors.unknown_option("XNACK", args[index - 1]))
+        if not id_texts:
             raise CommandError(errors.XNACK_MISSING_IDS)
-        self.ids = [read_id(text) for text in texts]
+        self.ids = [read_id(text) for text in id_texts]
 
     def release(self, stream: Stream, group: ConsumerGroup, stream_id: StreamId) -> bool:
-        """Take an entry from its consumer; True if the entry was pending, or is now."""
+        """Mark an entry as pending without an owner, and adjust its delivery count.
+
+        Return False and do nothing if the entry is not pending, unless FORCE is given and the entry
+        exists.
+        """
         delivery = find_delivery(group, stream_id)
         if delivery is None and not (self.is_forced and stream.entries.get(stream_id)):
             return False

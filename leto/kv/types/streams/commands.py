@@ -1,6 +1,6 @@
-"""The commands on the entries of a stream: XADD, XLEN, XRANGE, XDEL, XTRIM, XSETID, XCFGSET.
+"""Commands on the entries of a stream: XADD, XLEN, XRANGE, XDEL, XTRIM, XSETID and XCFGSET.
 
-Responsible for what each does and answers. Ids that the server gives come from `stamp_ms`, the log's time.
+Generated ids are based on `stamp_ms`, the timestamp in the log, so they are the same on all nodes.
 """
 
 from collections.abc import Callable
@@ -35,9 +35,9 @@ from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or
 
 command = CommandGroup("stream")
 
-_APPROXIMATE_TRIM_ENTRIES: Final = 100  # entries: `~` trims by so many
+_APPROXIMATE_TRIM_ENTRIES: Final = 100  # `~` trims in multiples of this many entries
 _APPROXIMATE_TRIM_LIMIT: Final = 100 * _APPROXIMATE_TRIM_ENTRIES
-# The options of XADD that say which client has made the entry, with how many words are behind each.
+# The idempotency options of XADD, and the number of arguments that each takes.
 _PRODUCER_OPTION_ARG_COUNTS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
 
 
@@ -49,8 +49,8 @@ _PRODUCER_OPTION_ARG_COUNTS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
 def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     options = _Options(keyspace.command_level, least_id=make_id(stamp_ms, 0))
     options.read(arguments, is_adding=True)
-    key, strings = arguments[1], arguments[options.next_arg_index + 1 :]
-    if not strings or len(strings) % 2:
+    key, fields_and_values = arguments[1], arguments[options.next_arg_index + 1 :]
+    if not fields_and_values or len(fields_and_values) % 2:
         return errors.wrong_arity("xadd")
     if options.greatest_id == FIRST_ID:
         return errors.STREAM_ID_ZERO
@@ -60,16 +60,16 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     if not options.creates_stream and keyspace.get(key) is None:
         return None
     if options.producer:
-        options.idempotent_id = options.idempotent_id or auto_idempotent_id(strings)
-        known_id = stream.find_duplicate(options.producer, options.idempotent_id, stamp_ms)
-        if known_id is not None:
-            return format_id(known_id)
+        options.idempotent_id = options.idempotent_id or auto_idempotent_id(fields_and_values)
+        duplicate_id = stream.find_duplicate(options.producer, options.idempotent_id, stamp_ms)
+        if duplicate_id is not None:
+            return format_id(duplicate_id)
     if stream.last_id == LAST_ID:
         return errors.STREAM_EXHAUSTED
     new_id = max(options.least_id, next_id(stream.last_id))
     if new_id > options.greatest_id:
         return errors.STREAM_ID_TOO_SMALL
-    stream.append(new_id, strings)
+    stream.append(new_id, fields_and_values)
     stream.expire_idempotent_ids(stamp_ms)
     if options.producer:
         stream.add_idempotent_id(options.producer, options.idempotent_id, new_id)
@@ -96,70 +96,77 @@ def xtrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @attrs.define
 class _Options:
-    """What stands behind the key of XADD and XTRIM, as far as it has been read."""
+    """The parsed options of XADD or XTRIM, and the trimming that they request."""
 
     command_level: int
-    least_id: StreamId = FIRST_ID  # of the new entry; for `*` the time
+    # The lowest id allowed for the new entry; for `*`, the current time.
+    least_id: StreamId = FIRST_ID
     greatest_id: StreamId = LAST_ID
     creates_stream: bool = True
     length_max: int | None = None  # MAXLEN
     min_id: StreamId | None = None  # MINID
     is_approximate: bool = False  # ~
     limit: int | None = None
-    policy: bytes = b""  # KEEPREF, which is usual, DELREF or ACKED
-    producer: bytes = b""  # IDMP, IDMPAUTO: which client has made the entry,
-    idempotent_id: bytes = b""  # and IDMP: by which id the client knows the entry
-    has_id: bool = False  # it is not `*`
-    next_arg_index: int = 2  # the place of the first argument that is not an option
+    policy: bytes = b""  # KEEPREF (the default), DELREF or ACKED
+    producer: bytes = b""  # the producer id of IDMP or IDMPAUTO
+    idempotent_id: bytes = b""  # IDMP: the producer's own id for the entry
+    has_id: bool = False  # the request gives an id other than `*`
+    next_arg_index: int = 2  # the parser's position; after parsing XADD, the index of the id
 
     def read(self, arguments: Request, *, is_adding: bool) -> None:
-        """Read the options, and behind those of XADD the id."""
+        """Parse and validate the options. For XADD (`is_adding`), also parse the entry's id."""
         while self.next_arg_index < len(arguments):
-            word = arguments[self.next_arg_index].upper()
+            option = arguments[self.next_arg_index].upper()
             has_argument = self.next_arg_index + 1 < len(arguments)
-            if word in {b"MAXLEN", b"MINID"} and has_argument:
-                self._read_threshold(word, arguments)
-            elif word == b"LIMIT" and has_argument:
+            if option in {b"MAXLEN", b"MINID"} and has_argument:
+                self._read_threshold(option, arguments)
+            elif option == b"LIMIT" and has_argument:
                 self.next_arg_index += 1
                 self.limit = read_at_least(
                     arguments[self.next_arg_index], 0, errors.NEGATIVE_TRIM_LIMIT
                 )
-            elif self._is_policy_option(word):
-                self.policy = word
-            elif is_adding and word == b"NOMKSTREAM":
+            elif self._is_policy_option(option):
+                self.policy = option
+            elif is_adding and option == b"NOMKSTREAM":
                 self.creates_stream = False
-            elif is_adding and self._is_producer_option(word, arguments):
-                self._read_producer(word, arguments)
+            elif is_adding and self._is_producer_option(option, arguments):
+                self._read_producer(option, arguments)
             elif is_adding:
-                self._read_id(word)
+                self._read_id(option)
                 break
             else:
                 raise CommandError(errors.SYNTAX)
             self.next_arg_index += 1
         self._validate(is_adding=is_adding)
 
-    def _is_policy_option(self, word: bytes) -> bool:
-        is_known = self.command_level >= NEWEST_OPTIONS_LEVEL
-        return is_known and not self.policy and word in POLICIES
+    def _is_policy_option(self, option: bytes) -> bool:
+        """Return whether `option` is a supported deletion policy, and none was given before."""
+        is_supported = self.command_level >= NEWEST_OPTIONS_LEVEL
+        return is_supported and not self.policy and option in POLICIES
 
-    def _is_producer_option(self, word: bytes, arguments: Request) -> bool:
-        is_known = (
-            self.command_level >= NEWEST_OPTIONS_LEVEL and word in _PRODUCER_OPTION_ARG_COUNTS
+    def _is_producer_option(self, option: bytes, arguments: Request) -> bool:
+        """Return whether `option` is a supported IDMP or IDMPAUTO with enough arguments."""
+        is_supported = (
+            self.command_level >= NEWEST_OPTIONS_LEVEL and option in _PRODUCER_OPTION_ARG_COUNTS
         )
-        return is_known and self.next_arg_index + _PRODUCER_OPTION_ARG_COUNTS[word] < len(arguments)
+        return is_supported and self.next_arg_index + _PRODUCER_OPTION_ARG_COUNTS[option] < len(
+            arguments
+        )
 
-    def _read_producer(self, word: bytes, arguments: Request) -> None:
+    def _read_producer(self, option: bytes, arguments: Request) -> None:
+        """Parse the producer id of IDMP or IDMPAUTO, and the idempotent id of IDMP."""
         if self.producer:
             raise CommandError(errors.TWO_PRODUCERS)
-        count = _PRODUCER_OPTION_ARG_COUNTS[word]
-        said = arguments[self.next_arg_index + 1 : self.next_arg_index + 1 + count]
+        count = _PRODUCER_OPTION_ARG_COUNTS[option]
+        ids = arguments[self.next_arg_index + 1 : self.next_arg_index + 1 + count]
         self.next_arg_index += count
-        if not all(said):
-            missing = "idempotent" if said[0] else "producer"
-            raise CommandError(errors.empty_producer(word.decode(), missing))
-        self.producer, self.idempotent_id = said[0], said[-1] if word == b"IDMP" else b""
+        if not all(ids):
+            missing = "idempotent" if ids[0] else "producer"
+            raise CommandError(errors.empty_producer(option.decode(), missing))
+        self.producer, self.idempotent_id = ids[0], ids[-1] if option == b"IDMP" else b""
 
-    def _read_threshold(self, word: bytes, arguments: Request) -> None:
+    def _read_threshold(self, option: bytes, arguments: Request) -> None:
+        """Parse `MAXLEN | MINID [= | ~] threshold`, and advance to its last argument."""
         if self.length_max is not None or self.min_id is not None:
             raise CommandError(errors.MAXLEN_WITH_MINID)
         self.next_arg_index += 1
@@ -169,22 +176,24 @@ class _Options:
             self.is_approximate = arguments[self.next_arg_index] == b"~"
             self.next_arg_index += 1
         threshold = arguments[self.next_arg_index]
-        if word == b"MINID":
+        if option == b"MINID":
             self.min_id = read_id(threshold)
             return
         self.length_max = read_at_least(threshold, 0, errors.NEGATIVE_TRIM_LENGTH)
 
     def _read_id(self, text: bytes) -> None:
+        """Parse XADD's id (`*`, `ms-*` or explicit) into the range of allowed ids."""
         if text == b"*":
             return
         self.has_id = True
-        least = greatest = text
-        if text.endswith(b"-*"):  # only the time is said
-            least, greatest = text[:-1] + b"0", text[:-1] + b"%d" % NUMBER_MAX
-        self.least_id = read_id(least)
-        self.greatest_id = read_id(greatest)
+        lowest = highest = text
+        if text.endswith(b"-*"):  # only the milliseconds are given
+            lowest, highest = text[:-1] + b"0", text[:-1] + b"%d" % NUMBER_MAX
+        self.least_id = read_id(lowest)
+        self.greatest_id = read_id(highest)
 
     def _validate(self, *, is_adding: bool) -> None:
+        """Raise `CommandError` if the parsed options conflict, or if XTRIM has no threshold."""
         if self.producer and self.has_id:
             raise CommandError(errors.PRODUCER_WITH_ID)
         trims = self.length_max is not None or self.min_id is not None
@@ -196,13 +205,14 @@ class _Options:
             raise CommandError(errors.LIMIT_WITHOUT_APPROXIMATE)
 
     def trim(self, keyspace: Keyspace, stream: Stream) -> int:
-        """Take away what is too much; return how many entries."""
+        """Trim the stream by MAXLEN or MINID, and return the number of entries removed."""
         count = 0
         if self.length_max is not None:
             count = max(len(stream) - self.length_max, 0)
         elif self.min_id is not None:
             count = stream.entries.count_before(self.min_id)
-        if self.policy in {DELREF, ACKED}:  # each entry is looked at, so `~` means only its limit
+        # These policies examine each entry, so `~` only applies the limit.
+        if self.policy in {DELREF, ACKED}:
             if self.limit and self.limit < min(len(stream), _APPROXIMATE_TRIM_ENTRIES):
                 return 0
             if self.is_approximate:
@@ -211,7 +221,7 @@ class _Options:
                 )
             return trim_by_policy(stream, self.policy, count, self.min_id or AFTER_LAST_ID)
         if self.is_approximate:
-            # Not by the blocks in which the entries are: a restored node may have others.
+            # Round by entry count, not by storage blocks, which may differ on a restored node.
             limit = (_APPROXIMATE_TRIM_LIMIT if self.limit is None else self.limit) or count
             if count < len(stream) or count > limit:
                 count = min(count, limit) // _APPROXIMATE_TRIM_ENTRIES * _APPROXIMATE_TRIM_ENTRIES
@@ -241,20 +251,23 @@ def apply_to_ids(
     key: bytes,
     stream: Stream,
     change: Callable[[StreamId], bool],
-    texts: Request,
+    id_texts: Request,
 ) -> Steps[Reply]:
-    """Change a stream for each id, all of which must be right; answer for how many that did something."""
+    """Apply `change` to each id in `id_texts`, and return how many calls changed the stream.
+
+    All ids are parsed first, so an invalid id leaves the stream unchanged.
+    """
     ids: list[StreamId] = []
-    for some in iter_chunks(texts):
-        ids += [read_id(text) for text in some]
+    for text_chunk in iter_chunks(id_texts):
+        ids += [read_id(text) for text in text_chunk]
         yield
-    count = 0
-    for found in iter_chunks(ids):
-        count += sum(map(change, found))
+    changed_count = 0
+    for id_chunk in iter_chunks(ids):
+        changed_count += sum(map(change, id_chunk))
         yield
-    if count:
+    if changed_count:
         keyspace.save_collection(key, stream)
-    return count
+    return changed_count
 
 
 @command(
@@ -267,8 +280,8 @@ def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     options = read_options(
         arguments, ENTRIESADDED=at_least_parser(0, errors.NEGATIVE_ENTRIES_ADDED)
     )
-    deleted = read_id(options.get_bytes("MAXDELETEDID", b"0"))
-    if deleted > last_id:
+    max_deleted_id = read_id(options.get_bytes("MAXDELETEDID", b"0"))
+    if max_deleted_id > last_id:
         return errors.SETID_BELOW_GIVEN_DELETED
     key = arguments[1]
     if keyspace.get(key) is None:
@@ -282,8 +295,8 @@ def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if "ENTRIESADDED" in options and added_count < len(stream):
         return errors.ENTRIES_ADDED_BELOW_LENGTH
     stream.last_id, stream.added_count = last_id, added_count
-    if deleted != FIRST_ID:
-        stream.max_deleted_id = deleted
+    if max_deleted_id != FIRST_ID:
+        stream.max_deleted_id = max_deleted_id
     keyspace.save_collection(key, stream)
     return OK
 
@@ -295,23 +308,23 @@ def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     level=4,
 )
 def xcfgset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    _, key, *words = arguments
+    _, key, *args = arguments
     if keyspace.get(key) is None:
         return errors.NO_SUCH_KEY
     stream = keyspace.get_for_update(key, Stream)
-    if not words:
+    if not args:
         return errors.NO_PARAMETER
     settings: dict[bytes, int] = {}
-    for word, text in zip_longest(words[::2], words[1::2]):
-        option = word.upper()
+    for arg, text in zip_longest(args[::2], args[1::2]):
+        option = arg.upper()
         if option not in _PRODUCER_LIMITS or text is None:
             return errors.SYNTAX
         if option in settings:
             return errors.specified_twice(option.decode())
         number = read_integer(text)
-        greatest, unit = _PRODUCER_LIMITS[option]
-        if not 1 <= number <= greatest:
-            return errors.not_between(option.decode(), greatest, unit)
+        maximum, unit = _PRODUCER_LIMITS[option]
+        if not 1 <= number <= maximum:
+            return errors.not_between(option.decode(), maximum, unit)
         settings[option] = number
     stream.configure_idempotency(settings.get(b"IDMP-DURATION"), settings.get(b"IDMP-MAXSIZE"))
     keyspace.save_collection(key, stream)
@@ -339,6 +352,11 @@ def xrevrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
 def _xrange(
     keyspace: Keyspace, arguments: Request, first: bytes, last: bytes, *, is_reversed: bool
 ) -> Reply | Incremental[Reply]:
+    """Execute XRANGE or XREVRANGE for the entries between the bounds `first` and `last`.
+
+    Only a prefix of the range is read at first, to decide whether the reply must be built
+    incrementally.
+    """
     bounds = read_bounds(first, last)
     options = read_options(arguments)
     count = options.get_int("COUNT", 0) if "COUNT" in options else None
@@ -349,17 +367,20 @@ def _xrange(
         return NULL_ARRAY
     entries = stream.entries
     records = entries.between_reversed(*bounds) if is_reversed else entries.between(*bounds)
-    chosen = islice(records, count)
-    some = list(islice(chosen, ELEMENTS_AT_ONCE + 1))
-    return keyspace.build_reply(map(entry_reply, chain(some, chosen)), len(some), tuple)
+    selected = islice(records, count)
+    prefix = list(islice(selected, ELEMENTS_AT_ONCE + 1))
+    return keyspace.build_reply(map(entry_reply, chain(prefix, selected)), len(prefix), tuple)
 
 
 def read_bounds(first: bytes, last: bytes) -> tuple[StreamId, StreamId]:
-    """Read a range of ids, perhaps with `-`, `+` and `(`; the second one returned is outside."""
+    """Parse two range bounds into a half-open range of ids.
+
+    A bound may be `-`, `+`, or an id, which the prefix `(` makes exclusive.
+    """
     first_id = read_start(first)
-    is_open = last[:1] == b"(" and len(last) > 1
+    is_exclusive = last[:1] == b"(" and len(last) > 1
     last_id = required(_read_bound(last, NUMBER_MAX), errors.INVALID_STREAM_ID)
-    if is_open:
+    if is_exclusive:
         if last_id == FIRST_ID:
             raise CommandError(errors.INVALID_END_ID)
         return first_id, last_id
@@ -367,7 +388,7 @@ def read_bounds(first: bytes, last: bytes) -> tuple[StreamId, StreamId]:
 
 
 def read_start(text: bytes) -> StreamId:
-    """Read where a range of ids begins."""
+    """Parse the start of a range, and return the first id that it includes."""
     first_id = required(_read_bound(text, 0), errors.INVALID_STREAM_ID)
     if text[:1] == b"(" and len(text) > 1:
         if first_id == LAST_ID:
@@ -376,21 +397,25 @@ def read_start(text: bytes) -> StreamId:
     return first_id
 
 
-def _read_bound(text: bytes, missing_number: int) -> StreamId | None:
+def _read_bound(text: bytes, default_sequence: int) -> StreamId | None:
+    """Parse `-`, `+` or an id, ignoring a `(` prefix; return None if the text is invalid.
+
+    An id without a sequence number gets `default_sequence`.
+    """
     if text in {b"-", b"+"}:
         return FIRST_ID if text == b"-" else LAST_ID
-    return parse_id(text.removeprefix(b"(") if len(text) > 1 else text, missing_number)
+    return parse_id(text.removeprefix(b"(") if len(text) > 1 else text, default_sequence)
 
 
 def entry_reply(record: bytes) -> tuple[Reply, ...]:
-    """Show an entry: its id, and its fields and values."""
+    """Format an entry record for a reply: its id, and its fields and values."""
     return format_id(record), decode_entry_fields(record)
 
 
 def has_newest_options(request: Request) -> bool:
-    """Whether an XADD or XTRIM has options that came with `NEWEST_OPTIONS_LEVEL`."""
+    """Return whether an XADD or XTRIM request uses options that need `NEWEST_OPTIONS_LEVEL`."""
     options = _Options(NEWEST_OPTIONS_LEVEL)
-    try:  # noqa: SIM105 - `suppress` would take as long as the rest
+    try:  # noqa: SIM105 - `suppress` would double the time of this function
         options.read(request, is_adding=request[0].upper() == b"XADD")
     except CommandError:
         pass

@@ -1,7 +1,7 @@
-"""The commands on groups of consumers: XGROUP, XREADGROUP, XACK, XPENDING.
+"""Commands on the consumer groups of a stream: XGROUP, XREADGROUP, XACK and XPENDING.
 
-Responsible for what each does and answers. Deliveries are dated by `stamp_ms`, the log's time; reads
-tell how long ago one was at the reader's stamp.
+Delivery times come from `stamp_ms`, the timestamp in the log. Read commands compute idle times from
+their own timestamp.
 """
 
 from collections.abc import Iterable, Iterator
@@ -32,7 +32,7 @@ from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, collect, run_or_de
 
 command = CommandGroup("stream")
 
-_RANGE_ARGUMENTS: Final = 3  # of XPENDING: first last count
+_RANGE_ARGUMENTS: Final = 3  # XPENDING's start, end and count
 
 command("XGROUP", "write; 5.0.0", "Manage consumer groups")
 
@@ -43,18 +43,18 @@ command("XGROUP", "write; 5.0.0", "Manage consumer groups")
     "Create a consumer group",
 )
 def _xgroup_create(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    makes_stream = any(word.upper() == b"MKSTREAM" for word in arguments[5:])
-    rest = tuple([word for word in arguments[5:] if word.upper() != b"MKSTREAM"])
-    entries_read = _read_entries_read(arguments[1], rest)
-    key, name, text = arguments[2:5]
-    if not makes_stream and keyspace.get(key) is None:
+    creates_stream = any(arg.upper() == b"MKSTREAM" for arg in arguments[5:])
+    other_options = tuple([arg for arg in arguments[5:] if arg.upper() != b"MKSTREAM"])
+    entries_read = _read_entries_read(arguments[1], other_options)
+    key, group_name, id_text = arguments[2:5]
+    if not creates_stream and keyspace.get(key) is None:
         return errors.XGROUP_WITHOUT_KEY
     stream = keyspace.get_for_update(key, Stream)
-    last_id = stream.last_id if text == b"$" else read_id(text)
-    if name in stream.groups:
+    last_id = stream.last_id if id_text == b"$" else read_id(id_text)
+    if group_name in stream.groups:
         return errors.GROUP_EXISTS
     stream.add_group(
-        name, ConsumerGroup(last_id, _clamp_entries_read(keyspace, stream, entries_read))
+        group_name, ConsumerGroup(last_id, _clamp_entries_read(keyspace, stream, entries_read))
     )
     keyspace.save_collection(key, stream)
     return OK
@@ -68,39 +68,46 @@ def _xgroup_create(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Re
 def _xgroup_setid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     entries_read = _read_entries_read(arguments[1], arguments[5:])
     stream, group = _open_group(keyspace, arguments)
-    text = arguments[4]
-    ends = {b"$": stream.last_id, b"-": FIRST_ID, b"+": LAST_ID}
-    last_id = ends[text] if text in ends else read_id(text)
+    id_text = arguments[4]
+    special_ids = {b"$": stream.last_id, b"-": FIRST_ID, b"+": LAST_ID}
+    last_id = special_ids[id_text] if id_text in special_ids else read_id(id_text)
     group.last_id, group.entries_read = last_id, _clamp_entries_read(keyspace, stream, entries_read)
     keyspace.save_collection(arguments[2], stream)
     return OK
 
 
 def _clamp_entries_read(keyspace: Keyspace, stream: Stream, entries_read: int) -> int:
-    """How many entries a group has read, as a client says, but not more than were ever added."""
+    """Cap a client's ENTRIESREAD at the number of entries ever added to the stream.
+
+    Below `NEWEST_OPTIONS_LEVEL` it is not capped, as in earlier releases.
+    """
     if keyspace.command_level < NEWEST_OPTIONS_LEVEL:
         return entries_read
     return min(entries_read, stream.added_count)
 
 
-def _read_entries_read(subcommand: bytes, words: Request) -> int:
-    """Read [ENTRIESREAD count]; the last one counts."""
+def _read_entries_read(subcommand: bytes, args: Request) -> int:
+    """Parse `[ENTRIESREAD count]`, and return the last count, or `UNKNOWN` if there is none."""
     entries_read = UNKNOWN
-    for word, text in zip(words[::2], (*words[1::2], None), strict=False):
-        if word.upper() != b"ENTRIESREAD" or text is None:
+    for option, text in zip(args[::2], (*args[1::2], None), strict=False):
+        if option.upper() != b"ENTRIESREAD" or text is None:
             raise CommandError(errors.wrong_subcommand("xgroup", subcommand))
         entries_read = read_at_least(text, UNKNOWN, errors.NEGATIVE_ENTRIES_READ)
     return entries_read
 
 
 def _open_group(keyspace: Keyspace, arguments: Request) -> tuple[Stream, ConsumerGroup]:
-    """Return the stream and the group that a subcommand of XGROUP names, to be changed."""
-    key, name = arguments[2:4]
+    """Return the stream and the consumer group that an XGROUP request names, for modification.
+
+    Raises:
+        CommandError: The key or the group does not exist.
+    """
+    key, group_name = arguments[2:4]
     required(keyspace.get(key), errors.XGROUP_WITHOUT_KEY)
     stream = keyspace.get_for_update(key, Stream)
-    group = stream.groups.get(name)
+    group = stream.groups.get(group_name)
     if group is None:
-        raise CommandError(errors.no_group_of_key(key, name))
+        raise CommandError(errors.no_group_of_key(key, group_name))
     return stream, group
 
 
@@ -130,11 +137,11 @@ def _xgroup_delconsumer(keyspace: Keyspace, arguments: Request, _stamp_ms: int) 
 
 @command("XGROUP DESTROY key group", "delete; 5.0.0", "Delete a consumer group")
 def _xgroup_destroy(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    key, name = arguments[2:4]
+    key, group_name = arguments[2:4]
     if keyspace.get(key) is None:
         return errors.XGROUP_WITHOUT_KEY
     stream = keyspace.get_for_update(key, Stream)
-    if not stream.remove_group(name):
+    if not stream.remove_group(group_name):
         return 0
     keyspace.save_collection(key, stream)
     return 1
@@ -147,114 +154,137 @@ def _xgroup_destroy(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> R
     differs="A client that waits with `CLAIM` gets new entries, but no entries that become idle while it waits.",
 )
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-    reading = XreadOptions(keyspace.command_level)
-    reading.read(arguments, is_group=True)
-    if reading.claim_min_idle_ms is not None and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
+    options = XreadOptions(keyspace.command_level)
+    options.read(arguments, is_group=True)
+    if options.claim_min_idle_ms is not None and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
         return errors.SYNTAX
-    assert reading.group is not None, "it was read"
+    assert options.group is not None, "it was read"
     after_ids: list[StreamId] = []
-    for key, text in reading.streams:
-        require_group(keyspace, key, reading.group, " in XREADGROUP with GROUP option")
-        if text == b"$":
+    for key, id_text in options.streams:
+        require_group(keyspace, key, options.group, " in XREADGROUP with GROUP option")
+        if id_text == b"$":
             return errors.DOLLAR_WITH_GROUP
-        if text == b"+":
+        if id_text == b"+":
             return errors.PLUS_WITH_GROUP
-        after_ids.append(LAST_ID if text == b">" else read_id(text))  # the last id means `>`, too
-    entry_count = sum([len(keyspace.get(key) or ()) for key, _ in reading.streams])
-    count = entry_count if reading.count is None else min(reading.count, entry_count)
-    return run_or_defer(_deliver(keyspace, reading, after_ids, stamp_ms), count)
+        # `LAST_ID` stands for `>`, even if it was given explicitly.
+        after_ids.append(LAST_ID if id_text == b">" else read_id(id_text))
+    entry_count = sum([len(keyspace.get(key) or ()) for key, _ in options.streams])
+    count = entry_count if options.count is None else min(options.count, entry_count)
+    return run_or_defer(_deliver(keyspace, options, after_ids, stamp_ms), count)
 
 
 def _deliver(
-    keyspace: Keyspace, reading: XreadOptions, after_ids: list[StreamId], stamp_ms: int
+    keyspace: Keyspace, options: XreadOptions, after_ids: list[StreamId], stamp_ms: int
 ) -> Steps[Reply]:
-    assert reading.group is not None, "it was read"
-    found: list[tuple[Reply, Reply]] = []
-    for (key, _), after_id in zip(reading.streams, after_ids, strict=True):
+    """Deliver entries from each stream of an XREADGROUP request, and return the reply.
+
+    `after_ids` has one id per stream. `LAST_ID` stands for `>`, which delivers new entries. Any
+    other id delivers the consumer's pending entries after it again.
+    """
+    assert options.group is not None, "it was read"
+    replies: list[tuple[Reply, Reply]] = []
+    for (key, _), after_id in zip(options.streams, after_ids, strict=True):
         stream = keyspace.get_for_update(key, Stream)
-        group = stream.groups[reading.group]
-        stream.touch_consumer(group, reading.consumer, stamp_ms)
+        group = stream.groups[options.group]
+        stream.touch_consumer(group, options.consumer, stamp_ms)
         if after_id != LAST_ID:
-            reading.claim_min_idle_ms = None  # from here on nothing is claimed, as in Redis
-            again = _redeliver_pending(stream, group, reading, next_id(after_id), stamp_ms)
-            found.append((key, tuple((yield from collect(again)))))
-        elif reading.claim_min_idle_ms is not None:
-            entries = yield from _claim_and_deliver_new(stream, group, reading, stamp_ms)
-            found += [(key, tuple(entries))] if entries else []
+            # As in Redis, CLAIM is also ignored for the later streams.
+            options.claim_min_idle_ms = None
+            redelivered = _redeliver_pending(stream, group, options, next_id(after_id), stamp_ms)
+            replies.append((key, tuple((yield from collect(redelivered)))))
+        elif options.claim_min_idle_ms is not None:
+            entries = yield from _claim_and_deliver_new(stream, group, options, stamp_ms)
+            replies += [(key, tuple(entries))] if entries else []
         elif stream.entries.last_id > group.last_id:
-            new = _deliver_new(stream, group, reading, reading.count, stamp_ms)
-            found.append((key, tuple((yield from collect(new)))))
+            new_entries = _deliver_new(stream, group, options, options.count, stamp_ms)
+            replies.append((key, tuple((yield from collect(new_entries)))))
         keyspace.save_collection(key, stream)
-    return MapReply(tuple(found), is_nested=True) if found else NULL_ARRAY
+    return MapReply(tuple(replies), is_nested=True) if replies else NULL_ARRAY
 
 
 def _claim_and_deliver_new(
-    stream: Stream, group: ConsumerGroup, reading: XreadOptions, stamp_ms: int
+    stream: Stream, group: ConsumerGroup, options: XreadOptions, stamp_ms: int
 ) -> Steps[list[Reply]]:
-    """Deliver what was idle for long enough, the longest first, and then what is new.
+    """Claim the idle pending entries, longest idle first, and then deliver new entries.
 
-    With each entry comes for how long it was idle, and how often it had been delivered.
+    This implements XREADGROUP CLAIM. Each returned entry also has its idle time and its previous
+    delivery count, which are both 0 for a new entry.
     """
-    assert reading.claim_min_idle_ms is not None, "it was read"
-    idle = [
+    assert options.claim_min_idle_ms is not None, "it was read"
+    idle_deliveries = [
         delivery
         for delivery in (yield from collect(map(Delivery.decode, group.pending)))
-        if stamp_ms - delivery.time_ms >= reading.claim_min_idle_ms
+        if stamp_ms - delivery.time_ms >= options.claim_min_idle_ms
         and stream.entries.get(delivery.stream_id) is not None
     ]
-    idle.sort(key=lambda delivery: (delivery.time_ms, delivery.stream_id))
+    idle_deliveries.sort(key=lambda delivery: (delivery.time_ms, delivery.stream_id))
     entries: list[Reply] = []
-    for delivery in islice(idle, reading.count):
+    for delivery in islice(idle_deliveries, options.count):
         record = stream.entries.get(delivery.stream_id)
         assert record is not None, "it was just there"
-        again = Delivery(delivery.stream_id, stamp_ms, delivery.next_count, reading.consumer)
-        stream.deliver(group, again)
-        group.consumers[reading.consumer].active_ms = stamp_ms
+        redelivery = Delivery(delivery.stream_id, stamp_ms, delivery.next_count, options.consumer)
+        stream.deliver(group, redelivery)
+        group.consumers[options.consumer].active_ms = stamp_ms
         idle_ms = stamp_ms - delivery.reported_time_ms
         entries.append((*entry_reply(record), idle_ms, delivery.delivery_count))
         if len(entries) % ELEMENTS_PER_STEP == 0:
             yield
-    count_left = None if reading.count is None else reading.count - len(entries)
-    new = _deliver_new(stream, group, reading, count_left, stamp_ms)
-    entries += [(*entry, 0, 0) for entry in (yield from collect(new))]
+    count_left = None if options.count is None else options.count - len(entries)
+    new_entries = _deliver_new(stream, group, options, count_left, stamp_ms)
+    entries += [(*entry, 0, 0) for entry in (yield from collect(new_entries))]
     return entries
 
 
-def require_group(keyspace: Keyspace, key: bytes, name: bytes, where: str = "") -> ConsumerGroup:
-    """Return a group to be read; the command ends with NOGROUP if there is none."""
+def require_group(
+    keyspace: Keyspace, key: bytes, name: bytes, error_suffix: str = ""
+) -> ConsumerGroup:
+    """Return a consumer group for reading, or raise a NOGROUP `CommandError`.
+
+    `error_suffix` is appended to the error message.
+    """
     stream = keyspace.get_collection(key, Stream)
     if stream is None or name not in stream.groups:
-        raise CommandError(errors.no_group(key, name, where))
+        raise CommandError(errors.no_group(key, name, error_suffix))
     return stream.groups[name]
 
 
 def _deliver_new(
-    stream: Stream, group: ConsumerGroup, reading: XreadOptions, count: int | None, stamp_ms: int
+    stream: Stream, group: ConsumerGroup, options: XreadOptions, count: int | None, stamp_ms: int
 ) -> Iterator[tuple[Reply, ...]]:
-    """Deliver what no consumer of the group has got."""
-    new = stream.entries.between(next_id(group.last_id), AFTER_LAST_ID)
-    for record in islice(new, count):
-        is_behind = group.last_id < stream.entries.first_id  # entries that it has not read are gone
+    """Deliver up to `count` entries that the group has not yet read, and yield their replies.
+
+    Each entry advances the group's last id and its `entries_read`, and becomes pending unless NOACK
+    is given.
+    """
+    new_records = stream.entries.between(next_id(group.last_id), AFTER_LAST_ID)
+    for record in islice(new_records, count):
+        # Some unread entries have been trimmed.
+        has_missed_entries = group.last_id < stream.entries.first_id
         group.last_id = record[:ID_BYTES]
-        is_known = group.entries_read != UNKNOWN and not stream.has_gap_from(group.last_id)
-        if reading.command_level >= NEWEST_OPTIONS_LEVEL:  # XSETID may have lowered the count
-            is_known = is_known and not is_behind and group.entries_read < stream.added_count
-        if is_known:
+        can_increment = group.entries_read != UNKNOWN and not stream.has_gap_from(group.last_id)
+        if options.command_level >= NEWEST_OPTIONS_LEVEL:  # XSETID may have lowered the count
+            can_increment = (
+                can_increment and not has_missed_entries and group.entries_read < stream.added_count
+            )
+        if can_increment:
             group.entries_read += 1
         else:
             group.entries_read = stream.count_added_until(group.last_id)
-        if not reading.is_noack:
-            stream.deliver(group, Delivery(group.last_id, stamp_ms, 1, reading.consumer))
-            group.consumers[reading.consumer].active_ms = stamp_ms
+        if not options.is_noack:
+            stream.deliver(group, Delivery(group.last_id, stamp_ms, 1, options.consumer))
+            group.consumers[options.consumer].active_ms = stamp_ms
         yield entry_reply(record)
 
 
 def _redeliver_pending(
-    stream: Stream, group: ConsumerGroup, reading: XreadOptions, first_id: StreamId, stamp_ms: int
+    stream: Stream, group: ConsumerGroup, options: XreadOptions, first_id: StreamId, stamp_ms: int
 ) -> Iterator[Reply]:
-    """Deliver again what the consumer has not acknowledged; null stands for a deleted entry."""
-    pending = group.consumers[reading.consumer].pending.between(first_id, AFTER_LAST_ID)
-    for stream_id in list(islice(pending, reading.count)):
+    """Deliver the consumer's pending entries from `first_id` again, and yield their replies.
+
+    An entry that has been deleted is returned as its id with a null value.
+    """
+    pending = group.consumers[options.consumer].pending.between(first_id, AFTER_LAST_ID)
+    for stream_id in list(islice(pending, options.count)):
         record = stream.entries.get(stream_id)
         if record is None:
             yield format_id(stream_id), NULL_ARRAY
@@ -269,19 +299,19 @@ def _redeliver_pending(
 
 
 def find_delivery(group: ConsumerGroup, stream_id: StreamId) -> Delivery | None:
-    """Return what a group remembers of an entry, None if that is not pending."""
+    """Return the entry's delivery from the group's pending list, or None if it is not pending."""
     record = group.pending.get(stream_id)
     return None if record is None else Delivery.decode(record)
 
 
 @command("XACK key group id ...", "write fast; update; 5.0.0", "Acknowledge entries")
 def xack(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    key, name = arguments[1:3]
-    found = keyspace.get_collection(key, Stream)
-    if found is None or name not in found.groups:
+    key, group_name = arguments[1:3]
+    existing = keyspace.get_collection(key, Stream)
+    if existing is None or group_name not in existing.groups:
         return 0
     stream = keyspace.get_for_update(key, Stream)
-    acknowledge = partial(stream.acknowledge, stream.groups[name])
+    acknowledge = partial(stream.acknowledge, stream.groups[group_name])
     return run_or_defer(
         apply_to_ids(keyspace, key, stream, acknowledge, arguments[3:]), len(arguments)
     )
@@ -293,30 +323,31 @@ def xack(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     "List the entries that a group has not acknowledged",
 )
 def xpending(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    key, name, *rest = arguments[1:]
-    least_ms = 0
-    if rest and not _RANGE_ARGUMENTS <= len(rest) <= 2 * _RANGE_ARGUMENTS:
+    key, group_name, *range_args = arguments[1:]
+    min_idle_ms = 0
+    if range_args and not _RANGE_ARGUMENTS <= len(range_args) <= 2 * _RANGE_ARGUMENTS:
         return errors.SYNTAX
-    if rest and rest[0].upper() == b"IDLE":
-        least_ms, rest = read_integer(rest[1]), rest[2:]
-        if len(rest) < _RANGE_ARGUMENTS:
+    if range_args and range_args[0].upper() == b"IDLE":
+        min_idle_ms, range_args = read_integer(range_args[1]), range_args[2:]
+        if len(range_args) < _RANGE_ARGUMENTS:
             return errors.SYNTAX
-    count = read_integer(rest[2]) if rest else 0
-    bounds = read_bounds(rest[0], rest[1]) if rest else (FIRST_ID, AFTER_LAST_ID)
-    group = require_group(keyspace, key, name)
-    if not rest:
+    count = read_integer(range_args[2]) if range_args else 0
+    bounds = read_bounds(range_args[0], range_args[1]) if range_args else (FIRST_ID, AFTER_LAST_ID)
+    group = require_group(keyspace, key, group_name)
+    if not range_args:
         return _pending_summary(group)
     pending = group.pending
-    if len(rest) > _RANGE_ARGUMENTS:
-        consumer = group.consumers.get(rest[_RANGE_ARGUMENTS])
+    if len(range_args) > _RANGE_ARGUMENTS:
+        consumer = group.consumers.get(range_args[_RANGE_ARGUMENTS])
         if consumer is None:
             return ()
         pending = consumer.pending
-    shown = _pending_replies(group, pending.between(*bounds), least_ms, stamp_ms)
-    return tuple(islice(shown, max(count, 0)))
+    replies = _pending_replies(group, pending.between(*bounds), min_idle_ms, stamp_ms)
+    return tuple(islice(replies, max(count, 0)))
 
 
 def _pending_summary(group: ConsumerGroup) -> Reply:
+    """Build XPENDING's summary: the total, the lowest and highest id, and counts per consumer."""
     if not len(group.pending):
         return 0, None, None, NULL_ARRAY
     counts = [
@@ -324,17 +355,21 @@ def _pending_summary(group: ConsumerGroup) -> Reply:
         for name, consumer in sorted(group.consumers.items())
         if len(consumer.pending)
     ]
-    ends = format_id(group.pending.first_id), format_id(group.pending.last_id)
-    return len(group.pending), *ends, tuple(counts)
+    id_range = format_id(group.pending.first_id), format_id(group.pending.last_id)
+    return len(group.pending), *id_range, tuple(counts)
 
 
 def _pending_replies(
-    group: ConsumerGroup, records: Iterable[bytes], least_ms: int, stamp_ms: int
+    group: ConsumerGroup, records: Iterable[bytes], min_idle_ms: int, stamp_ms: int
 ) -> Iterator[Reply]:
+    """Yield XPENDING's row for each pending record that has been idle for `min_idle_ms`.
+
+    A row has the id, the consumer, the idle time (-1 if released) and the delivery count.
+    """
     for record in records:
         delivery = find_delivery(group, record[:ID_BYTES])
         assert delivery is not None, "the group knows what its consumers have"
         idle_ms = max(stamp_ms - delivery.reported_time_ms, 0)
-        if idle_ms >= least_ms:
-            shown_ms = UNKNOWN if delivery.is_released else idle_ms
-            yield format_id(record), delivery.consumer, shown_ms, delivery.delivery_count
+        if idle_ms >= min_idle_ms:
+            reported_idle_ms = UNKNOWN if delivery.is_released else idle_ms
+            yield format_id(record), delivery.consumer, reported_idle_ms, delivery.delivery_count

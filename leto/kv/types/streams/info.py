@@ -1,7 +1,7 @@
-"""XINFO: what there is to know about a stream, its groups and their consumers.
+"""XINFO, which describes a stream, its consumer groups and their consumers.
 
-Responsible for the shapes that clients read. Redis tells there how its own streams are stored;
-Leto tells how many blocks of a hundred entries they would fill.
+Redis reports the size of its radix tree. Leto has no such tree, and reports how many blocks of a
+hundred entries the stream would fill.
 """
 
 from itertools import islice
@@ -20,7 +20,7 @@ from leto.resp import MapReply, Reply, Request
 
 command = CommandGroup("stream")
 
-_DEFAULT_FULL_COUNT: Final = 10  # entries of each kind by FULL; Redis's, too
+_DEFAULT_FULL_COUNT: Final = 10  # the default COUNT of XINFO STREAM FULL, as in Redis
 _BLOCK_ENTRIES: Final = 100
 
 command(
@@ -47,6 +47,7 @@ def _xinfo_groups(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
 
 
 def _describe_group(stream: Stream, name: bytes, group: ConsumerGroup) -> Reply:
+    """Build one group's entry in the reply to XINFO GROUPS."""
     return MapReply.of(
         {
             b"name": name,
@@ -64,7 +65,7 @@ def _none_if_unknown(count: int) -> int | None:
 
 
 def _lag(stream: Stream, group: ConsumerGroup) -> int | None:
-    """Count the entries that the group has not got, None if nothing tells."""
+    """Return how many entries the group has yet to read, or None if that cannot be determined."""
     entries_read = group.entries_read
     if not len(stream) or group.last_id >= stream.last_id:
         return 0
@@ -76,6 +77,7 @@ def _lag(stream: Stream, group: ConsumerGroup) -> int | None:
 
 
 def _describe_consumer(name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
+    """Build one consumer's entry in the reply to XINFO CONSUMERS."""
     active_ms = consumer.active_ms
     return MapReply.of(
         {
@@ -91,7 +93,7 @@ def _describe_consumer(name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
 def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     stream = required(keyspace.get_collection(arguments[2], Stream), errors.NO_SUCH_KEY)
     count = _DEFAULT_FULL_COUNT
-    match [word.upper() for word in arguments[3:]]:
+    match [arg.upper() for arg in arguments[3:]]:
         case [] | [b"FULL"]:
             pass
         case [b"FULL", b"COUNT", text]:
@@ -118,11 +120,11 @@ def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
         b"iids-added": producers.added_count,
         b"iids-duplicates": producers.duplicate_count,
     }
-    if len(arguments) > 3:  # noqa: PLR2004 - there is FULL
-        shown = (count if count >= 0 else _DEFAULT_FULL_COUNT) or None
-        fields[b"entries"] = tuple(map(entry_reply, islice(entries, shown)))
+    if len(arguments) > 3:  # noqa: PLR2004 - FULL was given
+        limit = (count if count >= 0 else _DEFAULT_FULL_COUNT) or None
+        fields[b"entries"] = tuple(map(entry_reply, islice(entries, limit)))
         groups = sorted(stream.groups.items())
-        fields[b"groups"] = tuple([_describe_group_full(stream, *item, shown) for item in groups])
+        fields[b"groups"] = tuple([_describe_group_full(stream, *item, limit) for item in groups])
         return MapReply.of(fields)
     first = next(entries.between(FIRST_ID, AFTER_LAST_ID), None)
     last = next(entries.between_reversed(FIRST_ID, AFTER_LAST_ID), None)
@@ -133,9 +135,10 @@ def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
 
 
 def _describe_group_full(
-    stream: Stream, name: bytes, group: ConsumerGroup, shown: int | None
+    stream: Stream, name: bytes, group: ConsumerGroup, limit: int | None
 ) -> Reply:
-    deliveries = [Delivery.decode(record) for record in islice(group.pending, shown)]
+    """Describe a group for XINFO STREAM FULL, with at most `limit` entries per pending list."""
+    deliveries = [Delivery.decode(record) for record in islice(group.pending, limit)]
     consumers = sorted(group.consumers.items())
     return MapReply.of(
         {
@@ -147,21 +150,27 @@ def _describe_group_full(
             b"nacked-count": group.released_count,
             b"pending": tuple(
                 [
-                    (format_id(d.stream_id), d.consumer, d.reported_time_ms, d.delivery_count)
-                    for d in deliveries
+                    (
+                        format_id(delivery.stream_id),
+                        delivery.consumer,
+                        delivery.reported_time_ms,
+                        delivery.delivery_count,
+                    )
+                    for delivery in deliveries
                 ]
             ),
             b"consumers": tuple(
-                [_describe_consumer_full(group, *item, shown) for item in consumers]
+                [_describe_consumer_full(group, *item, limit) for item in consumers]
             ),
         }
     )
 
 
 def _describe_consumer_full(
-    group: ConsumerGroup, name: bytes, consumer: Consumer, shown: int | None
+    group: ConsumerGroup, name: bytes, consumer: Consumer, limit: int | None
 ) -> Reply:
-    records = [group.pending.get(stream_id) for stream_id in islice(consumer.pending, shown)]
+    """Describe a consumer for XINFO STREAM FULL, with at most `limit` pending entries."""
+    records = [group.pending.get(stream_id) for stream_id in islice(consumer.pending, limit)]
     deliveries = [Delivery.decode(record) for record in records if record is not None]
     return MapReply.of(
         {
@@ -170,7 +179,10 @@ def _describe_consumer_full(
             b"active-time": consumer.active_ms,
             b"pel-count": len(consumer.pending),
             b"pending": tuple(
-                [(format_id(d.stream_id), d.time_ms, d.delivery_count) for d in deliveries]
+                [
+                    (format_id(delivery.stream_id), delivery.time_ms, delivery.delivery_count)
+                    for delivery in deliveries
+                ]
             ),
         }
     )

@@ -1,8 +1,8 @@
-"""XADD IDMP and IDMPAUTO: an entry that a client sends again is not added again; XCFGSET.
+"""Idempotent producers: XADD IDMP and IDMPAUTO do not add a retried entry twice.
 
-Responsible for which entries a stream recognizes, and for how long. Each producer gives its entries ids of its
-own, or lets the stream recognize an entry by its fields and values. The stream remembers these ids for some
-time, and at most a number of them for each producer.
+A producer gives each entry an idempotent id, or lets the server derive one from the entry's
+content. The stream remembers these ids for a limited time, and up to a limited number per producer.
+XCFGSET changes both limits.
 """
 
 import struct
@@ -16,7 +16,7 @@ from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES
 from leto.kv.types.streams.records import ID_BYTES, StreamId, id_time_ms
 from leto.resp import INTEGER_MAX, Request
 
-DURATION_S_MAX: Final = 86_400  # Redis's, as are the others
+DURATION_S_MAX: Final = 86_400  # these limits and defaults match Redis
 COUNT_MAX: Final = 10_000
 
 _DEFAULT_DURATION_S: Final = 100
@@ -27,51 +27,53 @@ _LENGTH_BYTES: Final = 4
 
 @attrs.define
 class Producers:
-    """The ids by which a stream recognizes entries."""
+    """The deduplication state of one stream: its settings, counters and recent idempotent ids."""
 
-    duration_s: int = _DEFAULT_DURATION_S  # for how long an id is remembered
-    count_max: int = _DEFAULT_COUNT_MAX  # of ids for each producer
-    added_count: int = 0  # entries that had such an id
-    duplicate_count: int = 0  # and those that came again
-    # By producer, the one that has added an entry last at the end; its ids as they came.
+    duration_s: int = _DEFAULT_DURATION_S  # how long an id is remembered
+    count_max: int = _DEFAULT_COUNT_MAX  # how many ids are remembered per producer
+    added_count: int = 0  # entries added with an idempotent id
+    duplicate_count: int = 0  # retries that were detected
+    # Maps producer, then idempotent id, to stream id. Producers are ordered by their latest entry,
+    # and ids by insertion, both oldest first.
     entries: dict[bytes, dict[bytes, StreamId]] = attrs.field(factory=dict)
     size_bytes: int = 0
 
     def find(self, producer: bytes, name: bytes, stamp_ms: int) -> StreamId | None:
-        """Return the entry to which a producer gave this id, if the stream remembers the entry."""
+        """Return the stream id for a producer's idempotent id; None if absent or expired."""
         stream_id = self.entries.get(producer, {}).get(name)
         return None if stream_id is None or self._is_expired(stream_id, stamp_ms) else stream_id
 
     def _is_expired(self, stream_id: StreamId, stamp_ms: int) -> bool:
+        """Return whether the time in `stream_id` is more than `duration_s` before `stamp_ms`."""
         return id_time_ms(stream_id) + self.duration_s * 1000 < stamp_ms
 
     def add(self, producer: bytes, name: bytes, stream_id: StreamId) -> None:
-        """Remember an entry."""
-        known = self.entries.pop(producer, None)
-        if known is None:
-            known = {}
+        """Record an entry's idempotent id; evict the producer's oldest beyond `count_max`."""
+        producer_ids = self.entries.pop(producer, None)
+        if producer_ids is None:
+            producer_ids = {}
             self.size_bytes += _size_bytes(producer)
-        if known.pop(name, None) is None:
+        if producer_ids.pop(name, None) is None:
             self.size_bytes += _size_bytes(name)
-        self.entries[producer] = known
-        known[name] = stream_id
+        self.entries[producer] = producer_ids
+        producer_ids[name] = stream_id
         self.added_count += 1
-        if len(known) > self.count_max:
-            oldest = next(iter(known))
-            del known[oldest]
+        if len(producer_ids) > self.count_max:
+            oldest = next(iter(producer_ids))
+            del producer_ids[oldest]
             self.size_bytes -= _size_bytes(oldest)
 
     def remove_expired(self, stamp_ms: int) -> None:
-        """Forget the ids that have been remembered for long enough."""
+        """Remove the producers whose newest id has expired."""
         while self.entries:
-            producer, known = next(iter(self.entries.items()))
-            if not self._is_expired(next(reversed(known.values())), stamp_ms):
+            producer, producer_ids = next(iter(self.entries.items()))
+            if not self._is_expired(next(reversed(producer_ids.values())), stamp_ms):
                 break
             del self.entries[producer]
-            self.size_bytes -= _size_bytes(producer) + sum(map(_size_bytes, known))
+            self.size_bytes -= _size_bytes(producer) + sum(map(_size_bytes, producer_ids))
 
     def configure(self, duration_s: int | None, count_max: int | None) -> None:
-        """Change the settings; if they are others than before, all ids are forgotten."""
+        """Update the settings that are not None. Any change discards all remembered ids."""
         settings = (duration_s or self.duration_s, count_max or self.count_max)
         if settings != (self.duration_s, self.count_max):
             self.duration_s, self.count_max = settings
@@ -80,57 +82,64 @@ class Producers:
 
     @property
     def idempotent_id_count(self) -> int:
-        """How many ids are remembered."""
+        """The number of remembered ids, over all producers."""
         return sum(map(len, self.entries.values()))
 
     def copy(self) -> "Producers":
         """Return an independent copy."""
-        entries = {producer: known.copy() for producer, known in self.entries.items()}
+        entries = {producer: producer_ids.copy() for producer, producer_ids in self.entries.items()}
         return attrs.evolve(self, entries=entries)
 
-    # In snapshots.
+    # Snapshot format.
 
     def dump(self) -> Iterator[bytes]:
-        """The settings, and each id behind the entry and its producer."""
+        """Yield a `p` part with the settings and counters, and an `i` part for each remembered id.
+
+        An `i` part contains the stream id, the length-prefixed producer, and the idempotent id.
+        """
         yield b"p" + _SETTINGS.pack(
             self.duration_s, self.count_max, self.added_count, self.duplicate_count
         )
-        for producer, known in self.entries.items():
+        for producer, producer_ids in self.entries.items():
             length = len(producer).to_bytes(_LENGTH_BYTES, "big")
-            for name, stream_id in known.items():
-                yield b"i" + stream_id + length + producer + name
+            for idempotent_id, stream_id in producer_ids.items():
+                yield b"i" + stream_id + length + producer + idempotent_id
 
     def load(self, part: bytes) -> None:
-        """Take in a part."""
+        """Restore one part that `dump` has written."""
         if part[:1] == b"p":
             settings = _SETTINGS.unpack(part[1:])
             self.duration_s, self.count_max, self.added_count, self.duplicate_count = settings
             return
-        at = 1 + ID_BYTES + _LENGTH_BYTES
-        end = at + int.from_bytes(part[1 + ID_BYTES : at], "big")
-        self.add(part[at:end], part[end:], part[1 : 1 + ID_BYTES])
+        producer_start = 1 + ID_BYTES + _LENGTH_BYTES
+        producer_end = producer_start + int.from_bytes(part[1 + ID_BYTES : producer_start], "big")
+        self.add(part[producer_start:producer_end], part[producer_end:], part[1 : 1 + ID_BYTES])
         self.added_count -= 1
 
     @staticmethod
     def is_valid_part(part: bytes) -> bool:
-        """Whether it is a whole part that may come next."""
+        """Return whether a `p` or `i` part from `dump` is well formed."""
         if part[:1] == b"p":
             return (
                 len(part) == 1 + _SETTINGS.size and max(_SETTINGS.unpack(part[1:])) <= INTEGER_MAX
             )
-        at = 1 + ID_BYTES + _LENGTH_BYTES
-        return len(part) > at + int.from_bytes(part[1 + ID_BYTES : at], "big") > at
+        producer_start = 1 + ID_BYTES + _LENGTH_BYTES
+        return (
+            len(part)
+            > producer_start + int.from_bytes(part[1 + ID_BYTES : producer_start], "big")
+            > producer_start
+        )
 
 
-def auto_idempotent_id(strings: Request) -> bytes:
-    """The id by which a stream recognizes an entry itself: by its fields and values, in any order."""
+def auto_idempotent_id(fields_and_values: Request) -> bytes:
+    """Derive IDMPAUTO's id by hashing an entry's field-value pairs, regardless of their order."""
     pairs = [
         len(field).to_bytes(_LENGTH_BYTES, "big") + field + value
-        for field, value in zip(strings[::2], strings[1::2], strict=True)
+        for field, value in zip(fields_and_values[::2], fields_and_values[1::2], strict=True)
     ]
     return xxh3_128_digest(b"".join([xxh3_128_digest(pair) for pair in sorted(pairs)]))
 
 
 def _size_bytes(name: bytes) -> int:
-    """What a producer or an id occupies."""
+    """Estimate the memory that one producer id or idempotent id uses."""
     return len(name) + 2 * ELEMENT_OVERHEAD_BYTES

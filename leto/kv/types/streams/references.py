@@ -1,7 +1,7 @@
-"""What becomes of a group's references to entries that are deleted: XDELEX and XACKDEL.
+"""XDELEX, XACKDEL, and the policies for deleting entries that consumer groups still refer to.
 
-Responsible for the three policies that XADD and XTRIM know, too. A group refers to an entry that one of its
-consumers has not acknowledged; with ACKED, an entry that a group has yet to read counts as one, too.
+XADD and XTRIM accept the same three policies. A group refers to an entry while the entry is pending
+in that group. For ACKED, an entry that a group has not yet read also counts as referenced.
 """
 
 from collections.abc import Callable
@@ -19,9 +19,9 @@ from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, run_or_defer
 
 command = CommandGroup("stream", level=4)
 
-KEEPREF: Final = b"KEEPREF"  # references stay
-DELREF: Final = b"DELREF"  # they are deleted with the entry
-ACKED: Final = b"ACKED"  # an entry that has references stays
+KEEPREF: Final = b"KEEPREF"  # delete the entry, and keep its references
+DELREF: Final = b"DELREF"  # delete the entry and its references
+ACKED: Final = b"ACKED"  # delete the entry only if it has no references
 POLICIES: Final = (KEEPREF, DELREF, ACKED)
 
 _NOT_FOUND: Final = -1
@@ -30,22 +30,27 @@ _STILL_REFERENCED: Final = 2
 
 
 def trim_by_policy(stream: Stream, policy: bytes, count: int, end_id: StreamId) -> int:
-    """Delete up to `count` of the entries before `end_id`, the first ones; return how many."""
-    chosen: list[StreamId] = []
+    """Delete up to `count` of the oldest entries before `end_id`, as far as `policy` allows.
+
+    Return the number of deleted entries.
+    """
+    ids_to_delete: list[StreamId] = []
     for record in stream.entries:
         stream_id = record[:ID_BYTES]
-        if len(chosen) == count or stream_id >= end_id:
+        if len(ids_to_delete) == count or stream_id >= end_id:
             break
         if policy == DELREF or not _is_referenced(stream, stream_id):
-            chosen.append(stream_id)
+            ids_to_delete.append(stream_id)
     max_deleted_id = stream.max_deleted_id
-    for stream_id in chosen:
+    for stream_id in ids_to_delete:
         _delete(stream, stream_id, policy)
-    stream.max_deleted_id = max_deleted_id  # trimming leaves no gap that would have to be known
-    return len(chosen)
+    # Trimming does not count as a deletion that leaves a gap.
+    stream.max_deleted_id = max_deleted_id
+    return len(ids_to_delete)
 
 
 def _is_referenced(stream: Stream, stream_id: StreamId) -> bool:
+    """Return whether any consumer group has not yet read or not yet acknowledged the entry."""
     return any(
         stream_id > group.last_id or group.pending.get(stream_id) is not None
         for group in stream.groups.values()
@@ -53,10 +58,10 @@ def _is_referenced(stream: Stream, stream_id: StreamId) -> bool:
 
 
 def _delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
-    """Delete an entry as the policy says; return what XDELEX answers."""
+    """Delete an entry according to `policy`, and return XDELEX's result code for it."""
     if policy == ACKED and _is_referenced(stream, stream_id):
         return _STILL_REFERENCED
-    if policy == DELREF:  # also if the entry was deleted before
+    if policy == DELREF:  # remove the references even if the entry is already deleted
         for group in stream.groups.values():
             stream.acknowledge(group, stream_id)
     return _DELETED if stream.remove(stream_id) else _NOT_FOUND
@@ -77,60 +82,65 @@ def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
     "Acknowledge entries and delete the entries",
 )
 def xackdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    name = arguments[2]
+    group_name = arguments[2]
 
     def acknowledge_and_delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
-        if not stream.acknowledge(stream.groups[name], stream_id):
+        if not stream.acknowledge(stream.groups[group_name], stream_id):
             return _NOT_FOUND
-        return abs(_delete(stream, stream_id, policy))  # perhaps it was deleted before
+        # An entry that was already deleted also counts as deleted.
+        return abs(_delete(stream, stream_id, policy))
 
-    return _delete_each(keyspace, arguments[1], name, arguments[3:], acknowledge_and_delete)
+    return _delete_each(keyspace, arguments[1], group_name, arguments[3:], acknowledge_and_delete)
 
 
 def _delete_each(
     keyspace: Keyspace,
     key: bytes,
-    group: bytes | None,  # which has to be there, if any
-    words: Request,
+    group_name: bytes | None,
+    args: Request,
     delete: Callable[[Stream, StreamId, bytes], int],
 ) -> Reply | Incremental[Reply]:
-    """Delete the entries whose ids are behind IDS; answer for each."""
+    """Parse `[policy] IDS numids id ...`, call `delete` for each id, and return the result codes.
+
+    Every code is -1 if the stream does not exist, or if `group_name` is given and that group does
+    not exist.
+    """
     stream = keyspace.get_collection(key, Stream)
-    texts: Request = ()
-    policy, has_policy, at = KEEPREF, False, 0
-    while at < len(words):
-        word = words[at].upper()
-        if word in POLICIES and not has_policy:
-            policy, has_policy = word, True
-            at += 1
+    id_texts: Request = ()
+    policy, has_policy, index = KEEPREF, False, 0
+    while index < len(args):
+        option = args[index].upper()
+        if option in POLICIES and not has_policy:
+            policy, has_policy = option, True
+            index += 1
             continue
-        if word != b"IDS" or texts:
+        if option != b"IDS" or id_texts:
             return errors.SYNTAX
-        texts = _read_ids(words[at + 1 :])
-        at += 2 + len(texts)
-    if not texts:
+        id_texts = _read_ids(args[index + 1 :])
+        index += 2 + len(id_texts)
+    if not id_texts:
         return errors.SYNTAX
-    if stream is None or (group is not None and group not in stream.groups):
-        return (_NOT_FOUND,) * len(texts)
-    ids = [read_id(text) for text in texts]
-    opened = keyspace.get_for_update(key, Stream)
+    if stream is None or (group_name is not None and group_name not in stream.groups):
+        return (_NOT_FOUND,) * len(id_texts)
+    ids = [read_id(text) for text in id_texts]
+    writable_stream = keyspace.get_for_update(key, Stream)
 
     def delete_all() -> Steps[Reply]:
         replies: list[Reply] = []
-        for number, stream_id in enumerate(ids, 1):
-            replies.append(delete(opened, stream_id, policy))
-            if number % ELEMENTS_PER_STEP == 0:
+        for done_count, stream_id in enumerate(ids, 1):
+            replies.append(delete(writable_stream, stream_id, policy))
+            if done_count % ELEMENTS_PER_STEP == 0:
                 yield
         if policy == DELREF or any(reply != _NOT_FOUND for reply in replies):
-            keyspace.save_collection(key, opened)
+            keyspace.save_collection(key, writable_stream)
         return tuple(replies)
 
     return run_or_defer(delete_all(), len(ids))
 
 
-def _read_ids(words: Request) -> Request:
-    """Read `numids id ...`; more words may follow."""
-    count = read_count(words[0] if words else b"", 1, errors.ID_COUNT_NOT_POSITIVE)
-    if count > len(words) - 1:
+def _read_ids(args: Request) -> Request:
+    """Parse `numids id ...` at the start of `args`, and return the ids as text."""
+    count = read_count(args[0] if args else b"", 1, errors.ID_COUNT_NOT_POSITIVE)
+    if count > len(args) - 1:
         raise CommandError(errors.WRONG_ID_COUNT)
-    return words[1 : 1 + count]
+    return args[1 : 1 + count]

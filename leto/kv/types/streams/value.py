@@ -1,9 +1,10 @@
-"""A stream: entries in the order of their ids, and the groups of consumers that read them.
+"""The stream type: entries ordered by id, and the consumer groups that read them.
 
-Responsible for the value, what it counts, and its place in snapshots. What commands make of it is
-in `commands` and `consumer_groups`.
+This module defines the value, its counters and its snapshot format. `commands` and
+`consumer_groups` implement the commands.
 
-An entry is a record of its fields and values, a pending entry one of what its last delivery was.
+Both entries and pending entries are stored as records that start with the id. An entry's record
+holds its fields and values. A pending entry's record holds its latest `Delivery`.
 """
 
 import struct
@@ -17,88 +18,94 @@ from leto.kv.types.streams.producers import Producers
 from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, Records, StreamId
 from leto.resp import INTEGER_MAX, Request, Simple
 
-UNKNOWN: Final = -1  # in place of a count or a time; Redis's, too
+UNKNOWN: Final = -1  # an unknown count or time, as in Redis
 
 _LENGTH_BYTES: Final = 4
 _DELIVERY: Final = struct.Struct(">16sqQ")
-_RELEASED_MS: Final = -(2**62)  # what is added to the time at which XNACK has released an entry
+_RELEASED_MS: Final = -(2**62)  # added to the time of an XNACK, to mark the entry as released
 _STATE: Final = struct.Struct(">16s16sQ")
 _GROUP: Final = struct.Struct(">16sQ")
 _CONSUMER: Final = struct.Struct(">qq")
 
 
 class Delivery(NamedTuple):
-    """What a group remembers of an entry that a consumer got and has not acknowledged.
+    """A pending entry: one that was delivered to a consumer and has not been acknowledged.
 
-    If XNACK has released the entry, no consumer has it: then `touch_consumer` is empty, and `time_ms` less than
-    any time, but greater than that of entries that were released before.
+    An entry that XNACK has released has no owner. Its `consumer` is empty and its `time_ms` is
+    negative, so released entries sort before all others, in the order of their release.
     """
 
     stream_id: StreamId
-    time_ms: int  # of the last delivery
+    time_ms: int  # the time of the latest delivery
     delivery_count: int
     consumer: bytes
 
     @classmethod
     def make_released(cls, stream_id: StreamId, stamp_ms: int, delivery_count: int) -> "Delivery":
-        """What remains of a delivery after XNACK."""
+        """Create the delivery for an entry that XNACK released at `stamp_ms`."""
         return cls(stream_id, _RELEASED_MS + stamp_ms, delivery_count, b"")
 
     @property
     def is_released(self) -> bool:
-        """Whether no consumer has the entry."""
+        """True if XNACK has released the entry, so that no consumer owns it."""
         return self.time_ms < 0
 
     @property
     def next_count(self) -> int:
-        """How often the entry will have been delivered after the next time."""
+        """The delivery count after one more delivery, capped at `INTEGER_MAX`."""
         return min(self.delivery_count + 1, INTEGER_MAX)
 
     @property
     def reported_time_ms(self) -> int:
-        """When the entry was delivered, as clients read it: 0 if no consumer has the entry."""
+        """The delivery time that clients see, which is 0 for a released entry."""
         return max(self.time_ms, 0)
 
     @classmethod
     def decode(cls, record: bytes) -> "Delivery":
-        """Read it from its record."""
+        """Decode a record from a group's pending entries list."""
         stream_id, time_ms, delivery_count = _DELIVERY.unpack_from(record)
         return cls(stream_id, time_ms, delivery_count, record[_DELIVERY.size :])
 
     def encode(self) -> bytes:
-        """Write its record."""
+        """Encode this delivery as a record for a group's pending entries list."""
         return _DELIVERY.pack(*self[:3]) + self.consumer
 
 
 @attrs.define
 class Consumer:
-    """A consumer of a group."""
+    """A member of a consumer group."""
 
-    seen_ms: int  # when it last asked for entries
-    active_ms: int = UNKNOWN  # when it last got one
-    pending: Records = attrs.field(factory=Records)  # ids alone; written by `Stream`
+    seen_ms: int  # the time of its last attempt to read or claim
+    active_ms: int = UNKNOWN  # the time when it last received an entry
+    # The ids of its pending entries; only `Stream` changes them.
+    pending: Records = attrs.field(factory=Records)
 
 
 @attrs.define
 class ConsumerGroup:
-    """Consumers that share the entries of a stream."""
+    """A group of consumers that share the entries of a stream, with its pending entries list."""
 
-    last_id: StreamId  # of the entries that were delivered
-    entries_read: int = UNKNOWN  # of all that were ever added, those up to `last_id`
-    pending: Records = attrs.field(factory=Records)  # of deliveries; written by `Stream`
-    consumers: dict[bytes, Consumer] = attrs.field(factory=dict)  # written by `Stream`
+    last_id: StreamId  # the last delivered id
+    entries_read: int = UNKNOWN  # the number of entries ever added with ids up to `last_id`
+    # Encoded `Delivery` records; only `Stream` changes them.
+    pending: Records = attrs.field(factory=Records)
+    consumers: dict[bytes, Consumer] = attrs.field(factory=dict)  # only `Stream` changes this
 
     @property
     def size_bytes(self) -> int:
-        """What deliveries and consumers occupy."""
-        named = sum([_name_overhead_bytes(name) for name in self.consumers])
-        listed = sum([consumer.pending.size_bytes for consumer in self.consumers.values()])
-        return self.pending.size_bytes + named + listed
+        """The estimated memory use of the pending entries and the consumers."""
+        consumer_bytes = sum([_name_overhead_bytes(name) for name in self.consumers])
+        consumer_pending_bytes = sum(
+            [consumer.pending.size_bytes for consumer in self.consumers.values()]
+        )
+        return self.pending.size_bytes + consumer_bytes + consumer_pending_bytes
 
     @property
     def released_count(self) -> int:
-        """How many pending entries no consumer has."""
-        return len(self.pending) - sum([len(one.pending) for one in self.consumers.values()])
+        """The number of pending entries that no consumer owns."""
+        return len(self.pending) - sum(
+            [len(consumer.pending) for consumer in self.consumers.values()]
+        )
 
     def copy(self) -> "ConsumerGroup":
         """Return an independent copy."""
@@ -110,9 +117,9 @@ class ConsumerGroup:
 
 
 class Stream(Collection):
-    """Entries by id, and groups by name.
+    """A stream's entries, consumer groups and counters.
 
-    A copy costs little, however many entries there are.
+    Copies share their blocks of entries, so copying is cheap even for a long stream.
     """
 
     __slots__ = (
@@ -133,26 +140,27 @@ class Stream(Collection):
 
     def __init__(self) -> None:
         super().__init__()
-        self.entries = Records()  # to be read; written by the methods here
-        self.groups: dict[bytes, ConsumerGroup] = {}  # as `entries`
-        # None: the stream has the usual settings, and remembers no id of a producer.
+        self.entries = Records()  # read-only outside this class
+        self.groups: dict[bytes, ConsumerGroup] = {}  # read-only outside this class
+        # None means default settings and no remembered idempotent ids.
         self.producers: Producers | None = None
-        self.last_id = FIRST_ID  # the greatest that was ever given, or what XSETID says
-        self.max_deleted_id = FIRST_ID  # of the entries that XDEL took away
-        self.added_count = 0  # of all entries there ever were
-        self._has_state = False  # `load_checked` has read it: then no entry may follow
+        self.last_id = FIRST_ID  # the highest id ever added, unless XSETID has changed it
+        self.max_deleted_id = FIRST_ID  # the highest id that was deleted, not counting trimming
+        self.added_count = 0  # the number of entries ever added
+        self._has_state = False  # `load_checked` has read the state part, so no entry may follow
 
     def __len__(self) -> int:
-        """How many entries there are."""
+        """Return the number of entries."""
         return self.entries.count
 
     # Entries.
 
     def append(self, stream_id: StreamId, strings: Request) -> None:
-        """Add an entry, fields with their values, whose id is greater than `last_id`."""
+        """Append an entry with alternating fields and values. Its id must exceed `last_id`."""
         self._append(encode_entry(stream_id, strings))
 
     def _append(self, record: bytes) -> None:
+        """Append an encoded entry, and update the size, `last_id` and `added_count`."""
         before_bytes = self.entries.size_bytes
         self.entries.put(record)
         self.size_bytes += self.entries.size_bytes - before_bytes
@@ -160,7 +168,7 @@ class Stream(Collection):
         self.added_count += 1
 
     def remove(self, stream_id: StreamId) -> bool:
-        """Take an entry away; True if it was there."""
+        """Delete an entry, and return whether it existed."""
         before_bytes = self.entries.size_bytes
         if self.entries.remove(stream_id) is None:
             return False
@@ -169,19 +177,27 @@ class Stream(Collection):
         return True
 
     def pop_first(self, count: int) -> "Stream":
-        """Take the first entries away, and return them: many take their time to be freed."""
-        taken = Stream()
-        taken.generation = self.generation
-        taken.entries = self.entries.pop_first(count)
-        self.size_bytes -= taken.entries.size_bytes
-        return taken
+        """Remove the first `count` entries; return them as a stream that can be freed
+        incrementally.
+        """
+        removed = Stream()
+        removed.generation = self.generation
+        removed.entries = self.entries.pop_first(count)
+        self.size_bytes -= removed.entries.size_bytes
+        return removed
 
     def has_gap_from(self, stream_id: StreamId) -> bool:
-        """Tell if XDEL took an entry from between others, that one or a later one."""
+        """Return whether an entry at or after `stream_id` was deleted from the middle of the
+        stream.
+        """
         return self.entries.first_id <= self.max_deleted_id >= stream_id and len(self) > 0
 
     def count_added_until(self, stream_id: StreamId) -> int:
-        """Count the entries that were ever added up to that id, `UNKNOWN` if nothing tells."""
+        """Return how many entries were ever added with ids up to `stream_id`.
+
+        Return `UNKNOWN` unless the counters determine the result, which they do only at the ends of
+        the stream.
+        """
         if not self.added_count:
             return 0
         if stream_id == self.last_id or (not len(self) and stream_id < self.last_id):
@@ -191,10 +207,13 @@ class Stream(Collection):
             return UNKNOWN
         return self.added_count - len(self) + (stream_id == first_id)
 
-    # Entries that clients send again.
+    # Idempotent producers.
 
     def find_duplicate(self, producer: bytes, name: bytes, stamp_ms: int) -> StreamId | None:
-        """Return the entry to which a producer gave this id, and count that the entry came again."""
+        """Return the stream id recorded for a producer's idempotent id, and count the duplicate.
+
+        Return None if the id is not remembered.
+        """
         if self.producers is None:
             return None
         stream_id = self.producers.find(producer, name, stamp_ms)
@@ -202,34 +221,37 @@ class Stream(Collection):
         return stream_id
 
     def add_idempotent_id(self, producer: bytes, name: bytes, stream_id: StreamId) -> None:
-        """Remember an entry by the id that a producer gave it."""
+        """Record the producer's idempotent id for a new entry."""
         self._change_producers(lambda producers: producers.add(producer, name, stream_id))
 
     def expire_idempotent_ids(self, stamp_ms: int) -> None:
-        """Forget the ids that producers gave long ago."""
+        """Remove the producers whose idempotent ids have all expired at `stamp_ms`."""
         if self.producers is not None:
             self._change_producers(lambda producers: producers.remove_expired(stamp_ms))
 
     def configure_idempotency(self, duration_s: int | None, count_max: int | None) -> None:
-        """Change how long, and how many, ids of producers are remembered."""
+        """Set how long idempotent ids are remembered, and how many per producer; None keeps a
+        value.
+        """
         self._change_producers(lambda producers: producers.configure(duration_s, count_max))
 
     def _change_producers(self, change: Callable[[Producers], None]) -> None:
+        """Apply `change` to the deduplication state, creating it if needed, and update the size."""
         if self.producers is None:
             self.producers = Producers()
         before_bytes = self.producers.size_bytes
         change(self.producers)
         self.size_bytes += self.producers.size_bytes - before_bytes
 
-    # Groups.
+    # Consumer groups.
 
     def add_group(self, name: bytes, group: ConsumerGroup) -> None:
-        """Add a group that has no consumers yet."""
+        """Add a consumer group, which must have no consumers yet."""
         self.groups[name] = group
         self.size_bytes += _name_overhead_bytes(name)
 
     def remove_group(self, name: bytes) -> bool:
-        """Take a group away with all it has; True if it was there."""
+        """Remove a group with its consumers and pending entries; return whether it existed."""
         group = self.groups.pop(name, None)
         if group is None:
             return False
@@ -237,7 +259,7 @@ class Stream(Collection):
         return True
 
     def touch_consumer(self, group: ConsumerGroup, name: bytes, stamp_ms: int) -> Consumer:
-        """Return a consumer that asks for entries, a new one if there is none."""
+        """Return the named consumer, creating it if necessary, and update its seen time."""
         consumer = group.consumers.get(name)
         if consumer is None:
             consumer = group.consumers[name] = Consumer(stamp_ms)
@@ -246,7 +268,7 @@ class Stream(Collection):
         return consumer
 
     def remove_consumer(self, group: ConsumerGroup, name: bytes) -> int:
-        """Take a consumer away; return how many entries it had not acknowledged."""
+        """Remove a consumer and its pending entries, and return the number of those entries."""
         consumer = group.consumers.get(name)
         if consumer is None:
             return 0
@@ -258,7 +280,7 @@ class Stream(Collection):
         return len(pending)
 
     def deliver(self, group: ConsumerGroup, delivery: Delivery) -> None:
-        """Remember that a consumer got an entry, or released it, and forget the delivery before."""
+        """Record a delivery or release in the pending lists, replacing the entry's previous one."""
         self.acknowledge(group, delivery.stream_id)
         before_bytes = group.pending.size_bytes
         group.pending.put(delivery.encode())
@@ -270,7 +292,10 @@ class Stream(Collection):
             self.size_bytes += pending.size_bytes - before_bytes
 
     def acknowledge(self, group: ConsumerGroup, stream_id: StreamId) -> bool:
-        """Forget that an entry was delivered; True if it was."""
+        """Remove an entry from the group's and its owner's pending lists.
+
+        Return whether the entry was pending.
+        """
         before_bytes = group.pending.size_bytes
         record = group.pending.remove(stream_id)
         if record is None:
@@ -284,7 +309,7 @@ class Stream(Collection):
             self.size_bytes += pending.size_bytes - before_bytes
         return True
 
-    # As a whole.
+    # Copying, dumping and loading.
 
     def copy(self) -> Self:
         """Return an independent copy of the entries and groups."""
@@ -298,14 +323,20 @@ class Stream(Collection):
 
     @property
     def string_count(self) -> int:
-        """The entries, the state, what producers have sent, and each group with its consumers and deliveries."""
+        """The number of strings that `dump` yields."""
         groups = self.groups.values()
-        sent_count = 0 if self.producers is None else 1 + self.producers.idempotent_id_count
-        group_counts = [1 + len(g.consumers) + len(g.pending) for g in groups]
-        return len(self) + 1 + sent_count + sum(group_counts)
+        producer_part_count = (
+            0 if self.producers is None else 1 + self.producers.idempotent_id_count
+        )
+        group_counts = [1 + len(group.consumers) + len(group.pending) for group in groups]
+        return len(self) + 1 + producer_part_count + sum(group_counts)
 
     def dump(self) -> Iterator[bytes]:
-        """Each part behind a letter that says what it is."""
+        """Yield the stream as parts, each starting with a letter that gives its type.
+
+        The order is: entries (`e`), state (`s`), producers (`p`, `i`), and then each group (`g`)
+        with its consumers (`c`) and deliveries (`d`).
+        """
         yield from map(encode_entry_part, self.entries)
         yield encode_state_part(self.last_id, self.max_deleted_id, self.added_count)
         if self.producers is not None:
@@ -317,7 +348,7 @@ class Stream(Collection):
             yield from map(encode_delivery_part, group.pending)
 
     def load(self, strings: Sequence[bytes]) -> None:
-        """Take in parts; consumers and deliveries belong to the last group."""
+        """Load parts from `dump`. Consumers and deliveries belong to the most recent group."""
         for string in strings:
             part = string[1:]
             match string[:1]:
@@ -343,12 +374,16 @@ class Stream(Collection):
 
     @classmethod
     def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
-        """Whole parts in the order of `dump`, where ids grow and deliveries have a consumer."""
-        value = cls()
-        return value.load_checked(strings) and value.is_complete
+        """Return whether the strings are a complete, valid and correctly ordered dump."""
+        stream = cls()
+        return stream.load_checked(strings) and stream.is_complete
 
     def load_checked(self, strings: Sequence[bytes]) -> bool:
-        """Take in the next parts, if they may stand there."""
+        """Validate and load the next parts of a dump; return False at the first invalid one.
+
+        Entries and the state are valid only until the state has been read, and all other parts only
+        afterwards.
+        """
         for string in strings:
             if self._has_state == (string[:1] in {b"e", b"s"}) or not self._is_valid_next_part(
                 string
@@ -360,49 +395,57 @@ class Stream(Collection):
 
     @property
     def is_complete(self) -> bool:
-        """Whether the state was there: a stream may be empty."""
+        """True once `load_checked` has read the state part, which even an empty stream has."""
         return self._has_state
 
     def _is_valid_next_part(self, string: bytes) -> bool:
-        kind, part = string[:1], string[1:]
-        if kind == b"e":
+        """Return whether a part of a dump is well formed and consistent with what is already
+        loaded.
+
+        Ids must ascend, names must be unique, counters must fit in 64 bits, and a delivery must
+        have a known owner unless it is released.
+        """
+        tag, part = string[:1], string[1:]
+        if tag == b"e":
             fields = decode_entry_fields(part)
-            whole_bytes = ID_BYTES + sum([_LENGTH_BYTES + len(field) for field in fields])
-            is_whole = len(part) == whole_bytes and len(fields) > 0 and len(fields) % 2 == 0
-            return is_whole and part[:ID_BYTES] > self.last_id
-        if kind == b"s":
-            is_whole = len(part) == _STATE.size and part[:ID_BYTES] >= self.last_id
-            return is_whole and _STATE.unpack(part)[2] <= INTEGER_MAX
-        if kind in {b"p", b"i"}:
+            expected_bytes = ID_BYTES + sum([_LENGTH_BYTES + len(field) for field in fields])
+            is_well_formed = (
+                len(part) == expected_bytes and len(fields) > 0 and len(fields) % 2 == 0
+            )
+            return is_well_formed and part[:ID_BYTES] > self.last_id
+        if tag == b"s":
+            is_well_formed = len(part) == _STATE.size and part[:ID_BYTES] >= self.last_id
+            return is_well_formed and _STATE.unpack(part)[2] <= INTEGER_MAX
+        if tag in {b"p", b"i"}:
             return Producers.is_valid_part(string)
-        if kind == b"g":
-            is_whole = len(part) >= _GROUP.size and part[_GROUP.size :] not in self.groups
-            return is_whole and _GROUP.unpack_from(part)[1] <= INTEGER_MAX
+        if tag == b"g":
+            is_well_formed = len(part) >= _GROUP.size and part[_GROUP.size :] not in self.groups
+            return is_well_formed and _GROUP.unpack_from(part)[1] <= INTEGER_MAX
         if not self.groups:
             return False
         group = self._last_group
-        if kind == b"c":
+        if tag == b"c":
             return len(part) >= _CONSUMER.size and part[_CONSUMER.size :] not in group.consumers
-        if kind != b"d" or len(part) < _DELIVERY.size:
+        if tag != b"d" or len(part) < _DELIVERY.size:
             return False
         delivery = Delivery.decode(part)
-        is_counted = max(delivery.time_ms, delivery.delivery_count) <= INTEGER_MAX
-        has_owner = (
+        is_in_range = max(delivery.time_ms, delivery.delivery_count) <= INTEGER_MAX
+        has_valid_owner = (
             not delivery.consumer if delivery.is_released else delivery.consumer in group.consumers
         )
-        return is_counted and has_owner and delivery.stream_id > group.pending.last_id
+        return is_in_range and has_valid_owner and delivery.stream_id > group.pending.last_id
 
     @property
     def _last_group(self) -> ConsumerGroup:
         return next(reversed(self.groups.values()))
 
     def shrink(self, count: int) -> None:
-        """Let go of some entries."""
+        """Free up to `count` entries of a discarded stream."""
         self.entries.pop_first(count)
 
 
 def encode_entry(stream_id: StreamId, strings: Request) -> bytes:
-    """Write an entry with its fields and values."""
+    """Encode an entry as a record: its id, and then each field and value with a length prefix."""
     parts = [stream_id]
     for string in strings:
         parts += (len(string).to_bytes(_LENGTH_BYTES, "big"), string)
@@ -410,45 +453,45 @@ def encode_entry(stream_id: StreamId, strings: Request) -> bytes:
 
 
 def decode_entry_fields(record: bytes) -> Request:
-    """Read the fields and values of an entry."""
+    """Return the alternating fields and values of an entry record."""
     strings = []
-    at = ID_BYTES
-    while at < len(record):
-        begin = at + _LENGTH_BYTES
-        at = begin + int.from_bytes(record[at:begin], "big")
-        strings.append(record[begin:at])
+    offset = ID_BYTES
+    while offset < len(record):
+        start = offset + _LENGTH_BYTES
+        offset = start + int.from_bytes(record[offset:start], "big")
+        strings.append(record[start:offset])
     return tuple(strings)
 
 
 def _name_overhead_bytes(name: bytes) -> int:
-    """What a group or a consumer occupies, without its entries."""
+    """Estimate the memory use of a group or consumer with this name, without pending entries."""
     return len(name) + 5 * ELEMENT_OVERHEAD_BYTES
 
 
-# The parts of a dump.
+# Encoders for the parts of `Stream.dump`.
 
 
 def encode_entry_part(record: bytes) -> bytes:
-    """An entry, by its record."""
+    """Encode an entry record as a part of a dump."""
     return b"e" + record
 
 
 def encode_state_part(last_id: StreamId, max_deleted_id: StreamId, added_count: int) -> bytes:
-    """What a stream counts; all entries stand before, all groups behind."""
+    """Encode the stream's counters. This part follows all entries, and precedes all groups."""
     return b"s" + _STATE.pack(last_id, max_deleted_id, added_count)
 
 
 def encode_group_part(name: bytes, last_id: StreamId, entries_read: int) -> bytes:
-    """A group; its consumers follow, then its deliveries."""
-    # A client may have set the count to the greatest integer, and read on.
+    """Encode a consumer group. In a dump, its consumers follow, and then its deliveries."""
+    # The count is unsigned, because a client can set it to `INTEGER_MAX` and keep reading.
     return b"g" + _GROUP.pack(last_id, entries_read - UNKNOWN) + name
 
 
 def encode_consumer_part(name: bytes, seen_ms: int, active_ms: int) -> bytes:
-    """A consumer."""
+    """Encode a consumer as a part of a dump."""
     return b"c" + _CONSUMER.pack(seen_ms, active_ms) + name
 
 
 def encode_delivery_part(record: bytes) -> bytes:
-    """A delivery, by its record."""
+    """Encode a delivery record as a part of a dump."""
     return b"d" + record

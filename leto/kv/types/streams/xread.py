@@ -1,6 +1,6 @@
-"""XREAD, and the words that XREADGROUP shares with XREAD.
+"""XREAD, and the option parser that it shares with XREADGROUP.
 
-Responsible for reading these words, and for how a client's XREAD is written that waits for new entries.
+The module also rewrites a blocking XREAD so that it can be retried.
 """
 
 from itertools import chain, islice
@@ -41,120 +41,129 @@ command = CommandGroup("stream")
     differs="With `BLOCK`, a follower needs `-writes forward` or `-writes readonly`.",
 )
 def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    reading = XreadOptions()
-    reading.read(arguments, is_group=False)
-    found: list[tuple[bytes, list[bytes], Iterator[bytes]]] = []  # the first entries, and the rest
-    count = 0  # of entries: no more than a step has are counted
-    for key, text in reading.streams:
+    options = XreadOptions()
+    options.read(arguments, is_group=False)
+    # For each stream: the key, a prefix of its records, and the rest.
+    results: list[tuple[bytes, list[bytes], Iterator[bytes]]] = []
+    count = 0  # counts only the prefixes, which is enough to decide whether the reply is large
+    for key, id_text in options.streams:
         stream = keyspace.get_collection(key, Stream)
-        if text == b">":
+        if id_text == b">":
             return errors.GREATER_WITHOUT_GROUP
-        after_id = required(_read_start_id(stream, text), errors.INVALID_STREAM_ID)
+        after_id = required(_read_start_id(stream, id_text), errors.INVALID_STREAM_ID)
         if stream is not None and stream.entries.last_id > after_id:
             records = islice(
-                stream.entries.between(next_id(after_id), AFTER_LAST_ID), reading.count
+                stream.entries.between(next_id(after_id), AFTER_LAST_ID), options.count
             )
-            some = list(islice(records, ELEMENTS_AT_ONCE + 1))
-            count += len(some)
-            found.append((key, some, records))
-    if not found:
+            prefix = list(islice(records, ELEMENTS_AT_ONCE + 1))
+            count += len(prefix)
+            results.append((key, prefix, records))
+    if not results:
         return NULL_ARRAY
     if count <= ELEMENTS_AT_ONCE:
         keyspace.charge_work(count)
-        shown = [(key, tuple(map(entry_reply, some))) for key, some, _ in found]
-        return MapReply(tuple(shown), is_nested=True)
+        small_replies = [(key, tuple(map(entry_reply, prefix))) for key, prefix, _ in results]
+        return MapReply(tuple(small_replies), is_nested=True)
 
-    def answer() -> "Steps[Reply]":
+    def reply_in_steps() -> "Steps[Reply]":
         replies: list[tuple[Reply, Reply]] = []
-        for key, some, rest in found:
-            records = map(entry_reply, chain(some, rest))
+        for key, prefix, rest in results:
+            records = map(entry_reply, chain(prefix, rest))
             replies.append((key, tuple((yield from collect(records)))))
         return MapReply(tuple(replies), is_nested=True)
 
-    return keyspace.run_steps(answer(), count)
+    return keyspace.run_steps(reply_in_steps(), count)
 
 
 def _read_start_id(stream: Stream | None, text: bytes) -> StreamId | None:
-    """Read after which id XREAD begins; None if the text is not an id."""
+    """Return the id after which XREAD starts, or None if the text is not a valid id.
+
+    `$` matches no existing entry, and `+` matches the last one.
+    """
     if text == b"+" and stream:
-        return previous_id(stream.entries.last_id)  # so that the last entry is found
+        return previous_id(stream.entries.last_id)  # start just before the last entry
     return LAST_ID if text in {b"$", b"+"} else parse_id(text)
 
 
 def resolve_last_ids(keyspace: Keyspace, arguments: Request) -> Request:
-    """Write an XREAD that is to wait so that it may be tried again at any time.
+    """Replace `$` and `+` in a blocking XREAD with concrete ids, so that it can be retried later.
 
-    `$` means the last id of the moment at which the client began to wait, and `+` the last entry.
+    Both refer to the stream as it is when the client blocks: `$` to its last id, and `+` to its
+    last entry. An invalid request is returned unchanged.
     """
-    reading = XreadOptions()
+    options = XreadOptions()
     try:
-        reading.read(arguments, is_group=False)
+        options.read(arguments, is_group=False)
     except CommandError:
         return arguments
     ids = []
-    for key, text in reading.streams:
+    for key, id_text in options.streams:
         stream = keyspace.get(key)
-        if text == b"+" and isinstance(stream, Stream) and stream:
+        if id_text == b"+" and isinstance(stream, Stream) and stream:
             ids.append(format_id(previous_id(stream.entries.last_id)))
-        elif text in {b"$", b"+"}:
+        elif id_text in {b"$", b"+"}:
             ids.append(format_id(stream.last_id if isinstance(stream, Stream) else FIRST_ID))
         else:
-            ids.append(text)
+            ids.append(id_text)
     return arguments[: -len(ids)] + tuple(ids)
 
 
 @attrs.define
 class XreadOptions:
-    """What stands behind XREAD and XREADGROUP, as far as it has been read."""
+    """The parsed arguments of XREAD or XREADGROUP."""
 
-    command_level: int = 1  # that the log has reached
-    count: int | None = None  # None: all
-    # How long the client waits for new entries. 0: without limit. None: it does not wait.
+    command_level: int = 1  # the current command level of the log
+    count: int | None = None  # None means no limit
+    # How long the client blocks for new entries: 0 means forever, and None means not at all.
     block_ms: int | None = None
     group: bytes | None = None
     consumer: bytes = b""
     is_noack: bool = False  # NOACK
-    claim_min_idle_ms: int | None = None  # CLAIM: for so long a pending entry was not delivered
-    streams: tuple[tuple[bytes, bytes], ...] = ()  # keys, and what was said for their ids
+    claim_min_idle_ms: int | None = None  # CLAIM: the minimum idle time of entries to claim
+    streams: tuple[tuple[bytes, bytes], ...] = ()  # pairs of key and unparsed id
 
     def read(self, arguments: Request, *, is_group: bool) -> None:
-        """Read all arguments."""
-        at = 1
-        while at < len(arguments) and not self.streams:
-            word, rest = arguments[at].upper(), arguments[at + 1 :]
-            if word in {b"GROUP", b"NOACK", b"CLAIM"} and not is_group:
-                raise CommandError(errors.only_for_xreadgroup(word))
-            if word in {b"COUNT", b"BLOCK"} and rest:
-                self._read_number(word, rest[0])
-                at += 1
-            elif word == b"STREAMS" and rest:
-                if len(rest) % 2:
+        """Parse an XREAD request, or an XREADGROUP request if `is_group`; raise `CommandError`."""
+        index = 1
+        while index < len(arguments) and not self.streams:
+            option, following = arguments[index].upper(), arguments[index + 1 :]
+            if option in {b"GROUP", b"NOACK", b"CLAIM"} and not is_group:
+                raise CommandError(errors.only_for_xreadgroup(option))
+            if option in {b"COUNT", b"BLOCK"} and following:
+                self._read_number(option, following[0])
+                index += 1
+            elif option == b"STREAMS" and following:
+                if len(following) % 2:
                     raise CommandError(errors.unbalanced_streams(is_group=is_group))
-                half = len(rest) // 2
-                self.streams = tuple(zip(rest[:half], rest[half:], strict=True))
-            elif word == b"GROUP" and len(rest) > 1:
-                self.group, self.consumer = rest[:2]
-                at += 2
-            elif word == b"NOACK":
+                stream_count = len(following) // 2
+                self.streams = tuple(
+                    zip(following[:stream_count], following[stream_count:], strict=True)
+                )
+            elif option == b"GROUP" and len(following) > 1:
+                self.group, self.consumer = following[:2]
+                index += 2
+            elif option == b"NOACK":
                 self.is_noack = True
-            elif word == b"CLAIM" and rest:
-                self._read_idle_time(rest[0])
-                at += 1
+            elif option == b"CLAIM" and following:
+                self._read_idle_time(following[0])
+                index += 1
             else:
                 raise CommandError(errors.SYNTAX)
-            at += 1
+            index += 1
         if not self.streams:
             raise CommandError(errors.SYNTAX)
         if is_group and self.group is None:
             raise CommandError(errors.MISSING_GROUP)
 
     def _read_idle_time(self, text: bytes) -> None:
+        """Parse the min-idle-time of the CLAIM option."""
         self.claim_min_idle_ms = required(parse_integer(text), errors.MIN_IDLE_TIME_NOT_AN_INTEGER)
         if self.claim_min_idle_ms < 0:
             raise CommandError(errors.NEGATIVE_MIN_IDLE_TIME)
 
-    def _read_number(self, word: bytes, text: bytes) -> None:
-        if word == b"COUNT":
+    def _read_number(self, option: bytes, text: bytes) -> None:
+        """Parse the value of COUNT or BLOCK."""
+        if option == b"COUNT":
             count = read_integer(text)
             self.count = count if count > 0 else None
             return
@@ -164,10 +173,10 @@ class XreadOptions:
 
 
 def has_claim_option(request: Request) -> bool:
-    """Whether an XREADGROUP has the option CLAIM."""
-    reading = XreadOptions()
-    try:  # noqa: SIM105 - `suppress` would take as long as the rest
-        reading.read(request, is_group=True)
+    """Return whether an XREADGROUP request uses the CLAIM option."""
+    options = XreadOptions()
+    try:  # noqa: SIM105 - `suppress` would double the time of this function
+        options.read(request, is_group=True)
     except CommandError:
         pass
-    return reading.claim_min_idle_ms is not None
+    return options.claim_min_idle_ms is not None
