@@ -1,8 +1,12 @@
-"""What a node needs before it has a log: time, connections, its disk, and links to other nodes.
+"""The services that a node needs below its log: time, connections, the disk and peer links.
 
-Reading order: `turn` (the call under way), `timers` (later calls), `background` (long jobs in steps), `connection_table`
-(connections), `disk_queue` (disk jobs in order), `disk_space` and `disk_forecast` (is there room on the disk), `randomness` and
-`secret` (the cluster's); `host` holds all of them.
-Links: `identity` (this node), `link` (one stream), `dialer` (when a member is dialled), `links` (one to each peer),
-`client_addresses` and `peer_versions` (what a peer has said of itself), `shared_port` (nodes and clients on one port).
+Read these first: `turn` (the current iteration of the event loop), `timers`, `background` (long
+jobs that run in steps), `connection_table`, `disk_queue` (ordered disk jobs), `disk_space` and
+`disk_forecast` (free space), `randomness`, and `secret` (authentication between nodes). `host`
+bundles them.
+
+Then read about the connections between nodes: `identity` (this node's ids and addresses), `link`
+(one connection), `dialer` (reconnection with backoff), `links` (all connections to peers),
+`client_addresses` and `peer_versions` (data from the peers' handshakes), and `shared_port` (one
+port for peers and clients).
 """

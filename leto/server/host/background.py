@@ -1,7 +1,8 @@
-"""Long jobs, cut into steps: a node takes one step in each turn, and serves other clients in between.
+"""Cooperative scheduling of long jobs, so that they do not block other clients.
 
-Responsible for the order of the steps. Between two steps everything may change, so a job reads frozen views,
-and looks at the state of the node only in its last step.
+A job is a generator. The node runs one step of one job per turn, in round-robin order. Any state
+may change between two steps, so a job reads frozen views, and uses the node's live state only in
+its last step.
 """
 
 from collections import deque
@@ -16,19 +17,19 @@ def _always() -> bool:
 
 
 class BackgroundJobs:
-    """The jobs that are under way: each takes a step in turn."""
+    """A round-robin scheduler for long jobs."""
 
     def __init__(self, timers: Timers) -> None:
         self._jobs: deque[tuple[Steps[None], Callable[[], bool]]] = deque()
         self._step_timer = Timer(timers, self._run_next_step)
 
     def add(self, steps: Steps[None], is_needed: Callable[[], bool] = _always) -> None:
-        """Begin a job in the next turn, and continue as long as `is_needed` says so."""
+        """Queue a job to start in a later turn. It is cancelled once `is_needed` returns false."""
         self._jobs.append((steps, is_needed))
         self._step_timer.set_in(0)
 
     def _run_next_step(self) -> None:
-        """Take the next step."""
+        """Run one step of the first job, and move the job to the back unless it has finished."""
         steps, is_needed = self._jobs.popleft()
         if is_needed():
             for _ in steps:

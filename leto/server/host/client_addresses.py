@@ -1,7 +1,7 @@
-"""Where clients find the other nodes.
+"""The addresses at which the other nodes accept clients.
 
-Responsible for the address that each peer has named. Where a peer does not know its host, the configuration
-does.
+Each peer reports its client address in its `Hello` handshake message. If the peer does not know its
+own host, the host comes from the Raft configuration.
 """
 
 import attrs
@@ -13,45 +13,48 @@ from leto.wire import Hello
 
 
 class ClientAddresses:
-    """The client address of every peer that has ever said hello."""
+    """The client address of each peer that has completed a handshake with this process."""
 
     def __init__(self) -> None:
-        self.hellos: dict[NodeId, Hello] = {}  # the last one of each
+        self.hellos: dict[NodeId, Hello] = {}  # the latest Hello of each peer
         self._configuration = EMPTY_CONFIGURATION
 
     def set_configuration(self, configuration: Configuration) -> None:
-        """Use the members' addresses in this configuration from now on."""
+        """Store the Raft configuration, from which the members' hosts are taken."""
         self._configuration = configuration
 
-    def on_hello(self, theirs: Hello) -> None:
-        """Take in the client address of a peer."""
-        before, address = self.hellos.get(theirs.node_id), parse_address(theirs.client_address)
-        if before is not None and (address is None or not address.has_specific_host):
-            # A node that was restarted after its removal does not know its own address.
-            client, peer = before.client_address, before.peer_address
-            theirs = attrs.evolve(theirs, client_address=client, peer_address=peer)
-        self.hellos[theirs.node_id] = theirs
+    def on_hello(self, hello: Hello) -> None:
+        """Store a peer's `Hello`, but keep its previous addresses if the new one has no host."""
+        previous, address = self.hellos.get(hello.node_id), parse_address(hello.client_address)
+        if previous is not None and (address is None or not address.has_specific_host):
+            # A node that restarts after its removal does not know its own address.
+            client, peer = previous.client_address, previous.peer_address
+            hello = attrs.evolve(hello, client_address=client, peer_address=peer)
+        self.hellos[hello.node_id] = hello
 
     def public_address(self, node_id: NodeId) -> str | None:
-        """The address that clients of a peer use, if it is known."""
+        """Return the address that clients should use for a peer, or None if it is unknown."""
         hello = self.hellos.get(node_id)
         if hello is not None and parse_address(hello.announced) is not None:
             return hello.announced
         return self.internal_address(node_id)
 
     def internal_address(self, node_id: NodeId) -> str | None:
-        """The address at which other nodes reach a peer's client port, if it is known.
+        """Return the address at which nodes can reach a peer's client port, or None if unknown.
 
-        Usually the host is that of the peer's address in the configuration. The configuration is more reliable than
-        the peer, which may have just joined and restarted, or whose machine may have a new address.
+        The host usually comes from the Raft configuration. That is more reliable than the peer's
+        own report: the peer may have restarted just after joining, or its machine may have a new
+        address.
         """
         hello, member = self.hellos.get(node_id), self._configuration.member(node_id)
-        said = parse_address(hello.client_address) if hello is not None else None
-        if hello is None or said is None:
+        reported = parse_address(hello.client_address) if hello is not None else None
+        if hello is None or reported is None:
             return None
-        peer = parse_address(hello.peer_address)
-        is_beside = not said.has_specific_host or (peer is not None and said.host == peer.host)
-        known = parse_address(member.address) if member is not None else None
-        if is_beside and known is not None and known.has_specific_host:
-            return str(Address(known.host, said.port))
-        return str(said) if said.has_specific_host else None
+        peer_address = parse_address(hello.peer_address)
+        shares_peer_host = not reported.has_specific_host or (
+            peer_address is not None and reported.host == peer_address.host
+        )
+        configured = parse_address(member.address) if member is not None else None
+        if shares_peer_host and configured is not None and configured.has_specific_host:
+            return str(Address(configured.host, reported.port))
+        return str(reported) if reported.has_specific_host else None

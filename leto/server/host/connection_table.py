@@ -1,13 +1,13 @@
-"""Which part of the node serves which connection.
+"""The table that routes the events of each connection to its handler.
 
-Responsible for the map from the world's connection ids to the objects that serve them: clients, links to peers,
-the questions of a joining node to a member. The switchboard does not know what the bytes mean.
+The handlers, called endpoints, serve clients, links to peers, and probes of other nodes. The table
+does not interpret any bytes.
 
 Invariants:
-    1. A connection has an endpoint from its first fact until one of the two sides has closed the connection.
-       Facts that arrive later are dropped.
-    2. Every order for a connection goes through the switchboard, which drops it if the connection
-       is closed. So timers and late replies need not check whether their connection is still open.
+    1. A connection has an endpoint from its first event until either side closes it. Later events
+       are dropped.
+    2. All I/O on a connection goes through the table, which drops it if the connection is closed.
+       Timers and late replies therefore need not check that their connection is open.
 """
 
 from collections.abc import Callable
@@ -31,57 +31,60 @@ from leto.server.world import (
 
 
 class Endpoint(Protocol):
-    """Serves a connection."""
+    """The handler of one connection's events."""
 
     def on_data(self, data: bytes) -> None:
-        """Take in the next bytes."""
+        """Process the next bytes received on the connection."""
         ...
 
     def on_backlog(self, unsent_bytes: int) -> None:
-        """Learn how many bytes of the output have not left this machine yet."""
+        """Handle a report of how many output bytes are still in the send buffer."""
         ...
 
     def on_closed(self, reason: str) -> None:
-        """Learn that the other side, or the world, has ended the connection."""
+        """Handle the closing of the connection by the remote side or by the I/O layer."""
         ...
 
 
 ConnectCallback: TypeAlias = Callable[[ConnectionDialled], Endpoint]
-"""Called when the connection is open; returns the endpoint that serves it."""
+"""A callback for a successful dial. It returns the endpoint for the new connection."""
 
 DialFailureCallback: TypeAlias = Callable[[DialFailed], None]
-"""Called when the dial has failed."""
+"""A callback for a failed dial."""
 
 
 class ConnectionTable:
-    """All connections of the node, and its dials."""
+    """The node's open connections and pending outbound connection attempts (dials)."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
-        # The open connections. None while the endpoint is being created: it may send already.
+        # The open connections. The value is None while the endpoint is being constructed, so that
+        # its constructor can already send.
         self._endpoints: dict[ConnectionId, Endpoint | None] = {}
         self._dial_callbacks: dict[DialId, tuple[ConnectCallback, DialFailureCallback]] = {}
         self._acceptors: dict[Port, Callable[[ConnectionAccepted], Endpoint]] = {}
         self._last_dial_id = 0
 
     def listen(self, port: Port, acceptor: Callable[[ConnectionAccepted], Endpoint]) -> None:
-        """From now on, `acceptor` makes the endpoints of connections to this port."""
+        """Register the factory that creates endpoints for incoming connections on `port`."""
         self._acceptors[port] = acceptor
 
-    def dial(self, address: str, dialled: ConnectCallback, failed: DialFailureCallback) -> DialId:
-        """Open a connection; later, one of the two functions is called."""
+    def dial(
+        self, address: str, on_connected: ConnectCallback, on_failure: DialFailureCallback
+    ) -> DialId:
+        """Start connecting to `address`. One of the two callbacks is called with the result."""
         self._last_dial_id += 1
-        dial = DialId(self._last_dial_id)
-        self._dial_callbacks[dial] = dialled, failed
-        self._turn.emit(Dial(dial, address))
-        return dial
+        dial_id = DialId(self._last_dial_id)
+        self._dial_callbacks[dial_id] = on_connected, on_failure
+        self._turn.emit(Dial(dial_id, address))
+        return dial_id
 
-    def cancel_dial(self, dial: DialId) -> None:
-        """Close the connection as soon as it is open."""
-        self._dial_callbacks.pop(dial, None)
+    def cancel_dial(self, dial_id: DialId) -> None:
+        """Forget a pending dial. If it still succeeds, the connection is closed immediately."""
+        self._dial_callbacks.pop(dial_id, None)
 
     def transmit(self, connection: ConnectionId, data: bytes, *, is_last: bool = False) -> None:
-        """Send bytes, unless the connection is closed."""
+        """Send bytes, unless the connection is closed. `is_last` means that a close follows."""
         if connection in self._endpoints:
             self._turn.emit(Transmit(connection, data, is_last))
 
@@ -96,13 +99,13 @@ class ConnectionTable:
             self._turn.emit(ResumeReading(connection))
 
     def close(self, connection: ConnectionId, *, abort: bool = False) -> None:
-        """End a connection from this side."""
+        """Close a connection without notifying its endpoint. `abort` discards unsent output."""
         if connection in self._endpoints:
             del self._endpoints[connection]
             self._turn.emit(Close(connection, abort))
 
     def on_accepted(self, fact: ConnectionAccepted) -> None:
-        """Give an incoming connection to the acceptor of its port; close it if there is none yet."""
+        """Create the endpoint for an incoming connection, or close it if there is no acceptor."""
         acceptor = self._acceptors.get(fact.port)
         if acceptor is None:
             self._turn.emit(Close(fact.connection, abort=True))
@@ -110,41 +113,42 @@ class ConnectionTable:
             self._attach(fact.connection, lambda: acceptor(fact))
 
     def on_connected(self, fact: ConnectionDialled) -> None:
-        """A dial succeeded."""
-        caller = self._dial_callbacks.pop(fact.dial, None)
-        if caller is None:
+        """Create the endpoint for a dialled connection, or close it if the dial was cancelled."""
+        callbacks = self._dial_callbacks.pop(fact.dial, None)
+        if callbacks is None:
             self._turn.emit(Close(fact.connection, abort=True))
         else:
-            dialled, _ = caller
-            self._attach(fact.connection, lambda: dialled(fact))
+            create_endpoint, _ = callbacks
+            self._attach(fact.connection, lambda: create_endpoint(fact))
 
-    def _attach(self, connection: ConnectionId, create: Callable[[], Endpoint]) -> None:
+    def _attach(self, connection: ConnectionId, create_endpoint: Callable[[], Endpoint]) -> None:
+        """Register a connection as open, then create and store its endpoint."""
         self._endpoints[connection] = None
-        endpoint = create()
-        if connection in self._endpoints:  # the new endpoint may have closed it
+        endpoint = create_endpoint()
+        if connection in self._endpoints:  # the new endpoint may already have closed it
             self._endpoints[connection] = endpoint
 
     def on_dial_failed(self, fact: DialFailed) -> None:
-        """A dial failed."""
-        caller = self._dial_callbacks.pop(fact.dial, None)
-        if caller is not None:
-            _, failed = caller
-            failed(fact)
+        """Call the failure callback of a dial, unless the dial was cancelled."""
+        callbacks = self._dial_callbacks.pop(fact.dial, None)
+        if callbacks is not None:
+            _, on_failure = callbacks
+            on_failure(fact)
 
     def on_data(self, connection: ConnectionId, data: bytes) -> None:
-        """Bytes arrived."""
+        """Pass received bytes to the connection's endpoint, if it is still open."""
         endpoint = self._endpoints.get(connection)
         if endpoint is not None:
             endpoint.on_data(data)
 
     def on_backlog(self, connection: ConnectionId, unsent_bytes: int) -> None:
-        """The world tells how much of a connection's output waits."""
+        """Pass the size of the unsent output to the connection's endpoint, if it is still open."""
         endpoint = self._endpoints.get(connection)
         if endpoint is not None:
             endpoint.on_backlog(unsent_bytes)
 
     def on_closed(self, fact: ConnectionClosed) -> None:
-        """A connection ended."""
+        """Remove a connection that has ended, and notify its endpoint."""
         endpoint = self._endpoints.pop(fact.connection, None)
         if endpoint is not None:
             endpoint.on_closed(fact.reason)

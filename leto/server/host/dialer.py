@@ -1,11 +1,13 @@
-"""When this node dials each member.
+"""The schedule on which this node dials (connects to) the other members.
 
-Of two members, the one with the smaller id dials at once; the other dials only if there is no link after a while.
-A member that cannot be reached is dialled again, with growing intervals.
+Of two members, the one with the smaller id dials immediately. The other one dials only if there is
+still no link after a delay. An unreachable member is retried with exponential backoff.
 
-When a member has closed its link, this node dials it again at short intervals. If the dial is refused, the process
-there is dead, and the core need not wait for an election timeout. (When a process is killed, the system closes its
-sockets one after the other. Until the listening socket is closed, dials are reset, not refused.)
+This module also detects crashed peers quickly. When a member closes its link, it becomes *suspect*,
+and is redialled at short intervals. A refused connection shows that its process is dead, so the
+Raft core need not wait for an election timeout. Several attempts may be needed: the OS closes the
+sockets of a killed process one by one, and connections are reset, not refused, until the listening
+socket is closed.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,34 +22,34 @@ from leto.server.host.turn import Turn
 from leto.server.settings import Limits
 from leto.server.world import DialFailed
 
-_SUSPICION_US = 500_000  # how long a peer that has closed its link is dialled at short intervals
+_SUSPICION_US = 500_000  # how long a suspect peer is redialled at short intervals
 _SUSPECT_RETRY_US = 5_000
 _WARNING_DELAY_US = 3_000_000
 
 
 @attrs.define(eq=False)
 class Route:
-    """The address of a member, and the attempts to reach it. Written by `PeerDialer`."""
+    """A member's address and the state of the attempts to reach it. `PeerDialer` updates it."""
 
     node_id: NodeId
     name: str
     address: str
     backoff_us: Micros
-    incarnation: int = 0  # the highest one that the member has named
+    incarnation: int = 0  # the highest incarnation that the member has reported
     retry_at: Micros = 0
-    is_dialing: bool = False  # a dial or a handshake is under way
-    unreachable_since: Micros | None = None  # the first failed dial since the last link
-    logged_error: str = ""  # the last one in the log: a repetition is not logged
-    suspect_until: Micros | None = None  # the member has closed its link: is its process dead?
+    is_dialing: bool = False  # a dial or a handshake is in progress
+    unreachable_since: Micros | None = None  # the first failure since the last link
+    logged_error: str = ""  # the last error that was logged, to avoid repeating it
+    suspect_until: Micros | None = None  # set when the member closes its link: it may have crashed
 
 
 @attrs.define(eq=False)
 class PeerDialer:
-    """The routes to all members but this node.
+    """The scheduler of connection attempts, with one `Route` for each other member.
 
     Args:
-        is_up: whether there is a link to that peer.
-        dial: called with a route when its member is to be dialled.
+        is_up: Returns whether there is a link to the given peer.
+        dial: Called to connect to the member of the given route.
     """
 
     _turn: Turn
@@ -58,29 +60,29 @@ class PeerDialer:
     _dial: Callable[[Route], None]
     _routes: dict[NodeId, Route] = attrs.field(factory=dict)
 
-    def set_members(self, members: Iterable[Member], ourselves: NodeId) -> None:
-        """Keep routes to these members from now on, and to no other node."""
+    def set_members(self, members: Iterable[Member], own_id: NodeId) -> None:
+        """Update the routes to match `members`, and schedule a dial for each new address."""
         routes: dict[NodeId, Route] = {}
         for member in members:
-            if member.node_id == ourselves or not member.address:
+            if member.node_id == own_id or not member.address:
                 continue
             route = self._routes.get(member.node_id)
             if route is None or route.address != member.address:
-                route = self._create_route(member, ourselves)
+                route = self._create_route(member, own_id)
             routes[member.node_id] = route
         self._routes = routes
 
     @property
     def members(self) -> Iterable[NodeId]:
-        """The members that have an address."""
+        """The ids of the other members that have an address."""
         return self._routes
 
     def route_to(self, node_id: NodeId) -> Route | None:
-        """The route to that node, if it is a member."""
+        """Return the route to a node, or None if the node is not a member."""
         return self._routes.get(node_id)
 
     def accept_incarnation(self, node_id: NodeId, incarnation: int) -> bool:
-        """Take in the incarnation of a peer; False if a later one of the same node is known."""
+        """Record a peer's incarnation; return False if a later incarnation is already known."""
         route = self._routes.get(node_id)
         if route is None or incarnation < route.incarnation:
             return route is None
@@ -88,7 +90,7 @@ class PeerDialer:
         return True
 
     def on_connected(self, node_id: NodeId) -> None:
-        """A link to that node is up."""
+        """Reset a member's backoff and failure state after a link to it has been established."""
         route = self._routes.get(node_id)
         if route is not None:
             route.is_dialing = False
@@ -98,24 +100,27 @@ class PeerDialer:
             route.backoff_us = self._limits.dial_backoff_min_us
 
     def on_rejected(self, node_id: NodeId) -> None:
-        """A member refuses links with this node: dial it at long intervals."""
+        """Set the backoff to its maximum for a member that has rejected this node's link."""
         route = self._routes.get(node_id)
         if route is not None:
             route.backoff_us = self._limits.dial_backoff_max_us
 
     def mark_suspect(self, route: Route) -> None:
-        """A link has ended, and not by this node: dial at once to see whether the process there lives."""
+        """Redial a member now, and at short intervals for a while, to detect a crash."""
         route.suspect_until = self._turn.now + _SUSPICION_US
         self._schedule_dial(route, 0)
 
     def dial_all(self) -> None:
-        """This node has moved to a new group: dial its members at once, and at short intervals until they have, too."""
+        """Dial all members now, and retry at short intervals for a while.
+
+        After a shard split, this reconnects the nodes of the new shard as soon as each has moved.
+        """
         for route in self._routes.values():
             route.is_dialing = False
             self.mark_suspect(route)
 
     def on_dial_failed(self, route: Route, fact: DialFailed) -> bool:
-        """Try again later; return whether the process there is known to be dead now."""
+        """Schedule a retry of a failed dial; return whether the peer is now known to be dead."""
         is_dead = self._is_suspect(route) and fact.refused
         if is_dead:
             route.suspect_until = None
@@ -123,45 +128,49 @@ class PeerDialer:
         return is_dead
 
     def on_wrong_peer(self, route: Route, name: str) -> None:
-        """Another member is at the address of this route: the member that was there will dial this node."""
+        """Back off because another member, `name`, is now at the route's address.
+
+        The member that has moved away will dial this node.
+        """
         route.suspect_until = None
         self.postpone(route, f"{name} is there now")
 
-    def postpone(self, route: Route, complaint: str) -> None:
-        """Try again later, after a longer interval each time; log each new complaint once."""
+    def postpone(self, route: Route, reason: str) -> None:
+        """Schedule the next dial with exponential backoff, and log `reason` if it is new."""
         route.is_dialing = False
         if self._is_suspect(route):
             self._schedule_dial(route, _SUSPECT_RETRY_US)
             return
         if route.unreachable_since is None:
             route.unreachable_since = self._turn.now
-        is_missed = (
-            self._turn.now - route.unreachable_since >= _WARNING_DELAY_US
-        )  # a restart takes less
+        # A normal restart is quicker.
+        is_long_outage = self._turn.now - route.unreachable_since >= _WARNING_DELAY_US
         if (
-            is_missed
-            and complaint not in {"", route.logged_error}
+            is_long_outage
+            and reason not in {"", route.logged_error}
             and not self._is_up(route.node_id)
         ):
-            route.logged_error = complaint
+            route.logged_error = reason
             self._turn.warn(
-                "peer unreachable", peer=route.name, address=route.address, reason=complaint
+                "peer unreachable", peer=route.name, address=route.address, reason=reason
             )
         self._schedule_dial(route, with_jitter(self._rng, route.backoff_us))
         route.backoff_us = min(route.backoff_us * 2, self._limits.dial_backoff_max_us)
 
-    def _create_route(self, member: Member, ourselves: NodeId) -> Route:
+    def _create_route(self, member: Member, own_id: NodeId) -> Route:
+        """Create a route and schedule its first dial. The node with the smaller id dials first."""
         route = Route(member.node_id, member.name, member.address, self._limits.dial_backoff_min_us)
         head_start_us = self._limits.dial_backoff_max_us // 2
-        self._schedule_dial(route, 0 if ourselves < member.node_id else head_start_us)
+        self._schedule_dial(route, 0 if own_id < member.node_id else head_start_us)
         return route
 
     def _schedule_dial(self, route: Route, delay_us: Micros) -> None:
-        """Dial the member after a delay, unless there is a link by then."""
+        """Schedule a dial of the member after `delay_us`."""
         route.retry_at = self._turn.now + delay_us
         self._timers.call_in(delay_us, lambda: self._dial_if_due(route))
 
     def _dial_if_due(self, route: Route) -> None:
+        """Dial a member, unless the retry is obsolete or a link or a dial already exists."""
         is_member = self._routes.get(route.node_id) is route
         is_due = route.retry_at <= self._turn.now and not route.is_dialing
         if is_member and is_due and not self._is_up(route.node_id):
@@ -169,5 +178,6 @@ class PeerDialer:
             self._dial(route)
 
     def _is_suspect(self, route: Route) -> bool:
+        """Return whether the member has recently closed its link and has not reconnected."""
         until = route.suspect_until
         return until is not None and self._turn.now < until and not self._is_up(route.node_id)

@@ -1,7 +1,7 @@
-"""The jobs for the node's disk, in order.
+"""The ordered queue of a node's disk jobs.
 
-Responsible for numbering the jobs, and for giving the results of each job to the part that has ordered it. After a
-failed job the contents of the disk are unknown, so this node orders no other job (design: fail-stop).
+The queue numbers the jobs, and passes the result of each job to its callback. After a failure the
+contents of the disk are unknown, so no further job is submitted (fail-stop).
 """
 
 from collections import deque
@@ -14,16 +14,16 @@ from leto.server.world import DiskJob
 from leto.wal import Step
 
 JobCallback: TypeAlias = Callable[[tuple[bytes, ...]], None]
-"""Called with the results of a job's reads."""
+"""A callback that receives the results of a job's read steps."""
 
 Result = TypeVar("Result")
 
 DiskJobs: TypeAlias = Generator[Sequence[Step], tuple[bytes, ...], Result]
-"""One job after another: yields the steps of each, and is sent the results of its reads."""
+"""A generator that yields the steps of one job at a time, and is sent each job's read results."""
 
 
 class DiskQueue:
-    """Jobs that the world performs, in order."""
+    """The disk jobs that have been submitted to the I/O layer and have not finished yet."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
@@ -32,12 +32,13 @@ class DiskQueue:
         self.has_failed = False
 
     def submit(self, steps: Sequence[Step], on_done: JobCallback) -> None:
-        """Order these steps; `then` is called when all of them are done."""
+        """Submit the steps as one job, and call `on_done` when all of them have finished."""
         if self.has_failed:
             return
         self._last_job_id += 1
         self._outstanding.append((self._last_job_id, on_done))
-        # Last: the disk's thread would compete with the event loop, which has bytes to transmit.
+        # Emitted last, because the disk thread would otherwise compete with the event loop while
+        # that still has bytes to send.
         self._turn.emit_last(DiskJob(self._last_job_id, tuple(steps)))
 
     def submit_all(
@@ -46,26 +47,29 @@ class DiskQueue:
         on_done: Callable[[Result], None],
         data: tuple[bytes, ...] | None = None,
     ) -> None:
-        """Order one job after the other; `then` is called with the generator's result."""
+        """Run the jobs of a generator one by one, then call `on_done` with its return value.
+
+        `data` holds the read results of the previous job, and is None on the first call.
+        """
         try:
             steps = next(jobs) if data is None else jobs.send(data)
-        except StopIteration as end:
-            on_done(end.value)
+        except StopIteration as stop:
+            on_done(stop.value)
         else:
             self.submit(steps, lambda data: self.submit_all(jobs, on_done, data))
 
-    def on_job_done(self, job: int, data: tuple[bytes, ...]) -> None:
-        """The world has done a job.
+    def on_job_done(self, job_id: int, data: tuple[bytes, ...]) -> None:
+        """Remove the oldest job, and call its callback with the results of its reads.
 
         Raises:
-            EventOutOfOrder: an earlier job is not done yet.
+            EventOutOfOrder: `job_id` is not the oldest outstanding job.
         """
-        if not self._outstanding or self._outstanding[0][0] != job:
-            raise EventOutOfOrder(f"job {job} is not the oldest outstanding one")
-        _, then = self._outstanding.popleft()
-        then(data)
+        if not self._outstanding or self._outstanding[0][0] != job_id:
+            raise EventOutOfOrder(f"job {job_id} is not the oldest outstanding one")
+        _, on_done = self._outstanding.popleft()
+        on_done(data)
 
     def on_job_failed(self) -> None:
-        """A job has failed: the parts that wait for results will not get any."""
+        """Enter the failed state. The callbacks of outstanding jobs will never be called."""
         self.has_failed = True
         self._outstanding.clear()

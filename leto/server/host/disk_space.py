@@ -1,15 +1,15 @@
-"""Whether the node's disk has room for more commands.
+"""The policy that decides whether the disk has enough space for more writes.
 
-Responsible for the decision alone: the world measures, and the core refuses proposals while there is no room. A
-reserve stays free for what Raft itself must write, and for the next snapshot: only a snapshot makes the log
-shorter, so a disk that is full of log must still have room for one. Commands that delete data may use three
-quarters of the reserve. Deleted data leaves the disk with the next snapshot, so while the disk is full, the node
-takes a snapshot as soon as that helps.
+The I/O layer measures the free space, and the Raft core rejects proposals while there is too
+little. A reserve is kept free for Raft's own writes, along with space for the next snapshot: only a
+snapshot can shorten the log, so one must always fit. Commands that delete data may use three
+quarters of the reserve. Deleted data leaves the disk only with the next snapshot, so a node with a
+full disk takes one as soon as that would help.
 
 Invariants:
-    1. Between "full" and "has room again" lies a quarter of the reserve, so the answer does not change with
-       every write.
-    2. The node wants no snapshot for which the disk has no room, or which would free next to nothing.
+    1. The thresholds for becoming full and for recovering are a quarter of the reserve apart
+       (hysteresis), so the state does not flip with every write.
+    2. No snapshot is requested that would not fit, or that would free almost nothing.
 """
 
 from typing import Final
@@ -18,29 +18,31 @@ from leto.raft.types import Micros
 from leto.server.host.disk_forecast import DiskForecast
 from leto.server.host.turn import Turn
 
-SNAPSHOT_REQUEST_INTERVAL_US: Final = 2_000_000  # while snapshots do not help
-_RESIDUAL_LOG_BYTES: Final = 64 << 10  # of the log, which remain after a snapshot
+SNAPSHOT_REQUEST_INTERVAL_US: Final = 2_000_000  # limits retries while snapshots do not help
+_RESIDUAL_LOG_BYTES: Final = 64 << 10  # the part of the log that remains after a snapshot
 
 
 class DiskSpace:
-    """The latest measurement, and the decisions that follow from it."""
+    """The latest measurement of free disk space, and the write policy derived from it."""
 
     def __init__(self, turn: Turn, reserve_bytes: int) -> None:
         self.has_space = True
-        self.has_reserve = True  # for commands that delete data
-        self.free_bytes: int | None = None  # not measured yet
+        self.has_reserve = True  # true if there is space for commands that delete data
+        self.free_bytes: int | None = None  # None before the first measurement
         self._turn = turn
         self._reserve_bytes = reserve_bytes
-        self._snapshot_bytes = 0  # the size of the next one
+        self._snapshot_bytes = 0  # the expected size of the next snapshot
         self._forecast = DiskForecast()
-        self._snapshot_requested_at: Micros = (
-            -SNAPSHOT_REQUEST_INTERVAL_US
-        )  # when `wants_snapshot` last said yes
+        # The last time that `wants_snapshot` returned True.
+        self._snapshot_requested_at: Micros = -SNAPSHOT_REQUEST_INTERVAL_US
 
     def update(self, free_bytes: int, snapshot_bytes: int, log_bytes: int = 0) -> bool:
-        """Take in a measurement; return whether a decision has changed.
+        """Record a measurement; return whether `has_space` or `has_reserve` has changed.
 
-        `snapshot_bytes`: what the next snapshot has yet to write. `log_bytes`: what it will delete of the log.
+        Args:
+            free_bytes: The free space on the disk.
+            snapshot_bytes: The bytes that the next snapshot still has to write.
+            log_bytes: The bytes of the log that this snapshot will delete.
         """
         self._forecast.add_measurement(self._turn.now, free_bytes + log_bytes)
         self.free_bytes = free_bytes
@@ -60,7 +62,7 @@ class DiskSpace:
 
     @property
     def time_until_full_us(self) -> Micros | None:
-        """The time until writes are refused, if the disk continues to fill as in the last hours."""
+        """The estimated time until writes are rejected, or None if there is no forecast."""
         if self.free_bytes is None or not self.has_space:
             return None
         return self._forecast.time_until_full_us(
@@ -68,7 +70,10 @@ class DiskSpace:
         )
 
     def wants_snapshot(self, freed_bytes: int) -> bool:
-        """Whether to take a snapshot now because the disk is full, and the snapshot would free so many bytes."""
+        """Return whether to take a snapshot now in order to free `freed_bytes` on a full disk.
+
+        A True result is recorded, and suppresses further requests for a while.
+        """
         now, reserve_bytes = self._turn.now, self._reserve_bytes
         if (
             self.has_space
@@ -77,11 +82,12 @@ class DiskSpace:
         ):
             return False
         missing_bytes = reserve_bytes + reserve_bytes // 4 + self._snapshot_bytes - self.free_bytes
-        # A part of it helps, too: commands that delete data need some of the reserve.
-        worth_bytes = max(
+        # Freeing only part of the missing space also helps, because commands that delete data need
+        # only part of the reserve.
+        min_useful_bytes = max(
             min(missing_bytes, reserve_bytes // 8), reserve_bytes // 64, _RESIDUAL_LOG_BYTES
         )
-        if freed_bytes < worth_bytes or self.free_bytes <= self._snapshot_bytes:
+        if freed_bytes < min_useful_bytes or self.free_bytes <= self._snapshot_bytes:
             return False
         self._snapshot_requested_at = now
         return True

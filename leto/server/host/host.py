@@ -1,4 +1,4 @@
-"""The host of a node as one value: time, connections, the disk and the secret of the cluster."""
+"""The bundle of a node's basic services: time, connections, the disk and the cluster secret."""
 
 from collections.abc import Callable
 from typing import Final
@@ -18,12 +18,15 @@ from leto.server.settings import Settings
 
 EXIT_FAILED: Final = 1
 EXIT_BAD_DATA: Final = 4
-EXIT_NOT_A_MEMBER: Final = 5  # the cluster refuses the node, or has removed it
+EXIT_NOT_A_MEMBER: Final = 5  # the cluster has rejected or removed the node
 
 
 @attrs.frozen(kw_only=True)
 class Host:
-    """Is there before the node has booted. `stop` ends the node with an exit code and a line for the operator."""
+    """The services that are available even before the node has booted.
+
+    Call `stop` with an exit code and a message for the operator to terminate the node.
+    """
 
     settings: Settings
     rng: Rng
@@ -38,20 +41,20 @@ class Host:
     stop: Callable[[int, str], None]
 
     @classmethod
-    def create(cls, settings: Settings, dice: Rng, stop: Callable[[int, str], None]) -> "Host":
-        """Make the host of a node with these settings."""
+    def create(cls, settings: Settings, rng: Rng, stop: Callable[[int, str], None]) -> "Host":
+        """Create all services for a node with the given settings."""
         turn = Turn()
-        timers, secrets = Timers(turn), SecureRandom(dice)
+        timers, secure_random = Timers(turn), SecureRandom(rng)
         return cls(
             settings=settings,
-            rng=dice,
+            rng=rng,
             turn=turn,
             timers=timers,
             background=BackgroundJobs(timers),
             connection_table=ConnectionTable(turn),
             disk_queue=DiskQueue(turn),
             disk_space=DiskSpace(turn, settings.limits.disk_reserve_bytes),
-            secure_random=secrets,
-            cluster_secret=ClusterSecret(settings, secrets),
+            secure_random=secure_random,
+            cluster_secret=ClusterSecret(settings, secure_random),
             stop=stop,
         )

@@ -1,8 +1,7 @@
-"""The id and name of this node, and how others reach it.
+"""The ids and name of this node, and the addresses at which others reach it.
 
-Responsible for the contents of this node's `Hello`, and for the advertised host: that of `-advertise`; else that
-of `-raftbind`; else the address of this machine that a connection has shown. Until a host is known, no
-peer can dial this node.
+The advertised host is the one in `-advertise`, otherwise the one in `-raftbind`, otherwise the
+local address observed on a connection. Peers cannot dial this node until a host is known.
 """
 
 import attrs
@@ -16,10 +15,11 @@ from leto.wire import NO_CLUSTER, ClusterId, Hello
 
 @attrs.define
 class NodeIdentity:
-    """The identity of this node.
+    """The identity of this node, which it sends to peers in its `Hello`.
 
-    `cluster_id` is written by boot, by joining and by a division, `observed_host` by `learn_host`,
-    `other_cluster_id` by `leto.server.log.members.cluster_mismatch`, the last two fields by `leto.server.sharding`.
+    `cluster_id` is set on boot, on joining and on a shard split. `learn_host` sets `observed_host`,
+    `leto.server.log.members.cluster_mismatch` sets `other_cluster_id`, and `leto.server.sharding`
+    sets the last two fields.
     """
 
     settings: Settings
@@ -27,16 +27,16 @@ class NodeIdentity:
     incarnation: int
     cluster_id: ClusterId = NO_CLUSTER
     observed_host: str = ""
-    other_cluster_id: ClusterId = (
-        NO_CLUSTER  # another cluster, whose nodes take this node for their member
-    )
-    known_shard_ids: tuple[int, ...] = ()  # the clusters that share the keys; may include this one
-    has_unapplied_split: bool = (
-        False  # its log has a division, which this process has not applied yet
-    )
+    other_cluster_id: ClusterId = NO_CLUSTER  # another cluster that regards this node as its member
+    known_shard_ids: tuple[int, ...] = ()  # the cluster ids of all shards; may include our own
+    has_unapplied_split: bool = False  # the log contains a split that is not applied yet
 
     def learn_host(self, text: str, *, is_certain: bool = False) -> None:
-        """Take in an address at which other nodes may reach this machine; `is_certain`: one of them has."""
+        """Remember the host of the address `text` as this machine's host.
+
+        A host that is already known is replaced only if `is_certain`, which means that a peer has
+        reached this node at the new address.
+        """
         address = parse_address(text)
         if (
             address is not None
@@ -47,27 +47,27 @@ class NodeIdentity:
 
     @property
     def peer_address(self) -> Address:
-        """The address that peers dial; its host is empty until one is known."""
+        """The address that peers dial. Its host is empty until one is known."""
         bound = self.settings.peer_bind_address
         reachable = bound if bound.has_specific_host else Address(self.observed_host, bound.port)
         return self.settings.advertised or reachable
 
     @property
     def has_configured_host(self) -> bool:
-        """Whether the operator has said where peers find this node."""
+        """True if the settings specify the host at which peers reach this node."""
         settings = self.settings
         return settings.advertised is not None or settings.peer_bind_address.has_specific_host
 
     @property
     def announced_address(self) -> Address:
-        """The address that clients are told to use."""
+        """The address that is given to clients, for example in redirects."""
         return self.settings.announced or self.client_address
 
     @property
     def client_address(self) -> Address:
-        """The address of the client port on this machine, as other nodes use it.
+        """The address at which other nodes reach this node's client port.
 
-        With a translation of addresses between them, clients need another one: `announced_address`.
+        Clients behind network address translation need `announced_address` instead.
         """
         listen = self.settings.listen_address
         if listen.has_specific_host:
@@ -77,7 +77,7 @@ class NodeIdentity:
         )
 
     def build_hello(self, *, blank: bool) -> Hello:
-        """The first word on a link to a peer."""
+        """Build the `Hello` that opens a link. `blank` means that this node has not joined yet."""
         return Hello(
             cluster_id=self.cluster_id,
             node_id=self.node_id,

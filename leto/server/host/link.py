@@ -1,7 +1,7 @@
-"""One connection to or from a peer.
+"""A link: one connection between this node and a peer.
 
-Responsible for decoding the words that arrive, and for collecting the bytes that the next `flush` transmits.
-`leto.server.host.links` decides what follows from a word, and when a link ends.
+A link decodes incoming messages, and buffers outgoing bytes until the next flush.
+`leto.server.host.links` handles the messages and decides when to close the link.
 """
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ if TYPE_CHECKING:
     from leto.server.world import ConnectionId
 
 HandshakeCallback: TypeAlias = Callable[[Hello | str], None]
-"""Called with the Hello of the node that answered at an address, or with the reason why there is none."""
+"""A callback that receives the `Hello` of the dialled node, or an error message."""
 
 
 class LinkOwner(Protocol):
-    """Has all links, and acts on the words that arrive on them."""
+    """The manager of all links, which handles their messages and failures."""
 
     turn: Turn
 
-    def on_message(self, link: Link, word: PeerMessage) -> None:
-        """Act on a word of a peer."""
+    def on_message(self, link: Link, message: PeerMessage) -> None:
+        """Handle a message received on a link."""
         ...
 
     def drop(self, link: Link, reason: str) -> None:
-        """Close a link, for this reason."""
+        """Close a link from this side."""
         ...
 
     def on_link_closed(self, link: Link, reason: str) -> None:
-        """The other side has closed the link, or it broke."""
+        """Handle a link that the peer has closed or that has broken."""
         ...
 
 
 class Link(Endpoint):
-    """One connection, dialled by this node or by the peer."""
+    """One inbound or outbound connection to a peer."""
 
     def __init__(
         self,
@@ -55,45 +55,46 @@ class Link(Endpoint):
         self.connection = connection
         self.remote_address = remote_address
         self.is_outbound = is_outbound
-        # The next three are written by `Links` when it has dialled.
-        self.resolved_address = remote_address  # as a number, where `remote_address` may be a name
+        # `Links` sets the next three attributes on outbound links.
+        self.resolved_address = remote_address  # numeric; `remote_address` may be a host name
         self.expected_node_id: NodeId | None = None
         self.on_handshake: HandshakeCallback | None = None
-        # The peer's handshake, once this node has accepted it: then the link is up.
+        # The peer's `Hello`. It is set when the handshake succeeds, which means that the link is
+        # up.
         self.hello: Hello | None = None
-        self.handshake: LinkHandshake | None = None  # the handshake, until then; written by `Links`
+        self.handshake: LinkHandshake | None = None  # the handshake in progress; set by `Links`
         self.last_seen_at = owner.turn.now
-        self.is_closed = False  # closed by this node; written by `Links`
+        self.is_closed = False  # set by `Links` when this node closes the link
         self.unsent_bytes = 0
         self.outgoing: list[Body] = []
         self._owner = owner
         self._reader = FrameReader(long_at=LONG_STRING_OFFSETS)
 
     def on_data(self, data: bytes) -> None:
-        """Take in the next bytes."""
+        """Decode received bytes and pass each message to the owner; drop the link on bad data."""
         self.last_seen_at = self._owner.turn.now
         for frame in self._reader.feed(data):
-            word = decode(frame)
-            if isinstance(word, Unreadable):
-                self._owner.drop(self, word.reason)
+            message = decode(frame)
+            if isinstance(message, Unreadable):
+                self._owner.drop(self, message.reason)
                 return
-            if word is not None:
-                self._owner.on_message(self, word)
+            if message is not None:
+                self._owner.on_message(self, message)
             if self.is_closed:
                 return
         if self._reader.error is not None:
             self._owner.drop(self, self._reader.error)
 
-    def report_handshake(self, found: Hello | str) -> None:
-        """Tell the part of this node that has asked for the link, if there is one, and only once."""
-        introduced, self.on_handshake = self.on_handshake, None
-        if introduced is not None:
-            introduced(found)
+    def report_handshake(self, result: Hello | str) -> None:
+        """Call the `on_handshake` callback, at most once, with the peer's `Hello` or an error."""
+        callback, self.on_handshake = self.on_handshake, None
+        if callback is not None:
+            callback(result)
 
     def on_backlog(self, unsent_bytes: int) -> None:
-        """Learn how much output has not left this machine yet."""
+        """Record how many output bytes are still in the send buffer."""
         self.unsent_bytes = unsent_bytes
 
     def on_closed(self, reason: str) -> None:
-        """The peer has closed the connection, or it broke."""
+        """Notify the owner that the peer has closed the connection or that it has broken."""
         self._owner.on_link_closed(self, reason)

@@ -1,16 +1,18 @@
-"""Links: the connections between this node and its peers.
+"""The manager of links, which are the connections between this node and its peers.
 
-Responsible for the handshake, for noticing dead links, and for dropping messages that cannot leave: Raft repeats
-whatever it needs. `leto.server.host.dialer` decides when a member is dialled, and `leto.server.host.link` decodes
-the bytes.
+This module performs handshakes, detects dead links, and drops messages that cannot be sent, since
+Raft retransmits what it needs. `leto.server.host.dialer` schedules connection attempts, and
+`leto.server.host.link` decodes the bytes.
 
-A link carries messages in both directions once both sides have accepted the other's `Hello`. Two nodes may have dialled
-each other: each sends on the newest link.
+A link carries messages in both directions once each side has accepted the other's `Hello`. If two
+nodes have dialled each other, each one sends on the newest link.
 
 Invariants:
-    1. Only a peer that has passed the handshake, with its proof of the cluster's secret, gets messages or is heard.
-    2. There is at most one link to a peer for each side that dials: a newer link replaces an older one.
-    3. This node dials members only, and for a JOIN the node that wants to join.
+    1. Messages are exchanged only with peers that have completed the handshake, which includes the
+       proof of the cluster secret.
+    2. There is at most one inbound and one outbound link per peer. A newer link replaces an older
+       one.
+    3. This node dials only members, and nodes that have requested to JOIN.
 """
 
 from collections import Counter
@@ -63,60 +65,60 @@ _NON_RAFT_MESSAGES = (
     *(ForwardedBatch, BatchRejected, ForwardedAdminCommand, AdminCommandResponse, CheckMessage),
 )
 
-_REJECTION_REASONS_MAX = 1_000  # for refusals, of which each is counted
-_RECENTLY_MOVED_US = 10_000_000  # several times the longest interval between two dials
+_REJECTION_REASONS_MAX = 1_000  # bounds the table that counts rejections by reason
+_RECENTLY_MOVED_US = 10_000_000  # several times the maximum dial backoff
 
 
 class LinkListener(Protocol):
-    """The log that the links serve, as a member of its cluster."""
+    """The interface through which `Links` queries the local member and reports events to it."""
 
     @property
     def command_level(self) -> int:
-        """The command level that a peer has to know."""
+        """The command level of the log, which every peer must support."""
         ...
 
     @property
     def is_blank(self) -> bool:
-        """Whether this node knows no configuration."""
+        """True if this node has no Raft configuration yet."""
         ...
 
     def is_removed(self, node_id: NodeId) -> bool:
-        """Whether the log says that a node was removed."""
+        """Return whether the log shows that a node is no longer a member."""
         ...
 
-    def is_of_other_cluster(self, theirs: Hello) -> bool:
-        """Whether a peer belongs to another cluster than this node."""
+    def is_of_other_cluster(self, hello: Hello) -> bool:
+        """Return whether the peer that sent this `Hello` belongs to an unrelated cluster."""
         ...
 
     def build_ping(self) -> Ping:
-        """The times that this node's clocks show, and whether clients read from this node."""
+        """Build a ping with this node's clock readings and whether it serves stale reads."""
         ...
 
     def on_ping(self, sender: NodeId, ping: Ping) -> None:
-        """A peer tells its times, and whether clients read from it."""
+        """Record the clock readings in a peer's ping."""
         ...
 
-    def on_removal_notice(self, by: Hello, text: str) -> None:
-        """A peer says that this node is not a member any more."""
+    def on_removal_notice(self, sender: Hello, text: str) -> None:
+        """Handle a peer's notice that this node has been removed from the cluster."""
         ...
 
-    def on_cluster_mismatch(self, theirs: Hello, address: str, how: str) -> None:
-        """A node of another cluster has the address of a member."""
+    def on_cluster_mismatch(self, hello: Hello, address: str, reason: str) -> None:
+        """Handle the discovery of a node of another cluster at a member's address."""
         ...
 
     def on_link_up(self) -> None:
-        """A link is up, so the peer's address is known."""
+        """Handle a new link, whose handshake may have reported a new address for the peer."""
         ...
 
     def on_peer_message(self, sender: NodeId, word: ServerMessage) -> None:
-        """A peer sends a word that is not one of Raft's messages."""
+        """Handle a peer's message that is for the server and not for the Raft core."""
         ...
 
 
 class Links(LinkOwner):
-    """All links of this node. `open` makes them serve a log, once the node has booted."""
+    """All of this node's connections to peers. Call `open` once the node has booted."""
 
-    _identity: NodeIdentity  # these three are given by `open`
+    _identity: NodeIdentity  # `open` sets these three attributes
     _listener: LinkListener
     _emit_event: Callable[[Event], None]
 
@@ -126,47 +128,53 @@ class Links(LinkOwner):
         self._timers = host.timers
         self._connection_table = host.connection_table
         self._limits = limits = host.settings.limits
-        self.peers_with_readers: dict[NodeId, None] = {}  # peers from which clients read
-        self._links: dict[ConnectionId, Link] = {}  # oldest first
+        self.peers_with_readers: dict[NodeId, None] = {}  # peers that serve stale reads
+        self._links: dict[ConnectionId, Link] = {}  # in order of creation
         self._dialer = PeerDialer(
             self.turn, self._timers, limits, host.rng, self.is_up, self._dial_member
         )
         self.client_addresses = ClientAddresses()
         self.peer_versions = PeerVersions(self.client_addresses.hellos)
         self._newest_links: dict[NodeId, Link] = {}
-        self.rejection_reasons: dict[NodeId, str] = {}  # why members got no link the last time
-        self._rejection_counts = Counter[str]()  # by reason
-        self._ever_members: set[NodeId] = set()  # tested for members, never iterated
+        self.rejection_reasons: dict[NodeId, str] = {}  # why each member was last rejected
+        self._rejection_counts = Counter[str]()  # keyed by reason
+        self._ever_members: set[NodeId] = set()  # only for membership tests, never iterated
         self._configuration = EMPTY_CONFIGURATION
-        self.own_host = ""  # the local address of the latest dial
-        self.outgoing: list[Link] = []  # these have bytes for `flush`
-        # The latest message of this turn, encoded: a leader often sends one message to every follower.
+        self.own_host = ""  # the local host of the latest outbound connection
+        self.outgoing: list[Link] = []  # the links that have output for `flush`
+        # A cache of the last message encoded in this turn, because a leader often sends the same
+        # message to every follower.
         self._last_encoded: tuple[PeerMessage | None, Body] = (None, b"")
         self._ping_timer = Timer(host.timers, self._on_ping_timer)
         self._is_open = False
-        # When dividing members last answered for their new group.
+        # The last time at which each splitting member identified itself as part of its new shard.
         self._moved_at: dict[NodeId, Micros] = {}
 
     def open(
         self, identity: NodeIdentity, listener: LinkListener, emit_event: Callable[[Event], None]
     ) -> None:
-        """Serve a log from now on, under this identity; `tell` takes events for its core."""
+        """Start accepting and dialling peers. `emit_event` passes events to the Raft core."""
         self._identity, self._listener, self._emit_event = identity, listener, emit_event
         self._is_open = True
         self._dialer.dial_all()
 
-    # --- calls of the node --------------------------------------------------------
+    # --- interface for the node ---------------------------------------------------
 
     def set_configuration(self, configuration: Configuration) -> None:
-        """Keep links to these members from now on."""
+        """Adopt a new Raft configuration, and maintain links to its members from now on."""
         for member in self._configuration.members:
-            link, now = self._newest_links.get(member.node_id), configuration.member(member.node_id)
-            if link and link.hello and now and link.hello.peer_address == member.address:
-                # The member has moved, and did not know its new address yet when it said hello.
-                link.hello = attrs.evolve(link.hello, peer_address=now.address)
+            link, updated = (
+                self._newest_links.get(member.node_id),
+                configuration.member(member.node_id),
+            )
+            if link and link.hello and updated and link.hello.peer_address == member.address:
+                # The member may have moved without knowing its new address at handshake time.
+                link.hello = attrs.evolve(link.hello, peer_address=updated.address)
         self._configuration = configuration
-        refusals = self.rejection_reasons.items()
-        self.rejection_reasons = {one: why for one, why in refusals if configuration.member(one)}
+        reasons = self.rejection_reasons.items()
+        self.rejection_reasons = {
+            node_id: reason for node_id, reason in reasons if configuration.member(node_id)
+        }
         if not configuration.splitting:
             self._moved_at.clear()
         self._ever_members.update(member.node_id for member in configuration.members)
@@ -174,76 +182,89 @@ class Links(LinkOwner):
         self.client_addresses.set_configuration(configuration)
 
     def connection_to(self, node_id: NodeId) -> ConnectionId | None:
-        """The newest link to that peer, on which `send` sends."""
+        """Return the connection that `send` uses for a peer, or None if there is no link."""
         link = self._newest_links.get(node_id)
         return None if link is None else link.connection
 
     def send(self, to: NodeId, message: Message | ServerMessage) -> None:
-        """Send on the newest link to a peer; drop the message if there is no link, or too much output waits."""
+        """Queue a message on the newest link to a peer.
+
+        The message is dropped if there is no link, or if it is bulky and the link is backlogged.
+        """
         link = self._newest_links.get(to)
         if link is None:
             return
         if link.unsent_bytes > self._limits.link_backlog_bytes_max and _is_bulky(message):
             return
-        latest, data = self._last_encoded
-        if message is not latest:
+        cached_message, data = self._last_encoded
+        if message is not cached_message:
             data = encode_as_body(message)
             self._last_encoded = message, data
         self._enqueue(link, data)
 
     def handshake_with(self, address: str, on_handshake: HandshakeCallback) -> None:
-        """Dial an address and shake hands with the node that answers."""
+        """Dial an address, and pass the remote node's `Hello`, or an error, to `on_handshake`."""
         self._dial(address, lambda fact: on_handshake(fact.reason), on_handshake=on_handshake)
 
-    def is_reached_by_peers(self, ourselves: NodeId) -> bool:
-        """Whether a member has reached this node at the address that the configuration has for it."""
+    def is_reached_by_peers(self, own_id: NodeId) -> bool:
+        """Return whether a peer has reached this node by dialling its configured address."""
         return any(
-            link.hello and link.hello.sought == ourselves for link in self._newest_links.values()
+            link.hello and link.hello.sought == own_id for link in self._newest_links.values()
         )
 
     def accept(self, fact: ConnectionAccepted) -> Endpoint:
-        """A peer has dialled this node."""
+        """Create a link for an incoming connection, and start its handshake."""
         return self._start_handshake(Link(self, fact.connection, fact.remote, is_outbound=False))
 
     def hello_of(self, node_id: NodeId) -> Hello | None:
-        """The Hello of a peer; None if there is no link to the peer."""
+        """Return the `Hello` of a connected peer, or None if there is no link to it."""
         link = self._newest_links.get(node_id)
         return None if link is None else link.hello
 
     def observed_address(self, node_id: NodeId) -> str:
-        """The address of a peer by the other end of its link; empty if there is no link."""
+        """Return a peer's address as seen on its link, or an empty string if there is no link.
+
+        For an inbound link, this combines the remote host with the port that the peer reported.
+        """
         link = self._newest_links.get(node_id)
         if link is None or link.hello is None or link.is_outbound:
             return "" if link is None else link.resolved_address
-        remote, said = parse_address(link.resolved_address), parse_address(link.hello.peer_address)
-        return "" if remote is None or said is None else str(Address(remote.host, said.port))
+        remote, reported = (
+            parse_address(link.resolved_address),
+            parse_address(link.hello.peer_address),
+        )
+        return (
+            "" if remote is None or reported is None else str(Address(remote.host, reported.port))
+        )
 
     def client_addresses_of_peers(self) -> list[str]:
-        """The client addresses of the peers to which there are links."""
-        found = [self.client_addresses.public_address(node_id) for node_id in self._newest_links]
-        return [address for address in found if address is not None]
+        """Return the known client addresses of all connected peers."""
+        addresses = [
+            self.client_addresses.public_address(node_id) for node_id in self._newest_links
+        ]
+        return [address for address in addresses if address is not None]
 
     def is_up(self, node_id: NodeId) -> bool:
-        """Whether there is a link to that peer."""
+        """Return whether there is an established link to the peer."""
         return node_id in self._newest_links
 
     def is_alive(self, node_id: NodeId) -> bool:
-        """Whether a member has a link, or has said lately that it has moved to a new group."""
+        """Return whether a member is connected, or was recently seen in its new shard."""
         moved_at = self._moved_at.get(node_id)
         has_moved = moved_at is not None and self.turn.now - moved_at < _RECENTLY_MOVED_US
         return has_moved or self.is_up(node_id)
 
     @property
     def has_unlinked_member(self) -> bool:
-        """Whether there is no link to some member."""
+        """True if some member has no link to this node."""
         return any(not self.is_up(node_id) for node_id in self._dialer.members)
 
     def broadcast_ping(self) -> None:
-        """Tell every peer this node's times, and whether clients read from this node."""
+        """Queue a ping for every connected peer."""
         self._broadcast(encode(self._listener.build_ping()))
 
     def flush(self) -> None:
-        """Transmit the words of this turn: one order for each link, and more for long words."""
+        """Transmit the queued output of all links, joining short messages into one write."""
         for link in self.outgoing:
             for data in join_short(link.outgoing):
                 if link.unsent_bytes:
@@ -254,30 +275,32 @@ class Links(LinkOwner):
         self._last_encoded = None, b""
 
     def close(self, text: str) -> None:
-        """Say goodbye to every peer, and end all links. No peer is heard until `open` is called again, for another cluster."""
+        """Send `Goodbye` to every peer and close all links.
+
+        No peer is accepted until `open` is called again, which happens after a shard split.
+        """
         self._broadcast(encode(Goodbye(GoodbyeCode.STOPPING, text)))
         self._is_open = False
         for link in list(self._links.values()):
             self._close_link(link)
             self._remove_link(link)
 
-    # --- calls of the links: see `LinkOwner` ---------------------------------------
+    # --- `LinkOwner` implementation ------------------------------------------------
 
-    def on_message(self, link: Link, word: PeerMessage) -> None:
-        """Act on a word of a peer."""
-        if link.hello is not None and not isinstance(
-            word, _NON_RAFT_MESSAGES
-        ):  # like almost all words
-            self._emit_event(MessageReceived(link.hello.node_id, word))
+    def on_message(self, link: Link, message: PeerMessage) -> None:
+        """Dispatch a peer's message to the Raft core, the handshake or the listener."""
+        # Fast path: almost all messages are for Raft.
+        if link.hello is not None and not isinstance(message, _NON_RAFT_MESSAGES):
+            self._emit_event(MessageReceived(link.hello.node_id, message))
             return
-        match word:
+        match message:
             case Goodbye():
-                self._on_goodbye(link, word)
+                self._on_goodbye(link, message)
             case _ if link.hello is None:
-                self._continue_handshake(link, word)
+                self._continue_handshake(link, message)
             case Ping():
-                self._listener.on_ping(link.hello.node_id, word)
-                if word.has_readers:
+                self._listener.on_ping(link.hello.node_id, message)
+                if message.has_readers:
                     self.peers_with_readers[link.hello.node_id] = None
                 else:
                     self.peers_with_readers.pop(link.hello.node_id, None)
@@ -288,23 +311,24 @@ class Links(LinkOwner):
                 | AdminCommandResponse()
                 | CheckMessage()
             ):
-                self._listener.on_peer_message(link.hello.node_id, word)
+                self._listener.on_peer_message(link.hello.node_id, message)
             case _:
                 self.drop(link, "it has said hello before")
 
     def drop(self, link: Link, reason: str) -> None:
-        """Close a link, for this reason."""
+        """Close a link from this side, and schedule a redial if the peer is a member."""
         self._close_link(link)
         self._on_link_lost(link, reason)
 
     def on_link_closed(self, link: Link, reason: str) -> None:
-        """The peer has closed the link, or it broke: dial at once, to see whether the peer lives."""
+        """Clean up a link that the peer has closed, and redial to find out if it has crashed."""
         self._on_link_lost(link, reason)
         route = self._route_of(link)
         if route is not None and link.hello is not None:
             self._dialer.mark_suspect(route)
 
     def _on_link_lost(self, link: Link, reason: str) -> None:
+        """Forget a link, fail its pending handshake, and redial later if it led to a member."""
         self._remove_link(link)
         link.report_handshake(reason)
         if link.hello is not None:
@@ -318,27 +342,32 @@ class Links(LinkOwner):
     # --- dialling ----------------------------------------------------------------
 
     def _dial_member(self, route: Route) -> None:
-        """Dial a member, unless another one has its address now: a second link would only end the first."""
+        """Dial a member, unless a connected peer now has its address.
+
+        A second link to that peer would only replace the first one.
+        """
         for link in self._newest_links.values():
             if link.hello is not None and link.hello.peer_address == route.address:
                 self._dialer.on_wrong_peer(route, link.hello.name)
                 return
 
-        def failed(fact: DialFailed) -> None:
+        def on_failure(fact: DialFailed) -> None:
             if self._dialer.on_dial_failed(route, fact):
                 self._emit_event(PeerGone(route.node_id))
 
-        self._dial(route.address, failed, expected_node_id=route.node_id)
+        self._dial(route.address, on_failure, expected_node_id=route.node_id)
 
     def _dial(
         self,
         address: str,
-        failed: DialFailureCallback,
+        on_failure: DialFailureCallback,
         *,
         expected_node_id: NodeId | None = None,
         on_handshake: HandshakeCallback | None = None,
     ) -> None:
-        def dialled(fact: ConnectionDialled) -> Endpoint:
+        """Connect to `address` and start the handshake on the new link."""
+
+        def on_connected(fact: ConnectionDialled) -> Endpoint:
             local = parse_address(fact.local)
             self.own_host = "" if local is None else local.host
             link = Link(self, fact.connection, address, is_outbound=True)
@@ -349,7 +378,7 @@ class Links(LinkOwner):
             )
             return self._start_handshake(link)
 
-        self._connection_table.dial(address, dialled, failed)
+        self._connection_table.dial(address, on_connected, on_failure)
 
     # --- the handshake -----------------------------------------------------------
 
@@ -357,144 +386,171 @@ class Links(LinkOwner):
         return self._identity.build_hello(blank=self._listener.is_blank)
 
     def _start_handshake(self, link: Link) -> Link:
-        """A connection is open: say hello."""
+        """Register a new link, send this node's `Hello`, and start the handshake timeout."""
         self._links[link.connection] = link
-        if self._is_open:  # or the old group would take the hello, lose the link, and dial at once
-            ours = attrs.evolve(self._our_hello(), sought=link.expected_node_id or NO_NODE)
-            link.handshake = self._cluster_secret.link_handshake(ours, is_outbound=link.is_outbound)
+        # Stay silent while moving to a new shard. Otherwise the old shard would accept the Hello,
+        # lose the link, and redial immediately.
+        if self._is_open:
+            our_hello = attrs.evolve(self._our_hello(), sought=link.expected_node_id or NO_NODE)
+            link.handshake = self._cluster_secret.link_handshake(
+                our_hello, is_outbound=link.is_outbound
+            )
             self._enqueue(link, encode(next(link.handshake)))
         self._timers.call_in(self._limits.handshake_within_us, lambda: self._check_liveness(link))
         return link
 
-    def _continue_handshake(self, link: Link, word: PeerMessage) -> None:
-        """Continue the handshake: until its end, no other word of the peer counts."""
+    def _continue_handshake(self, link: Link, message: PeerMessage) -> None:
+        """Feed a message to the link's handshake, and accept or reject the peer when it ends."""
         if link.handshake is None:
             self.drop(link, "this node is moving to a new group")
             return
         try:
-            self._enqueue(link, encode(link.handshake.send(word)))
-        except StopIteration as end:
-            if isinstance(end.value, Hello):
-                self._accept_or_reject_peer(link, end.value)
+            self._enqueue(link, encode(link.handshake.send(message)))
+        except StopIteration as stop:
+            if isinstance(stop.value, Hello):
+                self._accept_or_reject_peer(link, stop.value)
             else:
-                self._reject(link, GoodbyeCode.REFUSED, end.value)
+                self._reject(link, GoodbyeCode.REFUSED, stop.value)
 
-    def _accept_or_reject_peer(self, link: Link, theirs: Hello) -> None:
-        ours = self._our_hello()
-        if (ours.node_id, ours.incarnation) == (theirs.node_id, theirs.incarnation):
-            # This node itself has the address at which another node was expected.
-            link.report_handshake(ours)
+    def _accept_or_reject_peer(self, link: Link, peer_hello: Hello) -> None:
+        """Establish or reject a link after its handshake, based on the peer's `Hello`."""
+        our_hello = self._our_hello()
+        if (our_hello.node_id, our_hello.incarnation) == (
+            peer_hello.node_id,
+            peer_hello.incarnation,
+        ):
+            # This node has dialled itself.
+            link.report_handshake(our_hello)
             self.drop(link, "this node itself is there")
             return
-        # A node that this one has dialled for a JOIN wants to be admitted, perhaps for the second time.
-        is_to_be_admitted = theirs.blank or link.on_handshake is not None
-        rejection = self._check_peer(link, ours, theirs, is_to_be_admitted=is_to_be_admitted)
+        # A node that was dialled for a JOIN is joining even if it has been a member before.
+        is_joining = peer_hello.blank or link.on_handshake is not None
+        rejection = self._check_peer(link, our_hello, peer_hello, is_to_be_admitted=is_joining)
         if rejection is not None:
-            if self._configuration.member(theirs.node_id) is not None:
-                self.rejection_reasons[theirs.node_id] = rejection
-            if self._is_split_from(link, ours, theirs):
-                if theirs.node_id in self._configuration.splitting:
-                    self._moved_at[theirs.node_id] = self.turn.now
-                self.drop(link, f"{theirs.name} belongs to another group")
+            if self._configuration.member(peer_hello.node_id) is not None:
+                self.rejection_reasons[peer_hello.node_id] = rejection
+            if self._is_split_from(link, our_hello, peer_hello):
+                if peer_hello.node_id in self._configuration.splitting:
+                    self._moved_at[peer_hello.node_id] = self.turn.now
+                self.drop(link, f"{peer_hello.name} belongs to another group")
                 return
-            self._detect_cluster_mismatch(link, theirs)
-            self._reject(link, GoodbyeCode.REFUSED, f"{ours} refuses {theirs}: {rejection}")
-        elif not is_to_be_admitted and self._listener.is_removed(theirs.node_id):
-            self._reject(link, GoodbyeCode.REMOVED, _removed_text(theirs))
+            self._detect_cluster_mismatch(link, peer_hello)
+            self._reject(
+                link, GoodbyeCode.REFUSED, f"{our_hello} refuses {peer_hello}: {rejection}"
+            )
+        elif not is_joining and self._listener.is_removed(peer_hello.node_id):
+            self._reject(link, GoodbyeCode.REMOVED, _removed_text(peer_hello))
         else:
-            self._establish(link, theirs)
+            self._establish(link, peer_hello)
 
-    def _is_split_from(self, link: Link, ours: Hello, theirs: Hello) -> bool:
-        """Whether a division has put the two nodes into different groups: one has dialled the other as a member."""
-        is_the_member = link.expected_node_id == theirs.node_id or theirs.sought == ours.node_id
-        are_members = not (ours.blank or theirs.blank)
-        return is_the_member and are_members and ours.cluster_id != theirs.cluster_id
+    def _is_split_from(self, link: Link, our_hello: Hello, peer_hello: Hello) -> bool:
+        """Return whether the peer is a former member that a split has put in another shard."""
+        was_dialled_as_member = (
+            link.expected_node_id == peer_hello.node_id or peer_hello.sought == our_hello.node_id
+        )
+        both_have_joined = not (our_hello.blank or peer_hello.blank)
+        return (
+            was_dialled_as_member
+            and both_have_joined
+            and our_hello.cluster_id != peer_hello.cluster_id
+        )
 
-    def _detect_cluster_mismatch(self, link: Link, theirs: Hello) -> None:
-        """Notice a node of another cluster at a member's address, or this node at such an address."""
-        user = self._listener
-        is_sought = theirs.sought != NO_NODE or link.expected_node_id is not None
-        if is_sought and not (theirs.blank or user.is_blank) and user.is_of_other_cluster(theirs):
-            what = (
+    def _detect_cluster_mismatch(self, link: Link, peer_hello: Hello) -> None:
+        """Notify the listener if a dial meant for a member has connected two different clusters."""
+        listener = self._listener
+        was_dialled_as_member = peer_hello.sought != NO_NODE or link.expected_node_id is not None
+        if (
+            was_dialled_as_member
+            and not (peer_hello.blank or listener.is_blank)
+            and listener.is_of_other_cluster(peer_hello)
+        ):
+            explanation = (
                 "has taken the place of a member"
                 if link.expected_node_id
                 else "looks for a member here"
             )
-            remote, said = (
+            remote, reported = (
                 parse_address(link.resolved_address),
-                parse_address(theirs.client_address),
+                parse_address(peer_hello.client_address),
             )
-            there = said and remote and Address(said.host or remote.host, said.port)
-            address = str(there) if there else ""
-            user.on_cluster_mismatch(theirs, address, f"{theirs} {what}")
+            client_address = (
+                reported and remote and Address(reported.host or remote.host, reported.port)
+            )
+            address = str(client_address) if client_address else ""
+            listener.on_cluster_mismatch(peer_hello, address, f"{peer_hello} {explanation}")
 
     def _check_peer(
-        self, link: Link, ours: Hello, theirs: Hello, *, is_to_be_admitted: bool
+        self, link: Link, our_hello: Hello, peer_hello: Hello, *, is_to_be_admitted: bool
     ) -> str | None:
-        """Why the peer is refused, or None."""
-        # The configuration has a member's last known address: another member may be there now.
-        is_known = self._configuration.member(theirs.node_id) is not None
-        judged = check_hello(
-            ours,
-            theirs,
+        """Return the reason for rejecting a peer, or None if it is acceptable."""
+        # Accept any member, not just the expected one: the configuration has only the last known
+        # address of each member, and another member may be there now.
+        is_member = self._configuration.member(peer_hello.node_id) is not None
+        hello_error = check_hello(
+            our_hello,
+            peer_hello,
             expected_cluster=self._identity.cluster_id,
-            expected_node=None if is_known else link.expected_node_id,
+            expected_node=None if is_member else link.expected_node_id,
             we_dialled=link.is_outbound,
         )
-        if judged is not None:
-            return judged.removeprefix(f"{ours} refuses {theirs}: ")
-        if theirs.blank and not link.is_outbound:
+        if hello_error is not None:
+            return hello_error.removeprefix(f"{our_hello} refuses {peer_hello}: ")
+        if peer_hello.blank and not link.is_outbound:
             rejection = "it is not a member yet, and we did not dial it"
-        elif not self._dialer.accept_incarnation(theirs.node_id, theirs.incarnation):
-            # Both copies would vote as one node, and each would end the other's links.
+        elif not self._dialer.accept_incarnation(peer_hello.node_id, peer_hello.incarnation):
+            # Both copies would vote under one node id, and would keep replacing each other's links.
             rejection = (
                 "a copy of its data was started after it; stop one of them, and restart the other"
             )
-        elif (is_known or not is_to_be_admitted) and (
-            theirs.command_level < self._listener.command_level
+        elif (is_member or not is_to_be_admitted) and (
+            peer_hello.command_level < self._listener.command_level
         ):
-            # The peer would pass over commands that it does not know, and then hold other data.
+            # The peer would skip the commands that it does not know, and its data would diverge.
             rejection = "its Leto is too old for this log; upgrade it"
         else:
             return None
         return rejection
 
-    def _establish(self, link: Link, theirs: Hello) -> None:
-        self.rejection_reasons.pop(theirs.node_id, None)
+    def _establish(self, link: Link, peer_hello: Hello) -> None:
+        """Mark a link as up after a successful handshake, and close the links that it replaces."""
+        self.rejection_reasons.pop(peer_hello.node_id, None)
         for other in list(self._links.values()):
-            if other is link or other.hello is None or other.hello.node_id != theirs.node_id:
+            if other is link or other.hello is None or other.hello.node_id != peer_hello.node_id:
                 continue
             if (
                 other.is_outbound is link.is_outbound
-                or other.hello.incarnation < theirs.incarnation
+                or other.hello.incarnation < peer_hello.incarnation
             ):
-                self._abort(other)  # invariant 2; or the process at the other end is dead
+                self._abort(other)  # invariant 2, or it belongs to a dead process
                 self._remove_link(other)
-        sought = self._route_of(link)
-        if sought is not None and sought.node_id != theirs.node_id:
-            self._dialer.on_wrong_peer(sought, theirs.name)
-        link.hello = theirs
-        self._newest_links[theirs.node_id] = link
-        self.client_addresses.on_hello(theirs)
-        self._dialer.on_connected(theirs.node_id)
-        self._enqueue(link, encode(self._listener.build_ping()))  # before the next election
+        dialled_route = self._route_of(link)
+        if dialled_route is not None and dialled_route.node_id != peer_hello.node_id:
+            self._dialer.on_wrong_peer(dialled_route, peer_hello.name)
+        link.hello = peer_hello
+        self._newest_links[peer_hello.node_id] = link
+        self.client_addresses.on_hello(peer_hello)
+        self._dialer.on_connected(peer_hello.node_id)
+        # Ping immediately, so that the peer has our clock before the next election.
+        self._enqueue(link, encode(self._listener.build_ping()))
         if self._ping_timer.deadline is None:
             self._ping_timer.set_in(self._limits.link_ping_interval_us)
-        self.turn.info("link up", peer=theirs.name, address=link.remote_address)
-        link.report_handshake(theirs)
+        self.turn.info("link up", peer=peer_hello.name, address=link.remote_address)
+        link.report_handshake(peer_hello)
         self._listener.on_link_up()
 
     def _reject(self, link: Link, code: GoodbyeCode, text: str) -> None:
+        """Send `Goodbye` with the reason and close the link. Repeated reasons are logged rarely."""
         if len(self._rejection_counts) >= _REJECTION_REASONS_MAX:
             self._rejection_counts.clear()
         self._rejection_counts[text] += 1
         count = self._rejection_counts[text]
-        if count.bit_count() == 1:  # the peer may try again every second, for days
+        if count.bit_count() == 1:  # log at powers of two: a peer may retry every second for days
             self.turn.warn("peer refused", address=link.remote_address, reason=text, count=count)
         self._enqueue(link, encode(Goodbye(code, text)))
         self.drop(link, text)
 
     def _on_goodbye(self, link: Link, goodbye: Goodbye) -> None:
+        """Act on the reason in a peer's `Goodbye`, and close the link."""
         if link.hello is not None:
             match goodbye.code:
                 case GoodbyeCode.REMOVED:
@@ -505,10 +561,10 @@ class Links(LinkOwner):
                     self._dialer.on_rejected(link.hello.node_id)
         self.drop(link, f"it said: {goodbye.text}")
 
-    # --- staying alive -----------------------------------------------------------
+    # --- liveness ----------------------------------------------------------------
 
     def _check_liveness(self, link: Link) -> None:
-        """End a link if its peer has been silent for too long; otherwise look again later."""
+        """Close a link if its handshake has timed out or its peer is silent; else check later."""
         silence_us = self.turn.now - link.last_seen_at
         if link.connection not in self._links:
             return
@@ -522,12 +578,14 @@ class Links(LinkOwner):
             self._timers.call_in(wait_us, lambda: self._check_liveness(link))
 
     def _on_ping_timer(self) -> None:
+        """Disconnect removed members, ping the other peers, and restart the timer."""
         self._disconnect_removed_peers()
         self.broadcast_ping()
         if self._newest_links:
             self._ping_timer.set_in(self._limits.link_ping_interval_us)
 
     def _disconnect_removed_peers(self) -> None:
+        """Send a removal notice to each connected peer that is no longer a member."""
         for link in list(self._links.values()):
             if (
                 link.hello is not None
@@ -536,34 +594,39 @@ class Links(LinkOwner):
             ):
                 self._reject(link, GoodbyeCode.REMOVED, _removed_text(link.hello))
 
-    # --- inside ------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------
 
     def _route_of(self, link: Link) -> Route | None:
+        """Return the dialer's route to the member that a link leads to or was meant for, if any."""
         node_id = link.hello.node_id if link.hello is not None else link.expected_node_id
         return self._dialer.route_to(node_id) if node_id is not None else None
 
     def _broadcast(self, data: bytes) -> None:
+        """Queue encoded bytes on every link that has completed its handshake."""
         for link in self._links.values():
             if link.hello is not None:
                 self._enqueue(link, data)
 
     def _enqueue(self, link: Link, data: Body) -> None:
+        """Append bytes to a link's output, which the next `flush` transmits."""
         if not link.outgoing:
             self.outgoing.append(link)
         link.outgoing.append(data)
 
     def _close_link(self, link: Link) -> None:
+        """Close a link after sending its queued output."""
         link.is_closed = True
-        self.flush()  # the last words leave before the end
+        self.flush()  # send the final messages before closing
         self._connection_table.close(link.connection)
 
     def _abort(self, link: Link) -> None:
-        """End a link, and drop the bytes that have not left: late messages would only delay newer ones."""
+        """Close a link and discard its unsent output, which would only delay newer messages."""
         link.is_closed = True
         link.outgoing.clear()
         self._connection_table.close(link.connection, abort=True)
 
     def _remove_link(self, link: Link) -> None:
+        """Remove a link from the tables, and fall back to another link to the same peer, if any."""
         self._links.pop(link.connection, None)
         if link.hello is None or self._newest_links.get(link.hello.node_id) is not link:
             return
@@ -572,14 +635,16 @@ class Links(LinkOwner):
         self.peers_with_readers.pop(node_id, None)
         for other in self._links.values():
             if other.hello is not None and other.hello.node_id == node_id:
-                self._newest_links[node_id] = other  # the last one is the newest
+                self._newest_links[node_id] = other  # the last match is the newest
 
 
 def _is_bulky(message: Message | ServerMessage) -> bool:
+    """Return whether a message carries entries or snapshot data, and may thus be dropped."""
     if isinstance(message, AppendEntries):
-        return bool(message.entries)  # heartbeats have to arrive
+        return bool(message.entries)  # heartbeats must never be dropped
     return isinstance(message, InstallSnapshot)
 
 
-def _removed_text(theirs: Hello) -> str:
-    return f"{theirs} is not a member of this cluster any more"
+def _removed_text(hello: Hello) -> str:
+    """Return the text of the notice that is sent to a removed member."""
+    return f"{hello} is not a member of this cluster any more"

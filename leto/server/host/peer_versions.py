@@ -1,10 +1,12 @@
-"""Which release each of the other nodes runs.
+"""The versions and capabilities of the other nodes, for rolling upgrades.
 
-Responsible for the command level and the wire version that each peer has last named. A peer that has said nothing
-since this process began counts as the first release. A leader looks here before it puts the first newer
-command into the log. That entry raises the log's own level (`leto.control_commands`), so later leaders need not hear
-from every member again. Up to the level of the last release, the leader raises the level when a client needs it.
-Beyond that, older releases could not open the data any more, so an operator decides (`RAFT UPGRADE`).
+Each peer reports its command level and wire version in its `Hello`. A peer that has not connected
+since this process started is assumed to run the first release.
+
+The leader checks these levels before it first logs a command of a newer level. That entry raises
+the level of the log itself (`leto.control_commands`), so later leaders need not check every member
+again. Up to the level of the previous release, the leader raises the level on demand. A higher
+level prevents a downgrade, so it requires `RAFT UPGRADE` from an operator.
 """
 
 from collections.abc import Mapping
@@ -14,37 +16,38 @@ from leto.raft.configuration import Configuration
 from leto.raft.types import NodeId
 from leto.wire import Hello
 
-_FORWARDING_MINOR_VERSION: Final = (
-    1  # the first minor version of the wire with which nodes forward writes
-)
-_WITHDRAWAL_MINOR_VERSION: Final = 2  # the first with which they can withdraw a forwarded write
+_FORWARDING_MINOR_VERSION: Final = 1  # the first wire minor version that forwards writes
+_WITHDRAWAL_MINOR_VERSION: Final = 2  # the first that can withdraw a forwarded write
 
 
 class PeerVersions:
-    """What the last Hello of each peer says about its release."""
+    """Queries about the peers' versions, based on the latest `Hello` of each peer."""
 
     def __init__(self, hellos: Mapping[NodeId, Hello]) -> None:
         self._hellos = hellos
 
     def supports_forwarding(self, node_id: NodeId) -> bool:
-        """Whether a peer takes writes from other nodes when it leads."""
+        """Return whether the peer, as a leader, accepts writes forwarded by followers."""
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _FORWARDING_MINOR_VERSION
 
     def supports_withdrawal(self, node_id: NodeId) -> bool:
-        """Whether a peer lets other nodes withdraw writes when it leads."""
+        """Return whether the peer, as a leader, lets followers withdraw forwarded writes."""
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _WITHDRAWAL_MINOR_VERSION
 
     def members_below(
-        self, level: int, configuration: Configuration, ourselves: NodeId, unknown_level: int = 1
+        self, level: int, configuration: Configuration, own_id: NodeId, unknown_level: int = 1
     ) -> list[str]:
-        """The names of the members below this level; `unheard` is the level of members that were never heard."""
+        """Return the names of the other members whose command level is below `level`.
+
+        A member that has never connected is assumed to have `unknown_level`.
+        """
         hellos = self._hellos
         return [
             member.name
             for member in configuration.members
-            if member.node_id != ourselves
+            if member.node_id != own_id
             and (
                 hellos[member.node_id].command_level if member.node_id in hellos else unknown_level
             )
@@ -52,18 +55,18 @@ class PeerVersions:
         ]
 
     def program_versions(
-        self, configuration: Configuration, ourselves: NodeId
+        self, configuration: Configuration, own_id: NodeId
     ) -> dict[str, int | None]:
-        """The version of the program of each other member, by name; None if the member was never heard."""
+        """Map each other member's name to its program version, or None if it never connected."""
         hellos = {member.name: self._hellos.get(member.node_id) for member in configuration.members}
-        ours = configuration.member(ourselves)
+        own_member = configuration.member(own_id)
         return {
             name: None if hello is None else hello.program_version
             for name, hello in sorted(hellos.items())
-            if ours is None or name != ours.name
+            if own_member is None or name != own_member.name
         }
 
-    def all_support_forwarding(self, configuration: Configuration, ourselves: NodeId) -> bool:
-        """Whether every member takes writes from other nodes when it leads."""
-        others = [member.node_id for member in configuration.members]
-        return all(other == ourselves or self.supports_forwarding(other) for other in others)
+    def all_support_forwarding(self, configuration: Configuration, own_id: NodeId) -> bool:
+        """Return whether every other member, as a leader, accepts forwarded writes."""
+        member_ids = [member.node_id for member in configuration.members]
+        return all(node_id == own_id or self.supports_forwarding(node_id) for node_id in member_ids)

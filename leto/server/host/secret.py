@@ -1,13 +1,14 @@
-"""The cluster's secret, at both ports.
+"""Mutual authentication of nodes by challenge and response, using the cluster's shared secret.
 
-Responsible for deciding which connections come from nodes of this cluster. On a link each side proves the secret
-after its `Hello`. At the client port nodes ask to join, and nodes of earlier releases forward commands of their clients:
+On a link, each side sends a proof of the secret after its `Hello`. Nodes also connect to client
+ports, in order to join or, in earlier releases, to forward their clients' commands. There they use
+these commands:
 
-    RAFT PROVE number          the asked node's own number, and its proof
-    RAFT PROVE number proof    OK
-    RAFT AS user               OK: the next command is one of that user
+    RAFT PROVE nonce          returns the responder's nonce and its proof
+    RAFT PROVE nonce proof    returns OK
+    RAFT AS user              returns OK; the next command runs as that user
 
-Without a secret, every node is accepted without a proof. While an operator replaces the secret, there are several: a
+If no secret is set, every node is accepted. While the secret is being rotated there are several: a
 node proves the first of its secrets, and accepts a proof of any of them.
 """
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from leto.server.settings import Settings
     from leto.wire import PeerMessage
 
-SECRET_REMEDY: Final = "start every node with the same -secret"  # noqa: S105 - advice
+SECRET_REMEDY: Final = "start every node with the same -secret"  # noqa: S105 - this is a hint, not a secret
 
 _RESPONDER_LABEL, _REQUESTER_LABEL = b"asked", b"asker"
 _ACCEPTOR_LABEL, _DIALER_LABEL = b"dialled", b"dialler"
@@ -37,106 +38,132 @@ _WRONG_SECRET: Final = ErrorReply(f"NOAUTH that is not the secret of this cluste
 
 
 Challenge: TypeAlias = tuple[bytes, bytes]
-"""The random numbers of both sides."""
+"""The nonces of the requester and of the responder."""
 
 AuthExchange: TypeAlias = "Generator[Request, Reply, str | None]"
-"""Yields the requests, and is sent the replies; returns why the other node is refused, or None."""
+"""A generator that yields requests and is sent their replies. It returns an error text or None."""
 
 LinkHandshake: TypeAlias = "Generator[Hello | Proof, PeerMessage, Hello | str]"
-"""Yields the words for a link, and is sent those of the peer; returns its Hello, or why it is refused."""
+"""A generator that yields messages and is sent the peer's. It returns a `Hello` or an error text.
+"""
 
 _INTER_NODE_SUBCOMMANDS: Final = frozenset([b"PROVE", b"AS", b"GROUP", b"TELL", b"RELAY"])
 
 
 def is_inter_node_command(request: Request) -> bool:
-    """Whether only nodes send this command: the table of commands does not show it."""
+    """Return whether a request is one of the unlisted RAFT subcommands that only nodes send."""
     return request[0].upper() == b"RAFT" and request[1].upper() in _INTER_NODE_SUBCOMMANDS
 
 
 class ClusterSecret:
-    """The secrets of this node, and the proofs that it gives and accepts."""
+    """This node's secrets, and the protocols that prove and verify them."""
 
     def __init__(self, settings: Settings, secure_random: SecureRandom) -> None:
         self._secure_random = secure_random
-        self._accepted_secrets = settings.secrets  # this node proves the first
-        self.is_optional = settings.secret_optional  # nodes without a secret are accepted, too
+        self._accepted_secrets = settings.secrets  # this node authenticates with the first
+        self.is_optional = settings.secret_optional  # also accept nodes that have no secret
 
     @property
     def is_set(self) -> bool:
-        """Whether other nodes have to prove a secret."""
+        """True if a secret is configured, so that other nodes must authenticate."""
         return bool(self._accepted_secrets)
 
     def set_secrets(self, secrets: tuple[str, ...]) -> None:
-        """Use these secrets from now on. Existing links stay."""
+        """Replace the secrets. Established links stay open."""
         self._accepted_secrets = secrets
 
     def new_nonce(self) -> bytes:
-        """A new random number; empty without a secret."""
+        """Return a fresh random nonce, or empty bytes if no secret is set."""
         return self._secure_random.random_bytes(NONCE_BYTES) if self.is_set else b""
 
-    def _compute_proof(self, speaker: bytes, *said: bytes) -> bytes:
-        return compute_proof(self._accepted_secrets[0], speaker, *said)
+    def _compute_proof(self, role_label: bytes, *nonces: bytes) -> bytes:
+        """Compute this node's proof over both sides' nonces, for the role named by `role_label`."""
+        return compute_proof(self._accepted_secrets[0], role_label, *nonces)
 
-    def _is_valid_proof(self, proof: bytes, speaker: bytes, *said: bytes) -> bool:
+    def _is_valid_proof(self, proof: bytes, role_label: bytes, *nonces: bytes) -> bool:
+        """Return whether `proof` was computed from the nonces with any of the accepted secrets."""
         return any(
-            compare_digest(compute_proof(secret, speaker, *said), proof)
+            compare_digest(compute_proof(secret, role_label, *nonces), proof)
             for secret in self._accepted_secrets
         )
 
     # --- links ---------------------------------------------------------------------------
 
-    def link_handshake(self, ours: Hello, *, is_outbound: bool) -> LinkHandshake:
-        """Do this node's part of the handshake on a link: both sides say hello and prove the secret."""
+    def link_handshake(self, our_hello: Hello, *, is_outbound: bool) -> LinkHandshake:
+        """Run this side of a link's handshake: exchange `Hello` messages, then proofs.
+
+        Yield each message to send, and receive the peer's next message in return. Return the peer's
+        `Hello` on success, or the reason for rejecting the peer.
+        """
         nonce = self.new_nonce()
-        theirs = yield attrs.evolve(ours, nonce=nonce)
-        if not isinstance(theirs, Hello):
+        peer_hello = yield attrs.evolve(our_hello, nonce=nonce)
+        if not isinstance(peer_hello, Hello):
             return "it did not say hello first"
-        if not self.is_set or (not theirs.nonce and self.is_optional):
-            return theirs
-        if not theirs.nonce:
-            return f"{ours} refuses {theirs}: it knows no secret: {SECRET_REMEDY}"
-        us, them = b"%d %b" % (ours.node_id, nonce), b"%d %b" % (theirs.node_id, theirs.nonce)
-        said = (us, them) if is_outbound else (them, us)
-        we, they = (
+        if not self.is_set or (not peer_hello.nonce and self.is_optional):
+            return peer_hello
+        if not peer_hello.nonce:
+            return f"{our_hello} refuses {peer_hello}: it knows no secret: {SECRET_REMEDY}"
+        our_challenge, peer_challenge = (
+            b"%d %b" % (our_hello.node_id, nonce),
+            b"%d %b" % (peer_hello.node_id, peer_hello.nonce),
+        )
+        challenges = (
+            (our_challenge, peer_challenge) if is_outbound else (peer_challenge, our_challenge)
+        )
+        our_label, peer_label = (
             (_DIALER_LABEL, _ACCEPTOR_LABEL) if is_outbound else (_ACCEPTOR_LABEL, _DIALER_LABEL)
         )
-        answer = yield Proof(self._compute_proof(we, *said))
-        if isinstance(answer, Proof) and self._is_valid_proof(answer.proof, they, *said):
-            return theirs
-        return f"{ours} refuses {theirs}: it has another secret: {SECRET_REMEDY}"
+        response = yield Proof(self._compute_proof(our_label, *challenges))
+        if isinstance(response, Proof) and self._is_valid_proof(
+            response.proof, peer_label, *challenges
+        ):
+            return peer_hello
+        return f"{our_hello} refuses {peer_hello}: it has another secret: {SECRET_REMEDY}"
 
     # --- the client port -------------------------------------------------------------------
 
     def answer_challenge(
-        self, request: Request, last: Challenge | None
+        self, request: Request, last_challenge: Challenge | None
     ) -> tuple[Reply, Challenge | None]:
-        """Answer RAFT PROVE; `last` is the last challenge on this connection."""
+        """Handle either step of RAFT PROVE; return the reply and the challenge to remember.
+
+        `last_challenge` is the challenge that the previous call returned for this connection.
+        """
         if not self.is_set:
             return ErrorReply(f"ERR this node has no secret: {SECRET_REMEDY}"), None
         match request[2:]:
-            case (number,) if len(number) == NONCE_BYTES:
-                ours = self.new_nonce()
-                return (ours, self._compute_proof(_RESPONDER_LABEL, number, ours)), (number, ours)
-            case (number, proof) if last is not None and last[0] == number:
-                is_right = self._is_valid_proof(proof, _REQUESTER_LABEL, *last)
-                return (OK if is_right else _WRONG_SECRET), None
+            case (peer_nonce,) if len(peer_nonce) == NONCE_BYTES:
+                our_nonce = self.new_nonce()
+                return (our_nonce, self._compute_proof(_RESPONDER_LABEL, peer_nonce, our_nonce)), (
+                    peer_nonce,
+                    our_nonce,
+                )
+            case (peer_nonce, proof) if (
+                last_challenge is not None and last_challenge[0] == peer_nonce
+            ):
+                is_valid = self._is_valid_proof(proof, _REQUESTER_LABEL, *last_challenge)
+                return (OK if is_valid else _WRONG_SECRET), None
         return _WRONG_SECRET, None
 
     def auth_exchange(self) -> AuthExchange:
-        """Prove the secret at another node's client port, and check the proof of that node."""
-        number = self.new_nonce()
-        reply, is_believed = (yield b"RAFT", b"PROVE", number), False
+        """Authenticate mutually with another node on its client port, using RAFT PROVE.
+
+        Yield each request, and receive its reply in return. Return None on success, or the reason
+        for the failure.
+        """
+        our_nonce = self.new_nonce()
+        reply, is_authenticated = (yield b"RAFT", b"PROVE", our_nonce), False
         match reply:
-            case (bytes(theirs), bytes(proof)) if self._is_valid_proof(
-                proof, _RESPONDER_LABEL, number, theirs
+            case (bytes(peer_nonce), bytes(proof)) if self._is_valid_proof(
+                proof, _RESPONDER_LABEL, our_nonce, peer_nonce
             ):
                 reply = yield (
                     b"RAFT",
                     b"PROVE",
-                    number,
-                    self._compute_proof(_REQUESTER_LABEL, number, theirs),
+                    our_nonce,
+                    self._compute_proof(_REQUESTER_LABEL, our_nonce, peer_nonce),
                 )
-                is_believed = reply == OK
-        if is_believed or (isinstance(reply, ErrorReply) and self.is_optional):
+                is_authenticated = reply == OK
+        if is_authenticated or (isinstance(reply, ErrorReply) and self.is_optional):
             return None
         return f"it does not know the secret of this node: {SECRET_REMEDY}"

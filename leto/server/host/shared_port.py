@@ -1,7 +1,7 @@
-"""One port for nodes and clients.
+"""Support for serving peers and clients on the same port.
 
-Responsible for telling the two apart by the first bytes of a connection, and for passing all bytes on to
-the endpoint that serves the connection from then on.
+The first bytes of a connection show which protocol it uses. All of its data then goes to an
+endpoint for that protocol.
 """
 
 from collections.abc import Callable
@@ -14,13 +14,13 @@ from leto.wire import FRAME_MAGIC
 Acceptor: TypeAlias = Callable[[ConnectionAccepted], Endpoint]
 
 
-def shared_port_acceptor(nodes: Acceptor, clients: Acceptor) -> Acceptor:
-    """An acceptor that gives each connection to `nodes` or `clients`, by its first bytes."""
-    return lambda fact: ProtocolSniffer(fact, nodes, clients)
+def shared_port_acceptor(accept_node: Acceptor, accept_client: Acceptor) -> Acceptor:
+    """Return an acceptor that passes each connection to one of the two, by its first bytes."""
+    return lambda fact: ProtocolSniffer(fact, accept_node, accept_client)
 
 
 class ProtocolSniffer:
-    """A connection whose first bytes decide which endpoint serves it."""
+    """An endpoint that detects whether a peer or a client has connected, and then delegates."""
 
     def __init__(
         self, accepted: ConnectionAccepted, accept_node: Acceptor, accept_client: Acceptor
@@ -32,7 +32,7 @@ class ProtocolSniffer:
         self._endpoint: Endpoint | None = None
 
     def on_data(self, data: bytes) -> None:
-        """Pass the bytes on, as soon as there are enough of them to choose the endpoint."""
+        """Buffer bytes until the protocol is known, then pass all of them to its endpoint."""
         if self._endpoint is None:
             self._first_bytes += data
             if len(self._first_bytes) < len(FRAME_MAGIC):
@@ -43,11 +43,11 @@ class ProtocolSniffer:
         self._endpoint.on_data(data)
 
     def on_backlog(self, unsent_bytes: int) -> None:
-        """Tell the endpoint how much output waits."""
+        """Pass the size of the unsent output to the endpoint, if one has been chosen."""
         if self._endpoint is not None:
             self._endpoint.on_backlog(unsent_bytes)
 
     def on_closed(self, reason: str) -> None:
-        """Tell the endpoint that the connection has ended."""
+        """Notify the endpoint, if one has been chosen, that the connection has ended."""
         if self._endpoint is not None:
             self._endpoint.on_closed(reason)

@@ -1,9 +1,13 @@
-"""Functions that are called at a later time: one heap for the whole node, and one deadline.
+"""The node's timers, kept in one heap with a single next deadline.
 
-Responsible for calling each function once, in the order of their times; functions with equal times are called
-in the order in which they were set. A function that is set during a turn is called in a later turn.
+Callbacks run in the order of their deadlines, and ties run in the order of scheduling. A timer that
+a callback schedules runs in a later turn (iteration of the event loop).
 
-Invariant: the heap never holds many more cancelled alarms than waiting ones (see `CANCELLED_ENTRIES_MAX`).
+Cancellation is lazy: a cancelled or postponed timer keeps its heap entry until that entry expires
+or is swept.
+
+Invariant: the heap never holds many more cancelled entries than live ones (see
+`CANCELLED_ENTRIES_MAX`).
 """
 
 from collections.abc import Callable
@@ -17,42 +21,41 @@ CANCELLED_ENTRIES_MAX: Final = 100
 
 
 class Timers:
-    """The alarms that wait for their time."""
+    """The heap of all scheduled timers."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
-        self._heap: list[tuple[Micros, int, Timer]] = []  # a heap
-        self.deadline: Micros | None = None  # call `run` no later than this; None: no alarm is set
-        self._sequence = 0  # of all alarms so far
-        self._sweep_threshold = (
-            CANCELLED_ENTRIES_MAX  # the length of the heap at which cancelled alarms are removed
-        )
+        self._heap: list[tuple[Micros, int, Timer]] = []  # (deadline, sequence number, timer)
+        self.deadline: Micros | None = None  # when `run` is next needed; None if the heap is empty
+        self._sequence = 0  # the number of entries ever pushed; breaks ties
+        # The heap size at which cancelled entries are removed.
+        self._sweep_threshold = CANCELLED_ENTRIES_MAX
 
     @property
     def now(self) -> Micros:
-        """The time of this turn."""
+        """The monotonic time of the current turn."""
         return self._turn.now
 
-    def call_in(self, delay_us: Micros, function: Callable[[], None]) -> None:
-        """Call a function after a delay; 0: in the next turn, which comes at once."""
-        Timer(self, function).set_in(delay_us)
+    def call_in(self, delay_us: Micros, callback: Callable[[], None]) -> None:
+        """Call `callback` once after `delay_us`. A delay of 0 requests another turn immediately."""
+        Timer(self, callback).set_in(delay_us)
 
     def run(self) -> None:
-        """Call the functions whose time has come."""
+        """Fire all expired timers, except for those that are scheduled during this call."""
         if self.deadline is None or self.deadline > self._turn.now:
             return
-        waiting, now, last = self._heap, self._turn.now, self._sequence
-        while waiting and waiting[0][0] <= now and waiting[0][1] <= last:
-            time, _, alarm = heappop(waiting)
-            alarm.fire(time)
+        heap, now, last_sequence = self._heap, self._turn.now, self._sequence
+        while heap and heap[0][0] <= now and heap[0][1] <= last_sequence:
+            time, _, timer = heappop(heap)
+            timer.fire(time)
         self._update_deadline()
 
-    def schedule(self, time: Micros, alarm: "Timer") -> None:
-        """Put an alarm into the heap; `run` rings the alarm at that time."""
+    def schedule(self, time: Micros, timer: "Timer") -> None:
+        """Push a heap entry that fires `timer` at `time`, and sweep the heap if it has grown."""
         self._sequence += 1
-        heappush(self._heap, (time, self._sequence, alarm))
+        heappush(self._heap, (time, self._sequence, timer))
         if len(self._heap) >= self._sweep_threshold:
-            self._heap = [one for one in self._heap if one[2].is_entry_live(one[0])]
+            self._heap = [entry for entry in self._heap if entry[2].is_entry_live(entry[0])]
             heapify(self._heap)
             self._sweep_threshold = 2 * len(self._heap) + CANCELLED_ENTRIES_MAX
         self._update_deadline()
@@ -62,7 +65,7 @@ class Timers:
 
 
 class Timer:
-    """Calls one function at the time that was set last."""
+    """A one-shot timer that can be rescheduled and cancelled."""
 
     __slots__ = ("_callback", "_scheduled_at", "_timers", "deadline")
 
@@ -70,34 +73,37 @@ class Timer:
         self.deadline: Micros | None = None
         self._timers = timers
         self._callback = callback
-        self._scheduled_at: Micros | None = None  # its place in the heap: never after `deadline`
+        self._scheduled_at: Micros | None = None  # its time in the heap; never after `deadline`
 
     def set(self, time: Micros | None) -> None:
-        """Call the function at this time instead of the one that was set before; None: do not call it."""
+        """Replace the deadline with `time`. None cancels the timer."""
         self.deadline = time
         if time is not None and (self._scheduled_at is None or time < self._scheduled_at):
             self._scheduled_at = time
             self._timers.schedule(time, self)
 
     def set_earlier(self, time: Micros) -> None:
-        """Call the function at this time, unless an earlier one is set."""
+        """Set the deadline to `time`, unless the timer already has an earlier one."""
         if self.deadline is None or time < self.deadline:
             self.set(time)
 
     def set_in(self, delay_us: Micros) -> None:
-        """Call the function after a delay; 0: in the next turn, which comes at once."""
+        """Set the deadline to `delay_us` from now; 0 requests another turn immediately."""
         self.set(self._timers.now + delay_us)
 
     def is_entry_live(self, time: Micros) -> bool:
-        """Whether the heap's entry of that time still counts."""
+        """Return whether this timer's heap entry for `time` must be kept in a sweep.
+
+        A cancelled timer forgets its entry here, because the caller is about to remove it.
+        """
         if time == self._scheduled_at and self.deadline is None:
             self._scheduled_at = None
         return time == self._scheduled_at
 
     def fire(self, time: Micros) -> None:
-        """The time of an entry in the heap has come."""
+        """Handle an expired heap entry: run the callback, or reschedule a postponed timer."""
         if time != self._scheduled_at:
-            return  # the alarm was set to an earlier time since, and that one has come
+            return  # a stale entry: the timer was moved to an earlier time
         self._scheduled_at = None
         if self.deadline is not None and self.deadline > time:
             self.set(self.deadline)

@@ -1,7 +1,7 @@
-"""The call of `Server.handle_all` that is under way.
+"""The state of the current *turn*, which is one call of `Server.handle_all`.
 
-Responsible for what every part of the node needs in such a call: the time, and the list of orders.
-One `Turn` serves all calls, one after the other.
+All components read the current time from the `Turn`, and add their orders (I/O actions) to it. The
+same object is reused for every turn.
 """
 
 from leto.raft.types import Micros
@@ -9,45 +9,45 @@ from leto.server.world import LogLevel, LogLine, Order
 
 
 class Turn:
-    """The time of this call, and the orders that it has given so far."""
+    """The time of the current turn, and the orders that have been emitted in it."""
 
     __slots__ = ("_last_orders", "_orders", "now", "number", "unix_ms")
 
     def __init__(self) -> None:
-        self.number = 0  # of calls so far, this one among them
+        self.number = 0  # the number of turns so far, including this one
         self.now: Micros = 0
         self.unix_ms = 0
         self._orders: list[Order] = []
         self._last_orders: list[Order] = []
 
     def begin(self, now: Micros, unix_ms: int) -> None:
-        """Begin a call."""
+        """Start a new turn at the given monotonic and wall-clock times."""
         self.number += 1
         self.now = now
         self.unix_ms = unix_ms
 
     def emit(self, order: Order) -> None:
-        """Give an order."""
+        """Add an order to this turn's output."""
         self._orders.append(order)
 
     def emit_last(self, order: Order) -> None:
-        """Give an order that the world performs after all others of this call."""
+        """Add an order that is performed after all orders from `emit` in this turn."""
         self._last_orders.append(order)
 
     def info(self, event: str, **fields: str | int) -> None:
-        """Tell the operator what happened."""
+        """Log a message about normal operation."""
         self._log(LogLevel.INFO, event, fields)
 
     def warn(self, event: str, **fields: str | int) -> None:
-        """Tell the operator what may need their attention."""
+        """Log a warning that may need the operator's attention."""
         self._log(LogLevel.WARNING, event, fields)
 
     def error(self, event: str, **fields: str | int) -> None:
-        """Tell the operator what needs their attention."""
+        """Log an error that needs the operator's attention."""
         self._log(LogLevel.ERROR, event, fields)
 
     def take_orders(self) -> list[Order]:
-        """The orders of this call, which ends with it."""
+        """Remove and return all orders of this turn, with those from `emit_last` at the end."""
         orders, self._orders = self._orders, []
         if self._last_orders:
             orders += self._last_orders
