@@ -1,10 +1,15 @@
-"""The door for a program that has a node in its own process.
+"""The frontend for a program that embeds a node in its own process.
 
-Reading order: `failures` (why a request has no result), `program` (the requests of the program), `watchers` (parts of the program
-that wait for a change), `consistency_check` (compares the results of commands on all nodes), `base_machine` (the base of both kinds of machines).
-A machine that works with bytes: `bytes_machine`, and `rollback` (for commands that raise).
-A `leto.replicated.Machine`: `replicated_machine`, and `calls` (each call is done once). A server of keys and values does not
-import these two, because they need cattrs, which takes long to import.
+Read these first: `failures` (the errors of requests), `program` (the request API), `watchers`
+(waiting for a change), `consistency_check` (detects nodes whose results diverge) and `base_machine`
+(the base class of both kinds of state machine).
+
+`bytes_machine` adapts a state machine whose commands are bytes, and `rollback` undoes its commands
+when they raise.
+
+`replicated_machine` adapts a `leto.replicated.Machine`, and `calls` executes each call exactly
+once. A key-value server does not import these two modules, because they need cattrs, which is slow
+to import.
 """
 
 from leto.server.program.bytes_machine import ObjectMachine

@@ -1,6 +1,7 @@
-"""The common part of the machines of programs: see `leto.server.log.machine`.
+"""The base class for the state machines of embedding programs.
 
-Clients do not read these machines, and time changes nothing in them. Leto does not know how much memory they take.
+It implements the parts of `leto.server.log.machine.LoggedMachine` that such machines do not need:
+clients do not read them, nothing in them expires, and their memory use is unknown.
 """
 
 from typing import TYPE_CHECKING, NoReturn
@@ -14,11 +15,11 @@ if TYPE_CHECKING:
 
 
 class ProgramMachine:
-    """The state machine of a program."""
+    """The defaults that all state machines of embedding programs share."""
 
     summary = "an object of a program"
     memory_bytes = 0
-    tickets_level = 3  # older releases cannot pass over a ticket in the log of a program
+    tickets_level = 3  # older releases cannot skip a ticket in a program's log
     newest_level = PROGRAMS_LEVEL
     upgrades_itself = False
     supports_levels = False
@@ -33,18 +34,18 @@ class ProgramMachine:
         self.result_checksum = ResultChecksum()
 
     def begin_entry(self, index: "Index") -> None:
-        """A program's machine does not need the index."""
+        """Do nothing: a program's state machine does not use the log index."""
 
     def prepare(self, _stamp_ms: int, _bytes_max: int) -> NoReturn:
-        """A program has no scripts."""
+        """Fail, because only scripts need preparation and a program has none."""
         raise AssertionError("nothing is prepared here")
 
     def begin_read(self, request: Request, _unix_ms: int) -> NoReturn:
-        """A program reads its own object, without the log."""
+        """Fail, because a program reads its object directly and not through requests."""
         raise AssertionError(f"no client reads a program's machine: {request!r}")
 
     begin_stale_read = begin_read
 
     def read_must_wait(self, _request: Request, _unix_ms: int) -> bool:
-        """Nothing is ever due here."""
+        """Return False, because nothing expires in a program's state machine."""
         return False

@@ -1,12 +1,13 @@
-"""A program's own state machine that works with bytes, for the log.
+"""The adapter between the log and a program's `StateMachine`, whose commands are bytes.
 
-Responsible for the format. A request with one word is a command; requests with several words are those of `comparison`. A
-snapshot is the whole content, cut into pieces. If a command raises, the error is its answer (`undoing`).
+A request with one argument is a command of the program. Requests with more arguments belong to
+`consistency_check`. A snapshot is the machine's complete state, split into chunks. If a command
+raises, it is rolled back (`rollback`) and the error becomes its reply.
 
 Invariants:
-    1. A snapshot is the content at the moment of the call, whenever its pieces are read.
-    2. A restore replaces the old content when the last piece has come, and not before.
-    3. A snapshot is never empty, even if the content is: a snapshot without bytes has no file
+    1. A snapshot holds the state at the time of the call, however late its chunks are read.
+    2. A restore replaces the old state only after the last chunk has arrived.
+    3. A snapshot is never empty, even if the state is. An empty snapshot would have no file
        (`leto.wal.snapshots.has_file`), and would not be restored.
 """
 
@@ -21,11 +22,17 @@ from leto.server.program.failures import RAISED_PREFIX
 from leto.server.program.rollback import RollbackApplier, describe_error
 
 SNAPSHOT_FORMAT: Final = b"\x01"
-"""The first byte of a snapshot, before the content."""
+"""The format byte that precedes the state in a snapshot."""
 
 
 class ObjectMachine(ProgramMachine):
-    """Lets the log use a program's `StateMachine`."""
+    """An adapter that lets a `Server` replicate a program's `StateMachine`.
+
+    Args:
+        machine: The program's state machine.
+        undoes_errors: If true, a command that raises is rolled back and gets an error reply.
+            Otherwise the exception propagates and stops the node.
+    """
 
     def __init__(self, machine: StateMachine, *, undoes_errors: bool = True) -> None:
         super().__init__(command_level=1)
@@ -34,35 +41,37 @@ class ObjectMachine(ProgramMachine):
         self._restore_chunks: list[bytes] = []
 
     def advance_time(self, stamp_ms: int) -> None:
-        """Note the time; the program's machine does not see it."""
+        """Record the log time, which the program's state machine does not see."""
         self.stamp_ms = max(self.stamp_ms, stamp_ms)
 
     def begin(self, request: Request, stamp_ms: int) -> Reply:
-        """Execute a command, or a word of `comparison`."""
+        """Apply a command of the program or of the consistency check, and return its reply."""
         self.advance_time(stamp_ms)
         if request[0] in (COMPARE, DIFFER) and len(request) > 1:
             self.result_checksum.apply(request)
             self.command_level = COMPARE_LEVEL
             return b""
         (command,) = request
-        failures: list[Exception] = []
+        raised: list[Exception] = []
         if self._rollback is None:
             result: bytes | None = self._machine.apply(command)
         else:
-            result = self._rollback.apply(command, failures.append)
+            result = self._rollback.apply(command, raised.append)
         if result is None:
-            self.result_checksum.add_error(failures[0])
-            return ErrorReply(f"{RAISED_PREFIX}{describe_error(failures[0])}")
+            self.result_checksum.add_error(raised[0])
+            return ErrorReply(f"{RAISED_PREFIX}{describe_error(raised[0])}")
         self.result_checksum.add(result)
         return result
 
     def snapshot(self, chunk_bytes: int) -> Iterator[bytes]:
-        """Freeze the content now, and yield it in pieces."""
-        content = self._machine.snapshot()  # now: the pieces may be asked for later
+        """Serialize the state now, and return an iterator over its chunks."""
+        content = self._machine.snapshot()  # eagerly, because the chunks may be read later
         if self._rollback is not None:
             self._rollback.set_checkpoint(content)
         content = SNAPSHOT_FORMAT + content
-        return (content[at : at + chunk_bytes] for at in range(0, len(content), chunk_bytes))
+        return (
+            content[offset : offset + chunk_bytes] for offset in range(0, len(content), chunk_bytes)
+        )
 
     def begin_restore(self) -> None:
         self._restore_chunks.clear()
@@ -71,7 +80,7 @@ class ObjectMachine(ProgramMachine):
         self._restore_chunks.append(chunk)
 
     def finish_restore(self) -> None:
-        """Replace the machine's content by that of the pieces."""
+        """Join the received chunks, and restore the program's state machine from them."""
         content = b"".join(self._restore_chunks)
         self._restore_chunks.clear()
         assert content.startswith(SNAPSHOT_FORMAT), (

@@ -1,15 +1,16 @@
-"""The calls of a program: each is done once, however often it has to be sent.
+"""Exactly-once execution of a program's calls, by means of client sessions (§6.3) and retries.
 
-Responsible for the session that numbers the calls, for sending calls again, and for refusing commands that need a newer version
-of the program on all nodes. Each node names the version of its program in its `Hello`. Once every member has a
-version, the log says so, and the next leader need not hear from every member again.
+This module also rejects a call if some node runs a version of the program that is too old for it.
+Each node reports its program version in its `Hello`. Once all members have a version, it is
+recorded in the log, so that later leaders need not check every member again.
 
-Everything here happens in turns of the server.
+The public methods defer their work with `LogAccess.schedule`, so it runs in the server's turns.
 
 Invariants:
-    1. At most `COMMANDS_IN_FLIGHT_MAX` calls of a session are under way; the others wait.
-    2. A call with an unknown result is sent again with its number or name, so it is not done twice.
-    3. A caller learns that a call was certainly not done only if that is true of every attempt.
+    1. At most `COMMANDS_IN_FLIGHT_MAX` calls of a session are in flight. Further calls are queued.
+    2. A call whose outcome is unknown is retried with the same sequence number or name, so it is
+       never executed twice.
+    3. A call is reported as certainly not executed only if that is true of all its attempts.
 """
 
 from collections import deque
@@ -35,40 +36,40 @@ from leto.server.program.replicated_machine import (
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, Verdict, registered, reply_of
 
 AttemptCallback: TypeAlias = Callable[[Reply | NotDone, bool], None]
-"""Called with the machine's reply, or why there is none; and whether an earlier attempt may have been done."""
+"""A callback that receives a reply or failure, and whether an earlier attempt may have run."""
 
 _TEXT_CODEC: Final = "utf-8", "surrogatepass"
 
 
 class LogAccess(Protocol):
-    """Puts requests into the log: `Program`, or a connection to the process that has the node."""
+    """A way to submit requests to the log: `Program`, or a connection to the node's process."""
 
     @property
     def program_versions(self) -> Mapping[str, int | None]:
-        """The version of the program of each other member, by name; None if the member was never heard."""
+        """The program version of each other member by name, or None if it has never connected."""
 
     def schedule(self, work: Callable[[], None]) -> None:
-        """Do this work where `submit_request` may be called."""
+        """Run `work` in a context in which `submit_request` may be called."""
 
     def submit_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        """Put a request into the log, however long that takes."""
+        """Submit a request to the log without a timeout, and pass its reply to `on_reply`."""
 
 
 class PeerVersionUnknown(Refused):
-    """Certainly not done; the call may succeed a moment later."""
+    """A rejection because a member's program version is not known yet. A retry may succeed."""
 
 
 @attrs.define(eq=False)
 class PendingCall:
-    """A call that has no answer yet. Written by `CallSubmitter`."""
+    """A call that is waiting for its result. `CallSubmitter` updates it."""
 
     call: Call
     on_result: ResultCallback
-    sequence_number: int = 0  # in the session
+    sequence_number: int = 0  # assigned within the session when the call is sent
 
 
 class CallSubmitter:
-    """The calls of one process."""
+    """The submitter of one process's calls, which retries them without executing any twice."""
 
     def __init__(self, log_access: LogAccess, machine: ReplicatedMachine) -> None:
         self._log_access = log_access
@@ -76,196 +77,221 @@ class CallSubmitter:
         self._session_id: int | None = None
         self._is_opening = False
         self._last_sequence_number = 0
-        self._in_flight: dict[int, PendingCall] = {}  # by number, ascending
-        self._queue: deque[PendingCall] = deque()  # these wait for a session, or for a number
-        # Why the log does not hold the first values of the fields.
+        self._in_flight: dict[int, PendingCall] = {}  # keyed by sequence number, ascending
+        self._queue: deque[PendingCall] = deque()  # waiting for a session or for window capacity
+        # The error of the last attempt to write the fields' initial values to the log.
         self._initialization_error: NotDone | None = None
 
-    def call(self, call: Call, answered: ResultCallback) -> None:
-        """Do a call once; `on_result` gets its answer, or why there is none."""
+    def call(self, call: Call, on_result: ResultCallback) -> None:
+        """Execute a call exactly once, and pass its result or failure to `on_result`."""
 
-        def begin() -> None:
-            if self._ensure_version(call, answered):
-                self._queue.append(PendingCall(call, answered))
+        def enqueue() -> None:
+            if self._ensure_version(call, on_result):
+                self._queue.append(PendingCall(call, on_result))
                 self._send_queued()
 
-        self._log_access.schedule(begin)
+        self._log_access.schedule(enqueue)
 
-    def call_by_name(self, name: str, call: Call, answered: ResultCallback) -> None:
-        """Do a call once by name: later calls of that name get the first answer."""
+    def call_by_name(self, name: str, call: Call, on_result: ResultCallback) -> None:
+        """Execute a call with `name` as its idempotency key: repeats get the first result."""
 
-        def begin() -> None:
-            if self._ensure_version(call, answered):
-                self._submit_named((NAMED, name.encode(*_TEXT_CODEC), call.body), answered)
+        def submit() -> None:
+            if self._ensure_version(call, on_result):
+                self._submit_named((NAMED, name.encode(*_TEXT_CODEC), call.body), on_result)
 
-        self._log_access.schedule(begin)
+        self._log_access.schedule(submit)
 
-    def settle(self, name: str, answered: ResultCallback) -> None:
-        """Find out what happened to the call of that name. If it was not done, it never will be."""
+    def settle(self, name: str, on_result: ResultCallback) -> None:
+        """Fetch the result of the call with this name, or cancel it if it has not been executed."""
         self._log_access.schedule(
-            lambda: self._submit_named((SETTLE, name.encode(*_TEXT_CODEC)), answered)
+            lambda: self._submit_named((SETTLE, name.encode(*_TEXT_CODEC)), on_result)
         )
 
-    # --- the version of the program ------------------------------------------------------
+    # --- program versions ----------------------------------------------------------------
 
-    def announce_version(self, answered: ResultCallback) -> None:
-        """Repeat the program's version in the log: the leader puts the newest command level before this entry."""
+    def announce_version(self, on_result: ResultCallback) -> None:
+        """Write the current program version to the log again, to trigger a level upgrade.
+
+        The leader inserts the newest command level before this request.
+        """
         request: Request = (VERSION, b"%d" % self._machine.version)
         self._log_access.schedule(
-            lambda: self._log_access.submit_request(request, lambda _: answered(b""))
+            lambda: self._log_access.submit_request(request, lambda _: on_result(b""))
         )
 
-    def _ensure_version(self, call: Call, answered: ResultCallback) -> bool:
-        """Whether every node knows the command. If a new version is on all nodes, write that into the log."""
+    def _ensure_version(self, call: Call, on_result: ResultCallback) -> bool:
+        """Return whether all nodes support the call; if not, pass a rejection to `on_result`.
+
+        If all nodes run a newer program version than the log records, write that version to the
+        log.
+        """
         self._initialize_if_new()
-        machine, ours = self._machine, self._machine.commands.version
-        known = max(machine.version, 1)
-        if known == ours:
+        machine, own_version = self._machine, self._machine.commands.version
+        logged_version = max(machine.version, 1)
+        if logged_version == own_version:
             return True
-        programs = self._log_access.program_versions
-        common = min([ours, *(version or 0 for version in programs.values())])
-        if common > known:
-            self._log_access.submit_request((VERSION, b"%d" % common), _ignore_reply)
-        if call.since <= max(common, known):
+        peer_versions = self._log_access.program_versions
+        common_version = min([own_version, *(version or 0 for version in peer_versions.values())])
+        if common_version > logged_version:
+            self._log_access.submit_request((VERSION, b"%d" % common_version), _ignore_reply)
+        if call.since <= max(common_version, logged_version):
             return True
-        why = f"{call.name} needs version {call.since} of the program on every node"
-        unheard = [name for name, version in programs.items() if version is None]
-        older = [
+        message = f"{call.name} needs version {call.since} of the program on every node"
+        not_connected = [name for name, version in peer_versions.items() if version is None]
+        outdated = [
             f"{name} has {version}"
-            for name, version in programs.items()
+            for name, version in peer_versions.items()
             if version is not None and version < call.since
         ]
-        if older:
-            answered(Refused(f"{why}: {', '.join(older)}"))
+        if outdated:
+            on_result(Refused(f"{message}: {', '.join(outdated)}"))
         else:
-            answered(PeerVersionUnknown(f"{why}: {', '.join(unheard)} has not been heard yet"))
+            on_result(
+                PeerVersionUnknown(f"{message}: {', '.join(not_connected)} has not been heard yet")
+            )
         return False
 
     def _initialize_if_new(self) -> None:
-        """Write the initial values of the fields into a new log."""
+        """Submit the initial values of the machine's fields if the log has none yet."""
 
-        def told(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             self._initialization_error = (
                 error_from_reply(reply) if isinstance(reply, ErrorReply) else None
             )
 
         if self._machine.version == 0:
-            self._log_access.submit_request(self._machine.initial_request(), told)
+            self._log_access.submit_request(self._machine.initial_request(), on_reply)
 
-    # --- calls of the session ------------------------------------------------------------
+    # --- calls within the session --------------------------------------------------------
 
     def _send_queued(self) -> None:
-        """Send the waiting calls, as far as there are numbers."""
+        """Send queued calls while the window has capacity, or open a session if there is none."""
         if self._session_id is None:
             if self._queue and not self._is_opening:
                 self._is_opening = True
                 self._log_access.submit_request((OPEN,), self._on_session_opened)
             return
         while self._queue:
-            lowest = next(iter(self._in_flight), self._last_sequence_number + 1)
-            if self._last_sequence_number + 1 - lowest >= COMMANDS_IN_FLIGHT_MAX:
+            lowest_in_flight = next(iter(self._in_flight), self._last_sequence_number + 1)
+            if self._last_sequence_number + 1 - lowest_in_flight >= COMMANDS_IN_FLIGHT_MAX:
                 return
-            waiting = self._queue.popleft()
-            self._last_sequence_number = waiting.sequence_number = self._last_sequence_number + 1
-            self._in_flight[waiting.sequence_number] = waiting
-            self._submit_call(self._session_id, waiting)
+            pending = self._queue.popleft()
+            self._last_sequence_number = pending.sequence_number = self._last_sequence_number + 1
+            self._in_flight[pending.sequence_number] = pending
+            self._submit_call(self._session_id, pending)
 
     def _on_session_opened(self, reply: Reply) -> None:
+        """Handle the reply to OPEN: start sending, retry if unknown, or fail the queued calls."""
         self._is_opening = False
         if isinstance(reply, ErrorReply):
             failure = error_from_reply(reply)
             if not isinstance(failure, Unknown):
                 queue, self._queue = self._queue, deque()
-                for waiting in queue:
-                    waiting.on_result(failure)
+                for pending in queue:
+                    pending.on_result(failure)
         else:
             assert isinstance(reply, bytes), "the machine answers in bytes"
             self._session_id = registered(reply_of(reply))
             self._last_sequence_number = 0
         self._send_queued()
 
-    def _submit_call(self, session: int, waiting: PendingCall) -> None:
-        numbers = CALL_HEADER.pack(session, waiting.sequence_number, next(iter(self._in_flight)))
+    def _submit_call(self, session_id: int, pending: PendingCall) -> None:
+        """Submit a call with its session id, its sequence number and the lowest one in flight."""
+        header = CALL_HEADER.pack(session_id, pending.sequence_number, next(iter(self._in_flight)))
         self._submit_with_retries(
-            (CALL, numbers, waiting.call.body),
-            lambda reply, is_doubtful: self._on_call_reply(
-                session, waiting, reply, may_have_run=is_doubtful
+            (CALL, header, pending.call.body),
+            lambda reply, may_have_run: self._on_call_reply(
+                session_id, pending, reply, may_have_run=may_have_run
             ),
         )
 
     def _on_call_reply(
-        self, session: int, waiting: PendingCall, reply: Reply | NotDone, *, may_have_run: bool
+        self, session_id: int, pending: PendingCall, reply: Reply | NotDone, *, may_have_run: bool
     ) -> None:
+        """Complete a call, or requeue it if it did not run because its session had expired."""
         if isinstance(reply, NotDone):
-            self._finish_call(session, waiting, reply)
+            self._finish_call(session_id, pending, reply)
             return
         assert isinstance(reply, bytes), "the machine answers in bytes"
         outcome = reply_of(reply)
         if outcome.verdict is Verdict.DONE:
-            self._finish_call(session, waiting, outcome.result)
+            self._finish_call(session_id, pending, outcome.result)
         elif may_have_run:
             self._finish_call(
-                session, waiting, Unknown("its session has ended: it may have been done")
+                session_id, pending, Unknown("its session has ended: it may have been done")
             )
         else:
-            # The session has ended after an idle hour, and never had this number: the call was not done.
-            if self._session_id == session:
+            # The session expired after an idle hour and never saw this call, so a retry in a new
+            # session is safe.
+            if self._session_id == session_id:
                 self._session_id = None
                 self._in_flight.clear()
-            self._queue.append(waiting)
+            self._queue.append(pending)
             self._send_queued()
 
-    def _finish_call(self, session: int, waiting: PendingCall, answer: bytes | NotDone) -> None:
-        if session == self._session_id:
-            self._in_flight.pop(waiting.sequence_number, None)
-        waiting.on_result(answer)
+    def _finish_call(self, session_id: int, pending: PendingCall, result: bytes | NotDone) -> None:
+        """Deliver a call's result, and use the freed window capacity for queued calls."""
+        if session_id == self._session_id:
+            self._in_flight.pop(pending.sequence_number, None)
+        pending.on_result(result)
         self._send_queued()
 
-    def _submit_named(self, request: Request, answered: ResultCallback) -> None:
-        def told(reply: Reply | NotDone, _is_doubtful: object) -> None:
+    def _submit_named(self, request: Request, on_result: ResultCallback) -> None:
+        """Submit a NAMED or SETTLE request. A null reply means that the call was cancelled."""
+
+        def on_reply(reply: Reply | NotDone, _may_have_run: object) -> None:
             if reply is None:
                 reply = GivenUp("it was not done, and never will be")
             assert isinstance(reply, bytes | NotDone), "the machine answers in bytes"
-            answered(reply)
+            on_result(reply)
 
-        self._submit_with_retries(request, told)
+        self._submit_with_retries(request, on_reply)
 
-    # --- both kinds of calls ---------------------------------------------------------------
+    # --- retries, for both kinds of calls --------------------------------------------------
 
     def _submit_with_retries(
-        self, request: Request, then: AttemptCallback, *, may_have_run: bool = False
+        self, request: Request, on_done: AttemptCallback, *, may_have_run: bool = False
     ) -> None:
-        """Put a request into the log until the log has it (invariant 2), or a node refuses it."""
+        """Submit a request, and resubmit it until it is applied or rejected (invariant 2).
 
-        def told(reply: Reply) -> None:
+        `may_have_run` is true if the outcome of an earlier attempt is unknown.
+        """
+
+        def on_reply(reply: Reply) -> None:
             if isinstance(reply, ErrorReply):
                 failure = error_from_reply(reply)
                 if isinstance(failure, Unknown):
-                    self._submit_with_retries(request, then, may_have_run=True)
+                    self._submit_with_retries(request, on_done, may_have_run=True)
                 else:
-                    then(
+                    on_done(
                         self._result_after_rejected_retry(request, failure)
                         if may_have_run
                         else failure,
                         may_have_run,
                     )
             elif reply != NOT_INITIALIZED:
-                then(reply, may_have_run)
+                on_done(reply, may_have_run)
             elif isinstance(self._initialization_error, Refused):
-                then(self._initialization_error, may_have_run)
+                on_done(self._initialization_error, may_have_run)
             else:
                 self._initialize_if_new()
-                self._submit_with_retries(request, then, may_have_run=may_have_run)
+                self._submit_with_retries(request, on_done, may_have_run=may_have_run)
 
-        self._log_access.submit_request(request, told)
+        self._log_access.submit_request(request, on_reply)
 
-    def _result_after_rejected_retry(self, request: Request, why: NotDone) -> Reply | NotDone:
-        """The answer to a request whose last attempt was refused, after one with an unknown result (invariant 3)."""
+    def _result_after_rejected_retry(self, request: Request, rejection: NotDone) -> Reply | NotDone:
+        """Return the result of a request whose retry was rejected after an unknown outcome.
+
+        That is the cached reply if the earlier attempt has been applied here, and `Unknown`
+        otherwise (invariant 3).
+        """
         try:
             return self._machine.cached_reply(request)
         except KeyError:
-            return Unknown(f"it may have been done; when it was sent again, the answer was: {why}")
+            return Unknown(
+                f"it may have been done; when it was sent again, the answer was: {rejection}"
+            )
 
 
 def _ignore_reply(_reply: Reply) -> None:
-    """The next request will show whether this one has succeeded."""
+    """Discard a reply. The next request will reveal whether this one succeeded."""

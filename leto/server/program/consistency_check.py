@@ -1,25 +1,30 @@
-"""Compares the results of a program's commands on all nodes.
+"""Detection of nodes on which a program's commands have different results.
 
-Responsible for a checksum of the results, and for the words in the log that tell the leader's checksum. Without these, a program
-that uses the clock of its node, or nodes with different programs, would have different data, and nothing would show it.
+A nondeterministic command, or different program versions, would otherwise make the nodes diverge
+silently. Each node keeps a running checksum of the command results, and the leader publishes its
+own checksum through control commands in the log. A COMPARE command is called a *check*:
 
-    COMPARE name last sum           begins a new checksum, under a unique name. `last` is the name of the previous word,
-                                    and `sum` the checksum of the commands between the two words before this one
-    COMPARE name last sum quorum    as before, once all nodes know the next word
-    DIFFER name node sum quorum     this voter has another checksum than the leader that wrote `name`
+    COMPARE name last sum [quorum]
+        Ends the current checksum and starts a new one. `name` is unique, `last` is the name of the
+        previous check, and `sum` is the leader's checksum of the commands between the two previous
+        checks. `quorum` is present once all nodes support DIFFER.
+    DIFFER name node sum quorum
+        A vote: this voter's checksum differs from the one in the check `name`.
 
-If a quorum of voters has one checksum, and the leader another, the leader is wrong. The others then ignore later words of
-that process.
+If a quorum of voters agrees on a checksum other than the leader's, the leader is wrong, and the
+other nodes ignore later checks from that process.
 
-A leader writes two words after a command: the first ends a checksum, and the second tells it. If there were no commands for a
-while, the first word is in the entry of the next command.
+Verifying a command takes two checks: the first ends its checksum, and the second publishes it.
+After an idle period, the first check shares the entry of the next command.
 
 Invariants:
-    1. Only complete checksums are compared. A node that was restored from a snapshot in between has none.
-    2. A node whose checksum differs from that of a majority ends, also the leader. Without such a majority, a node ends
-       whose checksum differs from the leader's. Until that is decided, no program reads from the node.
-    3. After a command that has raised, the machine is read only after the next comparison: the error may mean that this node has
-       an older program than the others.
+    1. Only complete checksums are compared. A restore from a snapshot makes the current checksum
+       incomplete.
+    2. A node whose checksum differs from a majority's stops, even if it is the leader. Without such
+       a majority, a node whose checksum differs from the leader's stops. The program cannot read
+       from a node while its mismatch is unresolved.
+    3. After a command has raised, reads wait until its result has been compared, because the error
+       may mean that this node runs an older program than the others.
 """
 
 from collections.abc import Callable
@@ -40,82 +45,85 @@ DIFFER: Final = b"DIFFER"
 
 CHECK_INTERVAL_US: Final = 50_000
 _CHECKS_TO_VERIFY: Final = 2
-COMPARE_LEVEL: Final = 3  # of the nodes that know this word; see `leto.control_commands`
-_VOTING_LEVEL: Final = 4  # of the nodes that know `DIFFER`
-_VOTE_TIMEOUT_US: Final = 1_000_000  # how long a node waits for votes after its own
-_REMEMBERED_CHECKS_MAX: Final = 1_000  # the words of a minute, for which there may still be votes
+COMPARE_LEVEL: Final = 3  # the command level that introduced COMPARE
+_VOTING_LEVEL: Final = 4  # the command level that introduced DIFFER
+_VOTE_TIMEOUT_US: Final = 1_000_000  # how long a node waits for other votes after its own
+_REMEMBERED_CHECKS_MAX: Final = 1_000  # about a minute of checks, which may still get votes
 
 ValueT = TypeVar("ValueT")
 MismatchCallback: TypeAlias = Callable[[bytes, int, bytes], None]
-"""Called with the name of a word, this node's checksum and the quorum."""
+"""A callback that receives the name of a check, this node's checksum and the quorum size."""
 
 
 class OutcomesDiffer(LetoError):
-    """This node's commands had other results than the leader's."""
+    """An error raised when this node's command results differ from those of the other nodes."""
 
 
-def _divergence_error(than_whom: str, whose: str) -> OutcomesDiffer:
+def _divergence_error(compared_to: str, reference_nodes: str) -> OutcomesDiffer:
+    """Build the divergence error. The arguments are phrases that name the other nodes."""
     return OutcomesDiffer(
-        f"commands had other results here than {than_whom}. Either the nodes run different versions"
-        f" of the program: start this node with the program that {whose}. Or a command uses a"
+        f"commands had other results here than {compared_to}. Either the nodes run different versions"
+        f" of the program: start this node with the program that {reference_nodes}. Or a command uses a"
         " clock (instead of self.now_ms), random numbers, or something else that differs"
     )
 
 
 class ResultChecksum:
-    """The checksum of the results since the last comparison."""
+    """This node's running checksum of command results, and the state of its comparisons."""
 
     def __init__(self) -> None:
-        self.count = 0  # of commands in the checksum
+        self.count = 0  # the number of commands in the current checksum
         self._sum = 0
-        self._is_complete = True  # from the log's beginning on, unless the machine is restored
-        self._last_check_name = b""  # of the last word
-        self._last_sum: int | None = None  # of the commands before it
-        self._last_count = 0  # of those
-        self._checks_until_verified = 0  # words until the last command that has raised was compared
+        self._is_complete = True  # false from a snapshot restore until the next check
+        self._last_check_name = b""  # the name of the last applied check
+        self._last_sum: int | None = None  # the checksum that this check ended
+        self._last_count = 0  # the number of commands in that checksum
+        self._checks_until_verified = 0  # checks left until the last error has been compared
         self._verified_callbacks: list[Callable[[], None]] = []
-        self.on_check_needed: Callable[[], None] = (
-            _do_nothing  # called when there is something to compare
-        )
-        self.uses_voting = False  # by votes: the log has a word with a quorum
-        self.has_unresolved_mismatch = False  # whether this node or the leader is wrong
+        # Called when there are new results to compare.
+        self.on_check_needed: Callable[[], None] = _do_nothing
+        self.uses_voting = False  # true once the log has a check with a quorum
+        self.has_unresolved_mismatch = False  # true until a vote shows who is wrong
         self.on_mismatch: MismatchCallback = _raise_divergence
-        # This node's checksums, by the name of the word that compared them.
+        # This node's checksums, keyed by the name of the check that compared them.
         self._sums: dict[bytes, int] = {}
-        self._votes: dict[bytes, dict[bytes, bytes]] = {}  # the sums of voters, by word and node
-        self._outvoted_incarnation = b""  # the life of a leader whose sums were wrong
+        self._votes: dict[bytes, dict[bytes, bytes]] = {}  # check name -> voter -> checksum
+        self._outvoted_incarnation = b""  # the leader process whose checksums were outvoted
 
     @property
     def has_seen_check(self) -> bool:
-        """Whether the log has had a word."""
+        """True if a check has been applied since startup or since the last restore."""
         return self._last_check_name != b""
 
     @property
     def needs_check(self) -> bool:
-        """Whether there are results to compare."""
+        """True if some command results have not been compared yet."""
         return self.count > 0 or self._last_count > 0
 
-    def add(self, outcome: bytes) -> None:
-        """Add the result of a command."""
+    def add(self, result: bytes) -> None:
+        """Add a command's result to the running checksum."""
         self.count += 1
-        self._sum = crc32(outcome, self._sum)
+        self._sum = crc32(result, self._sum)
         if self.count == 1:
             self.on_check_needed()
 
     def add_error(self, error: Exception) -> None:
-        """Add the error of a command. Only its type counts, because the text may contain the path of a file."""
+        """Add a command's exception to the checksum, and delay reads until it has been compared.
+
+        Only its type is used, because its message may contain a local file path.
+        """
         self.add(type(error).__name__.encode())
         self._checks_until_verified = _CHECKS_TO_VERIFY
 
-    def after_verified(self, then: Callable[[], None]) -> None:
-        """Call `then` when all errors so far have been compared."""
+    def after_verified(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once all errors have been compared and no mismatch is unresolved."""
         if self._checks_until_verified or self.has_unresolved_mismatch:
-            self._verified_callbacks.append(then)
+            self._verified_callbacks.append(callback)
         else:
-            then()
+            callback()
 
     def reset(self) -> None:
-        """The machine was restored from a snapshot: earlier results are not known."""
+        """Forget all checksums after a snapshot restore, since the earlier results are unknown."""
         self.count = self._last_count = self._sum = 0
         self._last_check_name = b""
         self._is_complete, self._last_sum = False, None
@@ -125,45 +133,48 @@ class ResultChecksum:
         self._run_callbacks_if_verified()
 
     def build_check_command(self, name: bytes, quorum: int = 0) -> Request:
-        """What a leader says: the sum before the last word, which all nodes have by now.
+        """Build the COMPARE command that publishes the checksum ended by the previous check.
 
-        `quorum` is 0 if the leader alone decides.
+        A `quorum` of 0 disables voting, so that the leader's checksum is authoritative.
         """
         last_sum = b"" if self._last_sum is None else b"%d" % self._last_sum
         request = COMPARE, name, self._last_check_name, last_sum
         return (*request, b"%d" % quorum) if quorum else request
 
     def apply(self, request: Request) -> None:
-        """Do a word of the log's.
+        """Apply a COMPARE or DIFFER command from the log.
 
         Raises:
-            OutcomesDiffer: this node is wrong.
+            OutcomesDiffer: This node's results are wrong.
         """
-        word, *words = request
-        if word == COMPARE:
-            self._apply_compare(*words)
+        command_name, *args = request
+        if command_name == COMPARE:
+            self._apply_compare(*args)
         else:
-            self._count_vote(*words)
+            self._count_vote(*args)
 
     def raise_if_unresolved(self) -> None:
-        """End this node if no majority has its checksum."""
+        """Raise `OutcomesDiffer` if no majority has backed this node in a mismatch."""
         if self.has_unresolved_mismatch:
             raise _divergence_error("at the leader", "the leader has")
 
-    def _apply_compare(self, name: bytes, last: bytes, theirs: bytes, quorum: bytes = b"") -> None:
-        ours = self._last_sum
+    def _apply_compare(
+        self, name: bytes, previous_name: bytes, leader_sum: bytes, quorum: bytes = b""
+    ) -> None:
+        """Compare the leader's previous checksum with this node's, then start a new checksum."""
+        own_sum = self._last_sum
         if quorum:
             self.uses_voting = True
         if (
-            last == self._last_check_name
-            and theirs
-            and ours is not None
+            previous_name == self._last_check_name
+            and leader_sum
+            and own_sum is not None
             and _incarnation_of(name) != self._outvoted_incarnation
         ):
-            _store_bounded(self._sums, name, ours)
-            if int(theirs) != ours:
-                tell = self.on_mismatch if quorum else _raise_divergence
-                tell(name, ours, quorum)
+            _store_bounded(self._sums, name, own_sum)
+            if int(leader_sum) != own_sum:
+                report_mismatch = self.on_mismatch if quorum else _raise_divergence
+                report_mismatch(name, own_sum, quorum)
                 self.has_unresolved_mismatch = True
         self._last_sum = self._sum if self._is_complete else None
         self._last_check_name, self._is_complete = name, True
@@ -171,56 +182,61 @@ class ResultChecksum:
         self._checks_until_verified = max(0, self._checks_until_verified - 1)
         self._run_callbacks_if_verified()
 
-    def _count_vote(self, name: bytes, node: bytes, theirs: bytes, quorum: bytes) -> None:
-        """Count the vote of a node that differs from a leader."""
+    def _count_vote(self, name: bytes, voter: bytes, voter_sum: bytes, quorum: bytes) -> None:
+        """Count a vote against the leader's checksum, and resolve the check if it has a quorum.
+
+        Raise `OutcomesDiffer` if the quorum's checksum also differs from this node's.
+        """
         votes = self._votes.get(name, {})
-        votes[node] = theirs
+        votes[voter] = voter_sum
         _store_bounded(self._votes, name, votes)
-        if list(votes.values()).count(theirs) < int(quorum):
+        if list(votes.values()).count(voter_sum) < int(quorum):
             return
-        if self._sums.get(name, int(theirs)) != int(theirs):
+        if self._sums.get(name, int(voter_sum)) != int(voter_sum):
             raise _divergence_error("on a majority of the nodes", "they have")
         self._outvoted_incarnation = _incarnation_of(name)
         self.has_unresolved_mismatch = False
         self._run_callbacks_if_verified()
 
     def _run_callbacks_if_verified(self) -> None:
+        """Run the callbacks of `after_verified`, unless a check or a vote is still outstanding."""
         if self._checks_until_verified or self.has_unresolved_mismatch:
             return
-        waiting, self._verified_callbacks = self._verified_callbacks, []
-        for then in waiting:
-            then()
+        callbacks, self._verified_callbacks = self._verified_callbacks, []
+        for callback in callbacks:
+            callback()
 
 
 def _do_nothing() -> None:
-    """Until `ChecksumExchange` listens."""
+    """Serve as the default hook until `ChecksumExchange` installs its own."""
 
 
-def _raise_divergence(_name: bytes, _ours: int, _quorum: bytes) -> None:
-    """Stop a node that differs, until `ChecksumExchange` listens: without a vote, the leader is right."""
+def _raise_divergence(_name: bytes, _own_sum: int, _quorum: bytes) -> None:
+    """Raise `OutcomesDiffer` for a mismatch without a vote, in which the leader is right."""
     raise _divergence_error("at the leader", "the leader has")
 
 
 def _incarnation_of(name: bytes) -> bytes:
-    """The process that has written the word of that name."""
+    """Return the part of a check's name that identifies the process that wrote it."""
     return name.partition(b".")[0]
 
 
 def _store_bounded(values: dict[bytes, ValueT], name: bytes, value: ValueT) -> None:
+    """Store a value under a check's name, and evict the oldest entry if there are too many."""
     values[name] = value
     if len(values) > _REMEMBERED_CHECKS_MAX:
         del values[next(iter(values))]
 
 
-def is_check_supported(consensus: ClusterView | None, outcomes: ResultChecksum) -> bool:
-    """Whether every member knows the word: the log has one, or this node has heard so."""
-    if outcomes.has_seen_check:
+def is_check_supported(cluster_view: ClusterView | None, checksum: ResultChecksum) -> bool:
+    """Return whether all members support COMPARE, according to the log or their handshakes."""
+    if checksum.has_seen_check:
         return True
-    return consensus is not None and not consensus.members_below(COMPARE_LEVEL)
+    return cluster_view is not None and not cluster_view.members_below(COMPARE_LEVEL)
 
 
 class ChecksumExchange:
-    """Writes the leader's words into the log, and the votes of a voter with another checksum."""
+    """The proposer of checks on the leader, and of votes on a voter whose checksum differs."""
 
     def __init__(
         self, checksum: ResultChecksum, timers: Timers, log: ReplicatedLog, status: ServerStatus
@@ -229,7 +245,7 @@ class ChecksumExchange:
         self._batches = log.batches
         self._status = status
         self._check_timer = Timer(timers, self._on_check_timer)
-        self._last_check: PendingWrite | None = None  # that was said last
+        self._last_check: PendingWrite | None = None  # the check that was proposed last
         self._check_count = 0
         self._vote_timer = Timer(timers, self._on_vote_timeout)
         self._timers = timers
@@ -237,27 +253,28 @@ class ChecksumExchange:
         checksum.on_mismatch = self._schedule_vote
 
     def _schedule_check(self) -> None:
-        """There are new results to compare."""
+        """Start the timer for the next check, unless it is already running."""
         if self._check_timer.deadline is None:
             self._check_timer.set_in(CHECK_INTERVAL_US)
 
     def on_command_proposed(self) -> None:
-        """A command waits for its entry: add a word to this entry, if there was none under way."""
+        """Add a check to the batch of a new command, unless a check is already scheduled."""
         if self._check_timer.deadline is None and self._may_propose_check:
-            word = self._new_check_write()
-            self._batches.add(word, encode_requests(word.requests), may_grow=False)
+            check = self._new_check_write()
+            self._batches.add(check, encode_requests(check.requests), may_grow=False)
 
     def _on_check_timer(self) -> None:
+        """Propose a check if there are uncompared results and this node can do so."""
         if not self._checksum.needs_check:
             return
-        # Try again until the comparison is done, also if another node leads by then.
+        # Keep the timer running until the results are compared, even if the leader changes.
         self._check_timer.set_in(CHECK_INTERVAL_US)
         if self._may_propose_check:
             self._batches.add_first(self._new_check_write())
 
     @property
     def _may_propose_check(self) -> bool:
-        """Whether this node leads, and its last word is in the log."""
+        """True if this node leads, its last check has finished, and all members support checks."""
         return (
             self._status.log_clock.is_leading
             and (self._last_check is None or self._last_check.encoded_reply is not None)
@@ -265,6 +282,7 @@ class ChecksumExchange:
         )
 
     def _new_check_write(self) -> PendingWrite:
+        """Create and remember the pending write for a COMPARE command with a new, unique name."""
         self._check_count += 1
         name = b"%x.%d" % (self._batches.incarnation, self._check_count)
         request = self._checksum.build_check_command(name, self._quorum)
@@ -273,41 +291,51 @@ class ChecksumExchange:
 
     @property
     def _quorum(self) -> int:
-        """How many voters can outvote the leader; 0 for a single voter, or if a node does not know votes."""
-        consensus, outcomes = self._status.cluster_view, self._checksum
-        assert consensus is not None, "this node leads"
-        voters = consensus.raft.configuration.voters
-        knows_votes = outcomes.uses_voting or not consensus.members_below(_VOTING_LEVEL)
-        return len(voters) // 2 + 1 if knows_votes and len(voters) > 1 else 0
+        """The votes needed to outvote the leader; 0 with one voter or if a node lacks DIFFER."""
+        cluster_view, checksum = self._status.cluster_view, self._checksum
+        assert cluster_view is not None, "this node leads"
+        voters = cluster_view.raft.configuration.voters
+        supports_voting = checksum.uses_voting or not cluster_view.members_below(_VOTING_LEVEL)
+        return len(voters) // 2 + 1 if supports_voting and len(voters) > 1 else 0
 
-    def _schedule_vote(self, name: bytes, ours: int, quorum: bytes) -> None:
-        """This node has another checksum than the leader."""
-        consensus = self._status.cluster_view
-        assert consensus is not None, "a node applies nothing before it has booted"
+    def _schedule_vote(self, name: bytes, own_sum: int, quorum: bytes) -> None:
+        """Schedule a DIFFER vote because this node's checksum differs from the leader's.
+
+        A node that is replaying its log, or is not a voter, only waits for the votes of the others.
+        """
+        cluster_view = self._status.cluster_view
+        assert cluster_view is not None, "a node applies nothing before it has booted"
         if not self._checksum.has_unresolved_mismatch:
-            self._vote_timer.set(None)  # the alarm was for an earlier difference
-        us = consensus.identity.node_id
-        if not consensus.has_replayed_log or us not in consensus.raft.configuration.voters:
-            # This is an old comparison, and its votes are in the log. With a new vote, a new program could change the past.
+            self._vote_timer.set(None)  # the running timer belongs to an earlier mismatch
+        own_id = cluster_view.identity.node_id
+        if (
+            not cluster_view.has_replayed_log
+            or own_id not in cluster_view.raft.configuration.voters
+        ):
+            # The votes on a replayed check are already in the log. A new vote would let a new
+            # program version change a past decision.
             self._vote_timer.set_in(_VOTE_TIMEOUT_US)
             return
-        request = DIFFER, name, b"%d" % us, b"%d" % ours, quorum
+        request = DIFFER, name, b"%d" % own_id, b"%d" % own_sum, quorum
         self._timers.call_in(0, lambda: self._vote(request))
 
     def _vote(self, request: Request) -> None:
-        def told(reply: Reply) -> None:
+        """Submit a DIFFER vote, retrying on errors, and start the timeout once it is applied."""
+
+        def on_reply(reply: Reply) -> None:
             if isinstance(reply, ErrorReply):
                 self._timers.call_in(CHECK_INTERVAL_US, lambda: self._vote(request))
             elif self._vote_timer.deadline is None:
                 self._vote_timer.set_in(_VOTE_TIMEOUT_US)
 
-        slot = PendingWrite(InternalRequester(), [request], FAR_FUTURE_US)
-        slot.transform = told
-        self._batches.add(slot, encode_requests([request]), may_grow=False)
+        pending = PendingWrite(InternalRequester(), [request], FAR_FUTURE_US)
+        pending.transform = on_reply
+        self._batches.add(pending, encode_requests([request]), may_grow=False)
 
     def _on_vote_timeout(self) -> None:
-        consensus = self._status.cluster_view
-        if consensus is not None and consensus.has_replayed_log:
+        """Stop the node if its mismatch is still unresolved, but wait while it replays its log."""
+        cluster_view = self._status.cluster_view
+        if cluster_view is not None and cluster_view.has_replayed_log:
             self._checksum.raise_if_unresolved()
         else:
             self._vote_timer.set_in(_VOTE_TIMEOUT_US)

@@ -1,7 +1,7 @@
-"""Why a program's request has no result: exceptions that a program can raise.
+"""The exceptions that describe why a program's request has no result.
 
-Responsible for the classes, and for choosing one from the answer of the core or the log. The node does not raise them, but passes
-them to the program in place of a result.
+The node does not raise them. It passes them to the request's callback in place of a result, and the
+program may raise them.
 """
 
 from typing import Final
@@ -12,17 +12,21 @@ from leto.resp import ErrorReply
 from leto.server.log import errors
 
 RAISED_PREFIX: Final = "RAISED "
-"""The beginning of the reply to a command on which a program's machine has raised."""
+"""The prefix of the error reply to a command that raised in a program's state machine."""
 
 _UNKNOWN_PREFIX: Final = "UNKNOWN "
 
 
 class NotDone(Exception):
-    """A request was not carried out, or it is not known whether it was."""
+    """The base class of failures: the request was not executed, or its outcome is unknown."""
 
 
 class NotLeader(NotDone):
-    """Certainly not done: no leader took it. `leader` is the address of one, if it is known."""
+    """A failure because no leader accepted the request. It was certainly not executed.
+
+    Attributes:
+        leader: The leader's address, or None if no leader is known.
+    """
 
     def __init__(self, leader: str | None) -> None:
         super().__init__(f"not leader; ask {leader}" if leader else "no leader is known")
@@ -30,30 +34,33 @@ class NotLeader(NotDone):
 
 
 class Refused(NotDone):
-    """Certainly not done, for the reason given."""
+    """A rejection, whose message gives the reason. The request was certainly not executed."""
 
 
 class GivenUp(NotDone):
-    """Certainly not done, and never will be: the program has asked for the result before the call had come."""
+    """A named call that was cancelled, because the program settled its name before it arrived.
+
+    The call was not executed, and never will be.
+    """
 
 
 class CommandFailed(NotDone):
-    """The machine's `apply` raised, on every node: the command has changed nothing, and would fail again."""
+    """A command that raised in `apply` on every node. It changed nothing, and would fail again."""
 
 
 class Unknown(NotDone):
-    """The request may have been done, or may still be. A repeated request may be done twice."""
+    """A request that may have been executed, or may still be. A retry may execute it twice."""
 
 
 class NodeStopped(NotDone):
-    """The node has ended: whether the request was carried out is not known."""
+    """A failure because the node has stopped. The outcome of the request is unknown."""
 
 
-def error_from_outcome(outcome: Outcome, leader: str | None) -> NotDone:
-    """Translate an answer of the core that is not a success."""
+def error_from_outcome(outcome: Outcome, leader_address: str | None) -> NotDone:
+    """Convert an unsuccessful outcome of the Raft core into the matching exception."""
     match outcome:
         case RefusedOutcome(refusal=Refusal.NOT_LEADER):
-            return NotLeader(leader)
+            return NotLeader(leader_address)
         case RefusedOutcome(refusal=refusal):
             return Refused(refusal.value)
         case _:
@@ -61,7 +68,7 @@ def error_from_outcome(outcome: Outcome, leader: str | None) -> NotDone:
 
 
 def error_from_reply(error: ErrorReply) -> NotDone:
-    """Translate an error reply of the log."""
+    """Convert an error reply from the log into the matching exception."""
     text = error.message
     leader = errors.parse_leader_address(error)
     if leader is not None or error == errors.NO_LEADER:

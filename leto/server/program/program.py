@@ -1,12 +1,12 @@
-"""The requests of a program to the node in its process.
+"""The API through which a program submits requests to the node that it embeds.
 
-Responsible for the program's commands, reads and changes of the cluster. Commands go into the waiting batch, like those of
-clients. The program may call the methods at any time on the server's thread; the node does the work in its next turn, for which
-the world gives it a `ClockTicked`.
+The program can propose commands, request read barriers, and change the cluster. Its commands join
+the same batches as clients' writes. The methods may be called at any time on the server's thread.
+They queue work for the node's next turn, which the I/O layer triggers with `ClockTicked`.
 
 Invariants:
-    1. Each request gets one result or one failure, unless the node ends before.
-    2. A command gets its result when this node has applied it.
+    1. Each request gets exactly one result or failure, unless the node stops first.
+    2. A command's result is delivered once this node has applied the command.
 """
 
 from collections import deque
@@ -37,141 +37,174 @@ ResultCallback: TypeAlias = Callable[[bytes | NotDone], None]
 
 
 class Program:
-    """Takes the requests of a program."""
+    """The interface between an embedding program and its node; see `Server.program`."""
 
     def __init__(
         self,
         host: Host,
         log: ReplicatedLog,
-        door: AdminFrontend,
+        frontend: AdminFrontend,
         checksum: ResultChecksum | None = None,
     ) -> None:
         self._batches = log.batches
         self._admission = log.admission
-        self._status = door.status
-        self._leader_commands = door.leader_commands
-        self._checksum = checksum  # None if the node replicates keys and values
-        self.queued_work = deque[Callable[[LocalMember], None]]()  # since the last turn
+        self._status = frontend.status
+        self._leader_commands = frontend.leader_commands
+        self._checksum = checksum  # None for a key-value node
+        self.queued_work = deque[Callable[[LocalMember], None]]()  # to run in the next turn
         self.watchers = Watchers()
         self._checksum_exchange: ChecksumExchange | None = None
         if checksum is not None:
-            self._checksum_exchange = ChecksumExchange(checksum, host.timers, log, door.status)
+            self._checksum_exchange = ChecksumExchange(checksum, host.timers, log, frontend.status)
 
     @property
     def is_ready(self) -> bool:
-        """Whether the node has booted, and is a full member of its cluster.
+        """True if the node has booted and is a full member of its cluster.
 
-        A node that is a cluster of one must also lead it.
+        The only voter of a cluster must also have become its leader.
         """
-        node = self._status.member
-        if node is None:
+        local_member = self._status.member
+        if local_member is None:
             return False
-        status, us = node.raft_driver.status, node.identity.node_id
-        ours = status.committed_configuration.member(us)
-        if ours is None or ours.role is MemberRole.JOINING:
+        status, own_id = local_member.raft_driver.status, local_member.identity.node_id
+        own_member = status.committed_configuration.member(own_id)
+        if own_member is None or own_member.role is MemberRole.JOINING:
             return False
-        return status.is_ready or status.configuration.voters != (us,)
+        return status.is_ready or status.configuration.voters != (own_id,)
 
     @property
     def leader_address(self) -> str | None:
-        """The leader's address, if a leader is known."""
+        """The leader's client address, or None if no leader is known."""
         return self._status.leader_address
 
     @property
     def program_versions(self) -> Mapping[str, int | None]:
-        """The version of the program of each other member, by name; None if the member was never heard."""
-        consensus = self._status.cluster_view
-        return {} if consensus is None else consensus.program_versions
+        """The program version of each other member by name, or None if it has never connected."""
+        cluster_view = self._status.cluster_view
+        return {} if cluster_view is None else cluster_view.program_versions
 
     def schedule(self, work: Callable[[], None]) -> None:
-        """Do this work in the next turn."""
+        """Queue `work` to run in the node's next turn."""
         self.queued_work.append(lambda _node: work())
 
     def submit_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        """Put a request into the log, however long that takes. Call this during a turn.
+        """Submit a request to the log without a timeout. Call this only during a turn.
 
-        `then` gets the machine's answer, or an error that says why there is none.
+        Args:
+            request: The request for the state machine.
+            on_reply: Called with the state machine's reply or with an error reply.
         """
         self._submit_write(request, encode_requests([request]), on_reply, FAR_FUTURE_US)
 
     def propose(self, command: bytes, on_result: ResultCallback) -> None:
-        """Replicate a command; `answered` gets its result, or why there is none.
+        """Replicate a command and apply it to the state machine.
+
+        Args:
+            command: The command for the state machine.
+            on_result: Called with the command's result, or with a `NotDone` failure.
 
         Raises:
-            TypeError: the command is not bytes.
+            TypeError: The command is not bytes.
         """
-        # Now, so that the caller gets the error; `%b` names the wrong type.
+        # Encode immediately, so that the caller gets the TypeError that `%b` raises.
         body = encode_requests([(b"%b" % (command,),)])
         self.queued_work.append(lambda _node: self._propose(command, body, on_result))
 
-    def read(self, policy: ReadPolicy, readable: Callable[[Readable | NotDone], None]) -> None:
-        """Ask when the machine is recent enough for a read: `readable` is called in that moment."""
+    def read(self, policy: ReadPolicy, on_readable: Callable[[Readable | NotDone], None]) -> None:
+        """Request a read barrier: wait until the state machine is recent enough for a read.
 
-        def answered(node: LocalMember, outcome: Outcome) -> None:
+        Args:
+            policy: How the Raft core confirms that the state is current.
+            on_readable: Called with `Readable` at the moment when the read is safe, or with a
+                `NotDone` failure.
+        """
+
+        def on_outcome(member: LocalMember, outcome: Outcome) -> None:
             if not isinstance(outcome, Readable):
-                readable(error_from_outcome(outcome, self.leader_address))
-            elif node.storage.is_restoring:
-                readable(Refused("the state machine is being restored"))
+                on_readable(error_from_outcome(outcome, self.leader_address))
+            elif member.storage.is_restoring:
+                on_readable(Refused("the state machine is being restored"))
             elif self._checksum is not None and is_check_supported(
-                node.cluster_view, self._checksum
+                member.cluster_view, self._checksum
             ):
-                self._checksum.after_verified(lambda: readable(outcome))
+                self._checksum.after_verified(lambda: on_readable(outcome))
             else:
-                readable(outcome)
+                on_readable(outcome)
 
         self.queued_work.append(
-            lambda node: node.raft_driver.request_read(
-                lambda outcome: answered(node, outcome), policy
+            lambda member: member.raft_driver.request_read(
+                lambda outcome: on_outcome(member, outcome), policy
             )
         )
 
-    def transfer(self, name: str | None, answered: ResultCallback) -> None:
-        """Make the node of that name the leader; None: the most suitable one."""
+    def transfer(self, name: str | None, on_result: ResultCallback) -> None:
+        """Transfer leadership to another node.
+
+        Args:
+            name: The name of the new leader, or None for the most suitable node.
+            on_result: Called with empty bytes on success, or with a `NotDone` failure.
+        """
         self._send_admin_command(
-            answered, b"RAFT", b"TRANSFER", *([] if name is None else [name.encode()])
+            on_result, b"RAFT", b"TRANSFER", *([] if name is None else [name.encode()])
         )
 
-    def change_lease(self, lease_us: Micros, answered: ResultCallback) -> None:
-        """Set the length of read leases; 0: no leases."""
-        self._send_admin_command(answered, b"RAFT", b"LEASE", b"%d" % (lease_us // 1000))
+    def change_lease(self, lease_us: Micros, on_result: ResultCallback) -> None:
+        """Set the duration of read leases for the whole cluster.
 
-    def remove(self, name: str, answered: ResultCallback) -> None:
-        """End the membership of the node of that name."""
-        self._send_admin_command(answered, b"LEAVE", name.encode())
+        Args:
+            lease_us: The new duration; 0 disables leases.
+            on_result: Called with empty bytes on success, or with a `NotDone` failure.
+        """
+        self._send_admin_command(on_result, b"RAFT", b"LEASE", b"%d" % (lease_us // 1000))
 
-    def _send_admin_command(self, answered: ResultCallback, *request: bytes) -> None:
-        """Send an operator's command to the leader."""
+    def remove(self, name: str, on_result: ResultCallback) -> None:
+        """Remove a node from the cluster.
 
-        def answer(reply: Reply) -> None:
-            answered(error_from_reply(reply) if isinstance(reply, ErrorReply) else b"")
+        Args:
+            name: The name of the node.
+            on_result: Called with empty bytes on success, or with a `NotDone` failure.
+        """
+        self._send_admin_command(on_result, b"LEAVE", name.encode())
 
-        self.queued_work.append(lambda _node: self._leader_commands.execute(request, answer))
+    def _send_admin_command(self, on_result: ResultCallback, *request: bytes) -> None:
+        """Queue an admin command for the leader, and convert its reply for `on_result`."""
 
-    def run_queued_work(self, node: LocalMember) -> None:
-        """Do the requests since the last turn."""
+        def on_reply(reply: Reply) -> None:
+            on_result(error_from_reply(reply) if isinstance(reply, ErrorReply) else b"")
+
+        self.queued_work.append(lambda _node: self._leader_commands.execute(request, on_reply))
+
+    def run_queued_work(self, member: LocalMember) -> None:
+        """Run the work that the program has queued since the last turn."""
         while self.queued_work:
-            self.queued_work.popleft()(node)
+            self.queued_work.popleft()(member)
 
-    def _propose(self, command: bytes, body: bytes, answered: ResultCallback) -> None:
-        def told(result: Reply) -> None:
+    def _propose(self, command: bytes, body: bytes, on_result: ResultCallback) -> None:
+        """Submit an encoded command, and convert its reply for `on_result`."""
+
+        def on_reply(result: Reply) -> None:
             assert isinstance(result, bytes | ErrorReply), "a program's machine returns bytes"
-            answered(result if isinstance(result, bytes) else error_from_reply(result))
+            on_result(result if isinstance(result, bytes) else error_from_reply(result))
 
-        self._submit_write((command,), body, told, self._status.turn.now)
+        self._submit_write((command,), body, on_reply, self._status.turn.now)
 
     def _submit_write(
-        self, request: Request, body: bytes, then: Callable[[Reply], None], since: Micros
+        self, request: Request, body: bytes, on_reply: Callable[[Reply], None], received_at: Micros
     ) -> None:
-        slot = PendingWrite(InternalRequester(), [request], since)
-        slot.transform = then
+        """Add a request to the open batch, or reject it if it is too large or cannot be admitted.
+
+        Timeouts count from `received_at`.
+        """
+        pending = PendingWrite(InternalRequester(), [request], received_at)
+        pending.transform = on_reply
         bytes_max = self._status.settings.limits.write_bytes_max
         rejection = self._admission.check_write()
         if rejection is None and len(body) > bytes_max:
             rejection = errors.too_large(len(body), bytes_max)
         if rejection is not None:
-            slot.reject(rejection)
+            pending.reject(rejection)
         else:
-            self._batches.add(slot, body)
+            self._batches.add(pending, body)
             if self._checksum_exchange is not None:
                 self._checksum_exchange.on_command_proposed()
 

@@ -1,25 +1,28 @@
-"""A program's `leto.replicated.Machine`, as a server replicates one.
+"""The adapter between the log and a program's `leto.replicated.Machine`.
 
-Responsible for the requests that come out of the log for it, and for its snapshots. What a call does is
-known to `leto.replicated`; that it is done once, to `leto.sessions`.
+This module decodes the requests in the log, and writes and restores snapshots. `leto.replicated`
+executes the calls, and `leto.sessions` deduplicates them. The requests are:
 
-    OPEN                                  begins a session; the answer is its reply
-    CALL numbers call                     a call of a session; the answer is its reply
-    NAMED name call                       a call by a name; an answer, or nothing if it was given up
-    SETTLE name                           what became of that; if it was not done, it is given up
-    COMPARE ..., DIFFER ...               see `comparison`
-    VERSION number [line ...]             every node's program has that version; the first of them says what
-                                          the fields begin as, so that it does not matter how nodes were made
-    DATABASE 0 LEVEL number               every node's Leto knows that command level, and so do those to come:
-                                          values are written and read as `leto.replicated.converters` says
+    OPEN                        opens a session, and returns a session reply
+    CALL header call            executes a call in a session, and returns a session reply
+    NAMED name call             executes a call by idempotency key; null if it was cancelled
+    SETTLE name                 returns that call's result, or cancels it if it has not run
+    COMPARE ..., DIFFER ...     see `consistency_check`
+    VERSION number [line ...]   records that all nodes have this program version
+    DATABASE 0 LEVEL number     records that all current and future nodes have this command level
 
-A snapshot is a byte that tells it from one of `ObjectMachine` and names the level, then frames of kind, size
-and content.
+The first VERSION also carries the initial values of the fields, so it does not matter how each node
+constructed its object. The command level selects the encoding of values; see
+`leto.replicated.converters`.
+
+A snapshot starts with a format byte, which distinguishes it from an `ObjectMachine` snapshot and
+identifies the command level. Frames follow, each with a kind, a size and its content.
 
 Invariants:
-    1. A snapshot shows the machine as it was when it was asked for; little of it is written at a time.
-    2. The program's object changes at once when all of a snapshot has come.
-    3. What is in the log is done alike on every node, or the node ends: it never goes on with less.
+    1. A snapshot holds the state at the time of the request, although it is written incrementally.
+    2. A restore updates the program's object atomically, after the whole snapshot has arrived.
+    3. Every node applies the log identically. A node that cannot do so stops; it never skips a
+       request.
 """
 
 from collections.abc import Iterator
@@ -50,79 +53,84 @@ NAMED: Final = b"NAMED"
 SETTLE: Final = b"SETTLE"
 VERSION: Final = b"VERSION"
 NOT_INITIALIZED: Final = b""
-"""The answer to a call before the first VERSION: it was not done."""
+"""The reply to a call that precedes the first VERSION request. The call was not executed."""
 
-CALL_HEADER: Final = Struct(">QQQ")  # session, number, lowest number waited for
+CALL_HEADER: Final = Struct(">QQQ")  # session id, sequence number, lowest one in flight
 
+# Maps each format byte to its command level.
 SNAPSHOT_FORMATS: Final = {
     b"\x02": LEGACY_LEVEL,
     b"\x03": CURRENT_LEVEL,
-}  # of snapshots, and their levels
+}
 _TEXT_CODEC: Final = "utf-8", "surrogatepass"
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
 
 
-REQUESTS_PER_STEP: Final = 100  # a command takes some 50 µs; a program's may take longer
+REQUESTS_PER_STEP: Final = 100  # a command typically takes about 50 µs, but may take longer
 
 
 class ProgramTooOld(LetoError):
-    """The other nodes run a version of the program that this one does not know."""
+    """An error raised when the log or a snapshot needs a newer version of the program."""
 
 
 class MachineObserver(Protocol):
-    """Does the same elsewhere."""
+    """A listener that mirrors the state machine's changes elsewhere."""
 
     def on_applied(self, request: Request, stamp_ms: int) -> None:
-        """The machine has done a request."""
+        """Handle a request that the state machine has just applied."""
         ...
 
     def on_restored(self) -> None:
-        """The program's object has been restored from a snapshot."""
+        """Handle a restore of the program's object from a snapshot."""
         ...
 
 
 class ReplicatedMachine(ProgramMachine):
-    """Fills, empties and feeds a program's machine, which only this changes from now on."""
+    """The state machine that wraps a program's `Machine`. Nothing else may modify that object."""
 
     supports_levels = True
-    upgrades_itself = True  # no operator has to say so
+    upgrades_itself = True  # no RAFT UPGRADE is needed
 
     def __init__(self, machine: Machine) -> None:
-        super().__init__(command_level=LEGACY_LEVEL)  # no older release knows such a machine
+        super().__init__(command_level=LEGACY_LEVEL)  # the first level that has such machines
         self.commands = CommandTable(machine)
         self.machine = machine
         self._common = context_of(machine)
         self._common.undo_log.commit()
         self._sessions = SessionTable()
         self._idempotency_keys = NamedAnswers()
-        self._requests_this_step = 0  # requests of this step
-        self.observers: list[MachineObserver] = []  # are told of all that it does
-        self._partial_frame: list[bytes] = []  # the beginning of a frame
-        self._missing_bytes = 0  # bytes of that
+        self._requests_this_step = 0  # requests applied since the last yield
+        self.observers: list[MachineObserver] = []  # notified of each request and restore
+        self._partial_frame: list[bytes] = []  # the chunks of an incomplete snapshot frame
+        self._missing_bytes = 0  # the bytes that this frame still needs
         self._reader: StateReader | None = None
 
     @property
     def version(self) -> int:
-        """Of the program, that every node has; 0 before the first call."""
+        """The program version that the log records for all nodes; 0 before the first call."""
         return self._common.version
 
     def initial_request(self) -> Request:
-        """The request that has to come before the first call."""
-        beginning = clone_machine(self.machine)
-        convert_to_level(beginning, self.command_level)  # which all nodes can read
-        return (VERSION, b"1", *encode_lines(freeze(beginning)))
+        """Build the VERSION request with the fields' initial values, which precedes all calls."""
+        initial_state = clone_machine(self.machine)
+        convert_to_level(initial_state, self.command_level)  # a format that all nodes can read
+        return (VERSION, b"1", *encode_lines(freeze(initial_state)))
 
     def advance_time(self, stamp_ms: int) -> None:
-        """Let time pass; the program sees it in its commands."""
+        """Advance the log time, which commands can read and which expires idle sessions."""
         self.stamp_ms = max(self.stamp_ms, stamp_ms)
         self._sessions.advance_time(self.stamp_ms)
 
     def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-        """Do a request; after every so many the node looks at what else there is to do."""
+        """Apply a request and notify the observers.
+
+        Every `REQUESTS_PER_STEP` requests, the reply is delayed by one step, so that the node can
+        do other work.
+        """
         reply = self._apply(request, stamp_ms)
-        for follower in self.observers:
-            follower.on_applied(request, stamp_ms)
+        for observer in self.observers:
+            observer.on_applied(request, stamp_ms)
         self._requests_this_step += 1
         if self._requests_this_step < REQUESTS_PER_STEP:
             return reply
@@ -130,18 +138,23 @@ class ReplicatedMachine(ProgramMachine):
         return Incremental(_yield_then_return(reply))
 
     def _apply(self, request: Request, stamp_ms: int) -> Reply:
+        """Execute one request of the log by its command name, and return the reply."""
         self.advance_time(stamp_ms)
         self._common.now_ms = self.stamp_ms
-        word, *words = request
-        if self._common.level != self.command_level and word != DATABASE:
-            convert_to_level(self.machine, self.command_level)  # an earlier release began this log
-        match word:
+        command_name, *args = request
+        if self._common.level != self.command_level and command_name != DATABASE:
+            # An earlier release started this log.
+            convert_to_level(self.machine, self.command_level)
+        match command_name:
             case b"CALL" | b"NAMED" | b"SETTLE" if self._common.version == 0:
                 return NOT_INITIALIZED
             case b"CALL":
-                session, number, waiting_from = CALL_HEADER.unpack(words[0])
+                session_id, sequence_number, lowest_in_flight = CALL_HEADER.unpack(args[0])
                 reply = self._sessions.perform(
-                    session, number, waiting_from, lambda: self._execute_call(words[1])
+                    session_id,
+                    sequence_number,
+                    lowest_in_flight,
+                    lambda: self._execute_call(args[1]),
                 )
                 return encode_reply(reply)
             case b"COMPARE" | b"DIFFER":
@@ -152,57 +165,61 @@ class ReplicatedMachine(ProgramMachine):
                     SessionReply(Verdict.DONE, SESSION.pack(self._sessions.register()))
                 )
             case b"NAMED":
-                name = words[0].decode(*_TEXT_CODEC)
+                name = args[0].decode(*_TEXT_CODEC)
                 return self._idempotency_keys.perform(
-                    name, self.stamp_ms, lambda: self._execute_call(words[1])
+                    name, self.stamp_ms, lambda: self._execute_call(args[1])
                 )
             case b"SETTLE":
-                return self._idempotency_keys.settle(words[0].decode(*_TEXT_CODEC), self.stamp_ms)
+                return self._idempotency_keys.settle(args[0].decode(*_TEXT_CODEC), self.stamp_ms)
             case b"VERSION":
-                self._raise_version(int(words[0]), words[1:])
+                self._raise_version(int(args[0]), args[1:])
                 return b""
-            case b"DATABASE" if words[1] == LEVEL and int(words[2]) <= PROGRAMS_LEVEL:
-                self.command_level = max(self.command_level, int(words[2]))
+            case b"DATABASE" if args[1] == LEVEL and int(args[2]) <= PROGRAMS_LEVEL:
+                self.command_level = max(self.command_level, int(args[2]))
                 convert_to_level(self.machine, self.command_level)
                 return b""
             case _:
                 raise ProgramTooOld(
-                    f"the log has {word[:100]!r}: it is of another kind of program, or of a newer Leto"
+                    f"the log has {command_name[:100]!r}: it is of another kind of program, or of a newer Leto"
                 )
 
     def cached_reply(self, request: Request) -> Reply:
-        """The answer to a CALL, NAMED or SETTLE that was done before.
+        """Return the stored reply to a CALL, NAMED or SETTLE request that was already applied.
 
         Raises:
-            KeyError: it was not done, as far as this node knows.
+            KeyError: This node has no result for the request.
         """
-        word, about, *_ = request
-        if word == CALL:
-            session, number, _waiting_from = CALL_HEADER.unpack(about)
-            result = self._sessions.result_of(session, number)
+        command_name, header_or_name, *_ = request
+        if command_name == CALL:
+            session_id, sequence_number, _lowest_in_flight = CALL_HEADER.unpack(header_or_name)
+            result = self._sessions.result_of(session_id, sequence_number)
             return encode_reply(SessionReply(Verdict.DONE, result))
-        return self._idempotency_keys.answer_to(about.decode(*_TEXT_CODEC))
+        return self._idempotency_keys.answer_to(header_or_name.decode(*_TEXT_CODEC))
 
     def _execute_call(self, body: bytes) -> bytes:
-        answer = self.commands.perform(body)
-        self.result_checksum.add(comparable_outcome(answer))
-        return answer
+        """Execute an encoded call on the program's object, and add its result to the checksum."""
+        result = self.commands.perform(body)
+        self.result_checksum.add(comparable_outcome(result))
+        return result
 
-    def _raise_version(self, version: int, lines: list[bytes]) -> None:
+    def _raise_version(self, version: int, state_lines: list[bytes]) -> None:
+        """Apply VERSION: raise the program version. The first one also sets the initial state."""
         self._check_version(version)
-        if self._common.version == 0 and lines:
-            self._read_state(lines)
+        if self._common.version == 0 and state_lines:
+            self._read_state(state_lines)
         self._common.version = max(self._common.version, version)
 
     def _check_version(self, version: int) -> None:
-        ours = self.commands.version
-        if version > ours:
+        """Raise `ProgramTooOld` if `version` is newer than this node's program."""
+        own_version = self.commands.version
+        if version > own_version:
             raise ProgramTooOld(
-                f"every node had version {version} of the program, and this is version {ours}:"
+                f"every node had version {version} of the program, and this is version {own_version}:"
                 " start the newer one"
             )
 
     def _read_state(self, lines: list[bytes]) -> None:
+        """Replace the fields of the program's object with the state encoded in `lines`."""
         reader = StateReader(self.machine)
         for line in lines:
             reader.read(line)
@@ -211,35 +228,43 @@ class ReplicatedMachine(ProgramMachine):
     # --- snapshots -----------------------------------------------------------------------
 
     def snapshot(self, chunk_bytes: int) -> Iterator[bytes]:
-        """Freeze it now; write it in pieces of about that size."""
+        """Freeze the state now, and return an iterator that lazily encodes it in chunks."""
         version = self._common.version
-        is_text = self._common.level == LEGACY_LEVEL
+        stores_text = self._common.level == LEGACY_LEVEL
 
-        def as_text(answer: bytes | None) -> str | bytes | None:
-            return answer.decode(*_TEXT_CODEC) if is_text and answer is not None else answer
+        def to_stored_format(result: bytes | None) -> str | bytes | None:
+            return result.decode(*_TEXT_CODEC) if stores_text and result is not None else result
 
-        sessions, named, fields = (
+        sessions, named_results, fields = (
             self._sessions.freeze(),
             self._idempotency_keys.freeze(),
             freeze(self.machine),
         )
         frames = chain(
             [(_VERSION_FRAME, b"%d" % version)],
-            ((_SESSIONS_FRAME, piece) for piece in write_sessions(sessions)),
+            ((_SESSIONS_FRAME, chunk) for chunk in write_sessions(sessions)),
             (
-                (_NAMED_FRAME, to_bytes([name, at_ms, as_text(answer)]))
-                for name, (at_ms, answer) in named
+                (_NAMED_FRAME, to_bytes([name, at_ms, to_stored_format(result)]))
+                for name, (at_ms, result) in named_results
             ),
             ((_FIELD_FRAME, line) for line in encode_lines(fields)),
         )
-        [form] = [form for form, level in SNAPSHOT_FORMATS.items() if level == self._common.level]
-        return _frames_to_chunks(form, frames, chunk_bytes)
+        [format_byte] = [
+            format_byte
+            for format_byte, level in SNAPSHOT_FORMATS.items()
+            if level == self._common.level
+        ]
+        return _frames_to_chunks(format_byte, frames, chunk_bytes)
 
     def begin_restore(self) -> None:
         self._partial_frame, self._missing_bytes = [], 0
         self._reader = None
 
     def restore_chunk(self, chunk: bytes) -> None:
+        """Consume the next chunk of a snapshot, and restore each frame that is now complete.
+
+        The first chunk starts with the format byte. Frames may span chunks.
+        """
         if self._reader is None:
             level = SNAPSHOT_FORMATS.get(chunk[:1])
             if level is None:
@@ -255,18 +280,19 @@ class ReplicatedMachine(ProgramMachine):
         self._missing_bytes -= len(chunk)
         if self._missing_bytes > 0:
             return
-        data, at = b"".join(self._partial_frame), 0
-        while len(data) - at >= _FRAME.size:
-            kind, size = _FRAME.unpack_from(data, at)
-            end = at + _FRAME.size + size
+        data, offset = b"".join(self._partial_frame), 0
+        while len(data) - offset >= _FRAME.size:
+            kind, size = _FRAME.unpack_from(data, offset)
+            end = offset + _FRAME.size + size
             if end > len(data):
                 self._missing_bytes = end - len(data)
                 break
-            self._restore_frame(kind, data[at + _FRAME.size : end])
-            at = end
-        self._partial_frame = [data[at:]] if at < len(data) else []
+            self._restore_frame(kind, data[offset + _FRAME.size : end])
+            offset = end
+        self._partial_frame = [data[offset:]] if offset < len(data) else []
 
     def _restore_frame(self, kind: bytes, content: bytes) -> None:
+        """Restore one snapshot frame: the version, sessions, a named result, or a field."""
         assert self._reader is not None, "it has begun"
         match kind:
             case b"V":
@@ -276,10 +302,10 @@ class ReplicatedMachine(ProgramMachine):
                 data = self._unread_session_bytes + content
                 self._unread_session_bytes = data[self._sessions_reader.read(data, 0) :]
             case b"N":
-                name, at_ms, answer = from_bytes(content)
-                is_text = isinstance(answer, str)
+                name, at_ms, result = from_bytes(content)
+                is_text = isinstance(result, str)
                 self._idempotency_keys.restore(
-                    name, at_ms, answer.encode(*_TEXT_CODEC) if is_text else answer
+                    name, at_ms, result.encode(*_TEXT_CODEC) if is_text else result
                 )
             case _:
                 try:
@@ -288,33 +314,37 @@ class ReplicatedMachine(ProgramMachine):
                     raise ProgramTooOld(str(error)) from error
 
     def finish_restore(self) -> None:
-        """Have the program's object hold what has come."""
+        """Install the restored state in the program's object, and notify the observers."""
         if self._reader is None or self._partial_frame or not self._sessions_reader.is_done:
             raise SnapshotUnreadable("it is not whole")
         self._reader.finish()
         self._reader = None
         self.result_checksum.reset()
-        for follower in self.observers:
-            follower.on_restored()
+        for observer in self.observers:
+            observer.on_restored()
         self.stamp_ms = self._common.now_ms = self._sessions.stamp_ms
 
 
 def _yield_then_return(reply: Reply) -> Steps[Reply]:
+    """Yield once, so that the node can do other work, and then return `reply`."""
     yield
     return reply
 
 
 def _frames_to_chunks(
-    form: bytes, frames: Iterator[tuple[bytes, bytes]], chunk_bytes: int
+    format_byte: bytes, frames: Iterator[tuple[bytes, bytes]], chunk_bytes: int
 ) -> Iterator[bytes]:
-    rest, size = [form], 1
+    """Encode the format byte and the frames, and yield them in chunks of `chunk_bytes`."""
+    buffered, buffered_bytes = [format_byte], 1
     for kind, content in frames:
-        rest += (_FRAME.pack(kind, len(content)), content)
-        size += _FRAME.size + len(content)
-        if size >= chunk_bytes:
-            data = b"".join(rest)
-            end = size - size % chunk_bytes
-            yield from (data[at : at + chunk_bytes] for at in range(0, end, chunk_bytes))
-            rest, size = [data[end:]], size - end
-    if size:
-        yield b"".join(rest)
+        buffered += (_FRAME.pack(kind, len(content)), content)
+        buffered_bytes += _FRAME.size + len(content)
+        if buffered_bytes >= chunk_bytes:
+            data = b"".join(buffered)
+            end = buffered_bytes - buffered_bytes % chunk_bytes
+            yield from (
+                data[offset : offset + chunk_bytes] for offset in range(0, end, chunk_bytes)
+            )
+            buffered, buffered_bytes = [data[end:]], buffered_bytes - end
+    if buffered_bytes:
+        yield b"".join(buffered)

@@ -1,11 +1,11 @@
-"""The parts of a program that wait for a change of their machine.
+"""Callbacks with which a program waits for a change of its state machine.
 
-Responsible for waking them. The node reports each change. The world reports the node's end, because a node may also end by an
-exception, or be cancelled.
+The node reports each change. The I/O layer reports that the node has stopped, because a node can
+also end through an exception or a cancellation.
 
 Invariants:
-    1. A watcher is woken once: after the next change, or when the node ends.
-    2. No watcher waits after the node has ended.
+    1. Each watcher is woken once: after the next change, or when the node stops.
+    2. No watcher is left waiting after the node has stopped.
 """
 
 from collections.abc import Callable
@@ -14,34 +14,34 @@ from leto.server.program.failures import NodeStopped
 
 
 class Watchers:
-    """The watchers of one machine."""
+    """The one-shot callbacks that wait for one state machine to change."""
 
     def __init__(self) -> None:
         self._callbacks: dict[Callable[[], None], None] = {}
         self._stop_reason: str | None = None
 
     def add(self, wake: Callable[[], None]) -> None:
-        """Call `wake` once, when the machine may have changed, or the node has ended.
+        """Register `wake` to be called once, when the machine may have changed or the node stops.
 
         Raises:
-            NodeStopped: the node has ended, so no change will come.
+            NodeStopped: The node has already stopped.
         """
         if self._stop_reason is not None:
             raise NodeStopped(self._stop_reason)
         self._callbacks[wake] = None
 
     def remove(self, wake: Callable[[], None]) -> None:
-        """Forget a watcher, if it still waits."""
+        """Unregister a watcher, if it has not been woken yet."""
         self._callbacks.pop(wake, None)
 
     def wake_all(self) -> None:
-        """The machine may have changed."""
+        """Call and unregister all watchers."""
         if self._callbacks:
-            waiting, self._callbacks = self._callbacks, {}
-            for wake in waiting:
+            callbacks, self._callbacks = self._callbacks, {}
+            for wake in callbacks:
                 wake()
 
-    def on_node_stopped(self, why: str) -> None:
-        """The node has ended for this reason."""
-        self._stop_reason = why
+    def on_node_stopped(self, reason: str) -> None:
+        """Wake all watchers, and reject future ones with `NodeStopped`."""
+        self._stop_reason = reason
         self.wake_all()
