@@ -1,15 +1,16 @@
-"""One replicated log: from the requests of this node to their results.
+"""One replicated log, which takes this node's requests from their arrival to their replies.
 
-Reading order:
+Suggested reading order:
 
-- `pending` (requests and the replies that are owed for them), `batches` (writes that wait or were sent, and when they
-  wait for clients that are `batch_linger`), `entries` (the bytes of an entry), `proposer` (puts batches into the log where
-  this node leads), `forwarder` (sends them to the leader where it follows), `raft_driver` (drives the core), `applier`
-  (gives entries to the `machine`)
-- `reads` waits until the machine is recent enough; `log_clock` puts time into the log, with the help of `peer_clocks` and
-  `leader_clock`
-- `admission` says why a request cannot be taken now, in the words of `errors`; `deadlines` ends what takes too long,
-  `commit_latency` counts how long it takes
-- `log` holds all of these, and `member` joins them with what a node has once it has booted: `boot` and `storage` (files
-  and snapshots), `members` (the nodes of the cluster). `cluster_view` is what others may see of them.
+- Writes: `pending` (requests that await a reply), `batches` (group commit), `batch_linger` (when to
+  wait for more clients), `entries` (the format of an entry), `proposer` (the leader's side),
+  `forwarder` (a follower's side), `raft_driver` (drives the Raft core), and `applier`, which
+  applies entries to the `machine`.
+- Reads and time: `reads` (read barriers), and `log_clock`, which puts time into the log using
+  `peer_clocks` and `leader_clock`.
+- Failures and metrics: `admission` (rejects requests that cannot be served now), `errors` (the
+  error replies), `deadlines` (timeouts) and `commit_latency`.
+- Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after
+  `boot`: `storage` (log files and snapshots) and `members` (cluster membership). `cluster_view` is
+  a read-only view of those.
 """

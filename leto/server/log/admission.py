@@ -1,7 +1,8 @@
-"""Why this node cannot take requests now: it boots, stops, does not lead, or has no room.
+"""Admission control: the node-wide reasons for rejecting reads or writes.
 
-Responsible for the reasons that concern all reads, or all writes, whether they come from this node's clients or from another
-node. What is wrong with a single request, the module says that serves the request.
+A node may be booting, stopping, not the leader, or out of disk space or memory. These checks apply
+both to local clients and to batches forwarded by followers. Errors in an individual request are
+detected by the module that serves it.
 """
 
 from __future__ import annotations
@@ -23,22 +24,23 @@ if TYPE_CHECKING:
     from leto.server.log.machine import LoggedMachine
 
 _LEADER_FULL_BACKOFF_US: Final = 1_000_000
-_STALL_RECOVERY_US: Final = (
-    200_000  # by then the node has read what clients sent while it stood still
-)
+_STALL_RECOVERY_US: Final = 200_000  # long enough to read what clients sent during a stall
 
 
 class AdmissionControl:
-    """Judges whether this node takes reads and writes.
+    """The checks that decide whether this node currently accepts reads and writes.
+
+    Each `check_` method returns the error to reply with, or None if the request may proceed.
 
     Args:
-        forwards: whether a follower sends writes on to the leader.
+        forwards_writes: If true, a follower forwards writes to the leader instead of rejecting
+            them.
     """
 
     def __init__(
         self, turn: Turn, machine: LoggedMachine, batches: WriteBatcher, *, forwards_writes: bool
     ) -> None:
-        self.cluster_view: ClusterView | None = None  # None while the node boots
+        self.cluster_view: ClusterView | None = None  # None while the node is booting
         self.is_stopping = False
         self.forwards_writes = forwards_writes
         self._turn = turn
@@ -46,76 +48,77 @@ class AdmissionControl:
         self._batches = batches
         self._has_diverged = False
         self._stall_recovery_until: Micros = 0  # see `on_stall`
-        self._leader_full_until: Micros = 0  # the leader's disk is full; then this node asks again
+        # Reject growing writes until then; see `on_leader_full`.
+        self._leader_full_until: Micros = 0
         self._leader_full_error = errors.DISK_FULL
-        # Given by a door that judges requests by users' rules, or keeps to a limit of memory.
+        # Hooks that a frontend replaces if it enforces ACLs or a memory limit.
         self.users_fingerprint: Callable[[], int] = _no_users
         self.available_memory_bytes: Callable[[], int | None] = _no_limit
 
-    def on_boot(self, consensus: ClusterView) -> None:
-        """The node has booted."""
-        self.cluster_view = consensus
+    def on_boot(self, cluster_view: ClusterView) -> None:
+        """Store the view of the booted node, which lets requests be admitted."""
+        self.cluster_view = cluster_view
 
     def on_stall(self) -> None:
-        """The process stood still for so long that clients have given up the requests that arrive now."""
+        """Reject writes briefly after a long process pause, since their clients have timed out."""
         self._stall_recovery_until = self._turn.now + _STALL_RECOVERY_US
 
     def stop(self) -> None:
-        """Refuse all requests from now on: the node stops."""
+        """Reject all requests from now on, because the node is shutting down."""
         self.is_stopping = True
 
     def set_diverged(self, *, has_diverged: bool) -> None:
-        """Refuse all requests while this node's data differs from that of a majority."""
+        """Record whether this node's data differs from a majority's; if so, it serves nothing."""
         self._has_diverged = has_diverged
 
     @property
     def is_state_usable(self) -> bool:
-        """Whether the state machine is complete, and is not known to differ from those of a majority."""
-        consensus = self.cluster_view
-        is_whole = consensus is not None and not consensus.storage.is_restoring
-        return is_whole and not self._has_diverged
+        """True if the node has booted, is not restoring a snapshot, and has not diverged."""
+        view = self.cluster_view
+        is_loaded = view is not None and not view.storage.is_restoring
+        return is_loaded and not self._has_diverged
 
     @property
     def is_level_known(self) -> bool:
-        """Whether the state machine has its command level: not while it loads the log or a snapshot."""
-        consensus = self.cluster_view
-        return consensus is not None and consensus.has_replayed_log and self.is_state_usable
+        """True if the command level is reliable: the log is replayed and the state is usable."""
+        view = self.cluster_view
+        return view is not None and view.has_replayed_log and self.is_state_usable
 
     def check_read(self) -> ErrorReply | None:
-        """Why this node takes no reads now, or None."""
+        """Return the error for reads if this node cannot serve them now, otherwise None."""
         if self.is_stopping:
             return errors.STOPPING
         return None if self.is_state_usable else errors.LOADING
 
     def check_leader_command(self) -> ErrorReply | None:
-        """Why this node cannot act as the leader now, or None."""
+        """Return the error for a leader-only command if it cannot run here now, otherwise None."""
         return self.redirect_to_leader() if self.is_not_leader else self.check_write()
 
     @property
     def is_not_leader(self) -> bool:
-        """Whether this node has booted and does not lead."""
-        consensus = self.cluster_view
-        return consensus is not None and consensus.raft.role is not RoleName.LEADER
+        """True if this node has booted and is not the leader."""
+        view = self.cluster_view
+        return view is not None and view.raft.role is not RoleName.LEADER
 
     @property
     def is_disk_full_follower(self) -> bool:
-        """Whether this node gets no new entries: it is a follower, and its disk is full."""
+        """True if this node is not the leader and has no disk space for new entries."""
         raft = self.cluster_view.raft if self.cluster_view is not None else None
         return raft is not None and not raft.has_disk_space and raft.role is not RoleName.LEADER
 
     def redirect_to_leader(self) -> ErrorReply:
-        """The error that sends a client to the leader, or says that none is known."""
+        """Return the error that redirects a client to the leader, or says that there is none."""
         return errors.not_leader(self.cluster_view.leader_address if self.cluster_view else None)
 
     def check_write(self, *, force_forward: bool = False) -> ErrorReply | None:
-        """Why this node takes no writes now, or None.
+        """Return the error for writes if this node cannot accept them now, otherwise None.
 
-        `is_passed_on`: the node forwards this write even if it refuses others.
+        With `force_forward`, a follower accepts the write even if it does not normally forward.
         """
-        consensus = self.cluster_view
-        if consensus is None:
+        view = self.cluster_view
+        if view is None:
             return errors.STOPPING if self.is_stopping else errors.LOADING
-        raft = consensus.raft
+        raft = view.raft
         if raft.role is not RoleName.LEADER and not (self.forwards_writes or force_forward):
             return self.redirect_to_leader()
         if self.is_stopping:
@@ -124,56 +127,54 @@ class AdmissionControl:
             return errors.STALLED
         if self.is_disk_full_follower and raft.leader is not None:
             return errors.LOCAL_DISK_FULL
-        if consensus.identity.other_cluster_id != NO_CLUSTER:
-            return errors.two_clusters(
-                consensus.identity.cluster_id, consensus.identity.other_cluster_id
-            )
+        if view.identity.other_cluster_id != NO_CLUSTER:
+            return errors.two_clusters(view.identity.cluster_id, view.identity.other_cluster_id)
         if self._has_diverged:
             return errors.LOADING
-        # A batch is full and the disk hangs: more writes would only pile up.
+        # Backpressure: with a full batch and a hung disk, further writes would only pile up.
         return errors.TOO_MUCH_UNCOMMITTED if self._batches.is_full and raft.disk_has_hung else None
 
     def check_space(self) -> ErrorReply | None:
-        """Why this node takes no writes now that may make the data larger, or None."""
-        full = self.cluster_view.raft.growth_refusal if self.cluster_view is not None else None
-        if full is not None:
-            return errors.from_refusal(full)
+        """Return the error for writes that may add data if disk or memory is full, else None."""
+        refusal = self.cluster_view.raft.growth_refusal if self.cluster_view is not None else None
+        if refusal is not None:
+            return errors.from_refusal(refusal)
         if self._turn.now < self._leader_full_until:
             return self._leader_full_error
         bytes_left = self.available_memory_bytes()
         return errors.OUT_OF_MEMORY if bytes_left is not None and bytes_left < 0 else None
 
-    # --- writes that come from another node, or go there --------------------------------
+    # --- forwarded writes ---------------------------------------------------------------
 
     @property
     def all_support_tickets(self) -> bool:
-        """Whether every member's state machine knows tickets."""
+        """True if every member supports tickets, the markers that identify batches in an entry."""
         if self._machine.command_level >= self._machine.tickets_level:
             return True
         return self.cluster_view is not None and self.cluster_view.all_support_forwarding
 
     def check_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> BatchRejected | None:
-        """Why this leader does not take a batch of another node now, or None."""
-        consensus, number = self.cluster_view, batch.batch_id
-        assert consensus is not None, "it has links"
-        if consensus.raft.configuration.member(sender) is None:
-            return BatchRejected(number, RejectionCode.FINAL, errors.NOT_A_MEMBER.message)
+        """Return this leader's rejection of a follower's batch, or None to accept the batch."""
+        view, batch_id = self.cluster_view, batch.batch_id
+        assert view is not None, "it has links"
+        if view.raft.configuration.member(sender) is None:
+            return BatchRejected(batch_id, RejectionCode.FINAL, errors.NOT_A_MEMBER.message)
         if not self.all_support_tickets:
-            return BatchRejected(number, RejectionCode.FINAL, self.redirect_to_leader().message)
+            return BatchRejected(batch_id, RejectionCode.FINAL, self.redirect_to_leader().message)
         rejection = self.check_write()
         if rejection is not None:
-            is_final = consensus.identity.other_cluster_id != NO_CLUSTER
+            is_final = view.identity.other_cluster_id != NO_CLUSTER
             code = RejectionCode.FINAL if is_final else RejectionCode.LATER
-            return BatchRejected(number, code, rejection.message)
+            return BatchRejected(batch_id, code, rejection.message)
         if batch.acl_fingerprint != self.users_fingerprint():
-            return BatchRejected(number, RejectionCode.LATER, errors.USERS_CHANGED.message)
+            return BatchRejected(batch_id, RejectionCode.LATER, errors.USERS_CHANGED.message)
         rejection = self.check_space() if batch.may_grow else None
         if rejection is None:
             return None
-        return BatchRejected(number, RejectionCode.GROWTH, rejection.message)
+        return BatchRejected(batch_id, RejectionCode.GROWTH, rejection.message)
 
     def on_leader_full(self, error: ErrorReply) -> None:
-        """The leader's disk is full: refuse writes here for a while, then forward them again."""
+        """Reject writes that add data for a while, because the leader is out of space."""
         self._leader_full_error, self._leader_full_until = (
             error,
             self._turn.now + _LEADER_FULL_BACKOFF_US,
@@ -181,8 +182,9 @@ class AdmissionControl:
 
 
 def _no_users() -> int:
+    """Return the ACL fingerprint of a node that has no users."""
     return 0
 
 
 def _no_limit() -> None:
-    return None
+    return None  # the available memory is unlimited

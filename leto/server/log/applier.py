@@ -1,11 +1,12 @@
-"""Gives log entries to the state machine, and the results to the clients of this node.
+"""Application of committed entries to the state machine, and delivery of the replies.
 
-Responsible for applying an entry: first its time, then its requests in order; much work takes several turns. The node
-whose clients have sent the requests still has them, with the slots that wait for their replies. All other nodes
-read the requests from the entry's bytes.
+Applying an entry first advances the time to its timestamp (stamp), and then executes its requests
+in order. A large entry is applied in steps, over several turns of the event loop. The node that
+received a batch from its clients still has the parsed requests and their pending replies, and uses
+those. All other nodes parse the requests from the entry.
 
 Invariants:
-    1. Every node changes its state machine alike, whether it still has the requests or reads them from the entry.
+    1. Every node changes its state machine identically, whichever of the two paths it takes.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -24,26 +25,26 @@ from leto.server.log.reads import with_acl_recheck
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
 ReplyObserver: TypeAlias = Callable[[Request, Reply], None]
-"""Sees a request of the log, and what the machine has answered."""
+"""A callback that receives each applied request and the state machine's reply."""
 
 _UNLIMITED_COUNT: Final = 1 << 30
-_ARGS_PER_STEP: Final = 8 * ELEMENTS_AT_ONCE  # more than a batch of usual requests has
+_ARGS_PER_STEP: Final = 8 * ELEMENTS_AT_ONCE  # more arguments than a typical batch has
 
 
 class ApplyTarget(Protocol):
-    """Takes entries: the state machine itself, or an object that watches what they change."""
+    """The receiver of applied requests: the state machine, or a wrapper that observes it."""
 
     def advance_time(self, stamp_ms: int, /) -> Incremental[None] | None:
-        """Let time pass: see `LoggedMachine`."""
+        """Advance the log time; see `LoggedMachine.advance_time`."""
         ...
 
     def begin(self, request: Request, stamp_ms: int, /) -> Reply | Incremental[Reply]:
-        """Execute a committed request: see `LoggedMachine`."""
+        """Execute a committed request; see `LoggedMachine.begin`."""
         ...
 
 
 class Applier:
-    """Applies entries, one at a time."""
+    """The component that applies committed entries to the state machine, one at a time."""
 
     def __init__(
         self,
@@ -57,45 +58,56 @@ class Applier:
         self._execute_read = machine.begin_read
         self.set_target(machine)
         self._batches = batches
-        self._skipped_indexes = (
-            skipped_indexes  # entries that the operator has told all nodes to skip
-        )
-        self.commands_applied = 0  # since the start; for INFO
-        self._steps: Steps[None] | None = None  # of the entry that is being applied
-        self.is_mid_entry = False  # the machine is between two states, and must not be read
-        self.is_paused = False  # the entry waits for another node; see `pause`
-        # The author of this request, if a client of this node has sent it.
+        # Entries that the operator has configured all nodes to skip.
+        self._skipped_indexes = skipped_indexes
+        self.commands_applied = 0  # since startup; reported by INFO
+        self._steps: Steps[None] | None = None  # the remaining work of the current entry
+        self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
+        self.is_paused = False  # the current entry is waiting for another node; see `pause`
+        # The sender of the request that is being executed, if it is a client of this node.
         self.current_requester: Requester | None = None
-        self._dirty_keys: Collection[object] = ()  # keys that clients want to hear of
-        self._on_keys_changed: Callable[[Requester | None], None] = lambda _author: None
+        self._dirty_keys: Collection[object] = ()  # changed keys that clients must be notified of
+        self._on_keys_changed: Callable[[Requester | None], None] = lambda _requester: None
         self._on_empty_pop: Callable[[Request], None] = lambda _request: None
 
     def set_target(self, target: ApplyTarget) -> None:
-        """Give the following entries to this object."""
+        """Execute all further requests on `target`."""
         self._advance_time = target.advance_time
-        show = self._on_reply
-        self._execute = target.begin if show is None else _with_reply_observer(target.begin, show)
+        observer = self._on_reply
+        self._execute = (
+            target.begin if observer is None else _with_reply_observer(target.begin, observer)
+        )
 
     def set_change_hook(
-        self, changed: Collection[object], on_change: Callable[[Requester | None], None]
+        self, dirty_keys: Collection[object], on_change: Callable[[Requester | None], None]
     ) -> None:
-        """After each request for which the machine adds to `changed`, call `tell` with its author."""
-        self._dirty_keys, self._on_keys_changed = changed, on_change
+        """Register a hook that is called after requests have left `dirty_keys` non-empty.
+
+        `on_change` receives the client that sent the requests, or None if that is not a local
+        client.
+        """
+        self._dirty_keys, self._on_keys_changed = dirty_keys, on_change
 
     def set_empty_pop_hook(self, on_empty_pop: Callable[[Request], None]) -> None:
-        """Call this with each request of another node's client whose answer is null."""
+        """Register a hook for requests from other nodes that return null, such as an empty pop."""
         self._on_empty_pop = on_empty_pop
 
     def pause(self) -> None:
-        """Interrupt the entry that is being applied until `resume` is called."""
+        """Suspend the current entry until `resume` is called."""
         self.is_paused = True
 
     def resume(self) -> None:
-        """Continue with the interrupted entry."""
+        """Continue with the entry that `pause` has suspended."""
         self.is_paused = False
 
     def apply(self, entry: Entry) -> bool:
-        """Apply an entry, or its next step; return whether the whole entry is applied."""
+        """Apply an entry, or run its next step; return whether the entry is finished.
+
+        Call this again with the same entry until it returns True.
+
+        Raises:
+            CannotApply: The state machine raised an unexpected exception.
+        """
         if self._steps is None:
             if not isinstance(entry.payload, Command) or entry.id.index in self._skipped_indexes:
                 return True
@@ -106,99 +118,105 @@ class Applier:
                 self.is_mid_entry = True
                 return False
         except LetoError:
-            raise  # its message names the remedy
+            raise  # its message already tells the operator what to do
         except Exception as error:
             raise CannotApply(entry.id.index, error) from error
         self._steps, self.is_mid_entry = None, False
         return True
 
     def _apply_entry(self, term: Term, data: bytes) -> Steps[None]:
+        """Advance the time to the entry's stamp, then execute each of its batches, in steps."""
         stamp_ms = decode_stamp(data)
-        passing = self._advance_time(stamp_ms)
-        if passing is not None:
-            yield from passing.steps
+        expiry_work = self._advance_time(stamp_ms)
+        if expiry_work is not None:
+            yield from expiry_work.steps
         if self._dirty_keys:
-            self._on_keys_changed(None)  # keys have expired
-        for life, number, start, end in batch_spans(data):
-            if life == self._batches.incarnation:
-                batch = self._batches.take_committed(number)
+            self._on_keys_changed(None)  # the changes are expired keys
+        for incarnation, batch_id, start, end in batch_spans(data):
+            if incarnation == self._batches.incarnation:
+                batch = self._batches.take_committed(batch_id)
             else:
-                batch = None if life else self._batches.take_unticketed(term)
+                batch = None if incarnation else self._batches.take_unticketed(term)
             if batch is None:
                 yield from self._apply_encoded_batch(data, start, end, stamp_ms)
                 continue
-            logged = decode_requests(data, start, end) if batch.has_scripts else None
-            yield from self._apply_own_batch(batch, logged, stamp_ms)
+            logged_requests = decode_requests(data, start, end) if batch.has_scripts else None
+            yield from self._apply_own_batch(batch, logged_requests, stamp_ms)
 
     def _apply_own_batch(
-        self, batch: Batch, logged: Iterator[Request] | None, stamp_ms: int
+        self, batch: Batch, logged_requests: Iterator[Request] | None, stamp_ms: int
     ) -> Steps[None]:
-        """Apply a batch of this node's clients; `logged`: the requests that the log has in place of theirs."""
-        words = 0  # since the last step
-        for slot in batch.pending_replies:
-            self.current_requester = slot.connection
-            is_read = isinstance(slot, PendingRead)
-            if is_read and slot.encoded_reply is not None:
+        """Execute a batch from this node's own clients, and resolve its pending replies.
+
+        If the batch has scripts, the leader may have rewritten its writes. `logged_requests` then
+        yields the requests in the log, which are executed instead of the original ones.
+        """
+        arg_count = 0  # arguments processed since the last yield
+        for pending in batch.pending_replies:
+            self.current_requester = pending.connection
+            is_read = isinstance(pending, PendingRead)
+            if is_read and pending.encoded_reply is not None:
                 continue
-            begin = self._execute_read if is_read else self._execute
-            if isinstance(slot, PendingRead) and slot.needs_acl_recheck:
-                begin = with_acl_recheck(slot, begin)
+            execute = self._execute_read if is_read else self._execute
+            if isinstance(pending, PendingRead) and pending.needs_acl_recheck:
+                execute = with_acl_recheck(pending, execute)
             replies: list[Reply] = []
-            requests: Iterable[Request] = slot.requests
-            if logged is not None and not is_read:
-                requests = islice(logged, len(slot.requests))
+            requests: Iterable[Request] = pending.requests
+            if logged_requests is not None and not is_read:
+                requests = islice(logged_requests, len(pending.requests))
             for request in requests:
-                reply = begin(request, stamp_ms)
+                reply = execute(request, stamp_ms)
                 replies.append(
                     (yield from reply.steps) if isinstance(reply, Incremental) else reply
                 )
-                words += len(request)
-                if words > _ARGS_PER_STEP:
-                    words = 0
+                arg_count += len(request)
+                if arg_count > _ARGS_PER_STEP:
+                    arg_count = 0
                     yield
             if any(map(is_large_reply, replies)):
-                yield from slot.resolve_in_steps(replies)
+                yield from pending.resolve_in_steps(replies)
             else:
-                slot.resolve(replies)
+                pending.resolve(replies)
             if self._dirty_keys:
-                self._on_keys_changed(slot.connection)
+                self._on_keys_changed(pending.connection)
         self.current_requester = None
         self.commands_applied += batch.command_count
 
     def _apply_encoded_batch(self, data: bytes, start: int, end: int, stamp_ms: int) -> Steps[None]:
-        begin = self._execute
+        """Parse and execute the requests in `data[start:end]`, for which no local client waits."""
+        execute = self._execute
         parser = RequestParser()
-        for at in range(start, end, PARSE_CHUNK_BYTES):
-            if at > start:
+        for offset in range(start, end, PARSE_CHUNK_BYTES):
+            if offset > start:
                 yield
-            parser.feed(data[at : min(at + PARSE_CHUNK_BYTES, end)])
+            parser.feed(data[offset : min(offset + PARSE_CHUNK_BYTES, end)])
             requests = parser.take(_UNLIMITED_COUNT)
             for request in requests:
-                reply = begin(request, stamp_ms)
+                reply = execute(request, stamp_ms)
                 if isinstance(reply, Incremental):
                     yield from reply.steps
                 elif reply is None or reply is NULL_ARRAY:
                     self._on_empty_pop(request)
             self.commands_applied += len(requests)
         if self._dirty_keys:
-            self._on_keys_changed(None)  # clients of other nodes have changed them
+            self._on_keys_changed(None)  # the changes came from clients of other nodes
         assert parser.error is None, parser.error
         assert parser.buffered_bytes == 0, "an entry holds whole requests"
 
 
-def _with_reply_observer(begin: Execute, show: ReplyObserver) -> Execute:
-    """Wrap `begin`, so that `show` sees each request with its reply."""
+def _with_reply_observer(execute: Execute, observer: ReplyObserver) -> Execute:
+    """Wrap `execute` so that `observer` is called with each request and its final reply."""
 
-    def begin_shown(request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-        reply = begin(request, stamp_ms)
+    def execute_and_observe(request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+        reply = execute(request, stamp_ms)
         if isinstance(reply, Incremental):
-            return Incremental(shown_in_steps(request, reply))
-        show(request, reply)
+            return Incremental(finish_and_observe(request, reply))
+        observer(request, reply)
         return reply
 
-    def shown_in_steps(request: Request, long: Incremental[Reply]) -> Steps[Reply]:
-        reply = yield from long.steps
-        show(request, reply)
+    def finish_and_observe(request: Request, incremental: Incremental[Reply]) -> Steps[Reply]:
+        reply = yield from incremental.steps
+        observer(request, reply)
         return reply
 
-    return begin_shown
+    return execute_and_observe

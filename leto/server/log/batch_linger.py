@@ -1,8 +1,11 @@
-"""Clients that send their next request as soon as they have an answer: an entry should wait a moment for them.
+"""The heuristic that decides whether a batch should linger (wait briefly) for more clients.
 
-Responsible for saying when such a wait is worth its time. Without it these clients fall into two groups, and the log needs
-twice as many entries, each for half of the clients. A client is expected back if it was quick the last time: its next
-request came shortly after its answer, and before this node answered others.
+A *closed-loop* client sends its next request as soon as it has a reply. Without lingering, such
+clients fall into two alternating groups, and the log needs twice as many entries, each half as
+large.
+
+Replies are sent in *rounds*, one per batch. A client counts as closed-loop if its last request
+arrived shortly after its previous reply, and before the next round of replies.
 """
 
 from collections.abc import Iterable
@@ -13,49 +16,50 @@ from leto.server.log.pending import Requester
 
 WRITES: Final = 0
 READS: Final = 1
-"""The positions in `Requester.reply_rounds` and `Requester.is_closed_loop`."""
+"""The indexes into `Requester.reply_rounds` and `Requester.is_closed_loop`."""
 
-_MISSING_PERCENT_MIN: Final = 20  # of the expected clients have to be missing
-_CLOSED_LOOP_WINDOW_US: Final = 10_000  # longer than a busy cluster needs for an entry
+_MISSING_PERCENT_MIN: Final = 20  # linger only if this share of the clients is missing
+_CLOSED_LOOP_WINDOW_US: Final = 10_000  # longer than a busy cluster takes to commit an entry
 
 
 class BatchLinger:
-    """Counts the clients that are expected back, for writes or for reads."""
+    """A counter of the closed-loop clients whose next request is expected.
+
+    `kind` is `WRITES` or `READS`; the two are tracked separately.
+    """
 
     def __init__(self, kind: int) -> None:
         self._kind = kind
-        self._reply_round = 0  # each to several clients at once
-        self._replied_at: Micros = 0  # the last time
-        self._expected_count = (
-            0  # clients of the last answer that are quick, and have not asked again
-        )
+        self._reply_round = 0  # the number of the latest round of replies
+        self._replied_at: Micros = 0  # the time of that round
+        self._expected_count = 0  # closed-loop clients of that round that have not sent again
 
     def on_replies_sent(self, clients: Iterable[Requester], now: Micros) -> None:
-        """This node answers these clients now."""
-        kind, answer, missing = self._kind, self._reply_round + 1, 0
-        self._reply_round, self._replied_at = answer, now
+        """Start a new reply round, and expect another request from its closed-loop clients."""
+        kind, reply_round, expected_count = self._kind, self._reply_round + 1, 0
+        self._reply_round, self._replied_at = reply_round, now
         for client in clients:
-            if client.reply_rounds[kind] != answer:
-                client.reply_rounds[kind] = answer
+            if client.reply_rounds[kind] != reply_round:
+                client.reply_rounds[kind] = reply_round
                 if client.is_closed_loop[kind]:
-                    missing += 1
-        self._expected_count = missing
+                    expected_count += 1
+        self._expected_count = expected_count
 
     def on_request(self, client: Requester, now: Micros) -> None:
-        """A client sends a request."""
+        """Record a client's request, and update whether the client counts as closed-loop."""
         kind = self._kind
-        answer = client.reply_rounds[kind]
-        if answer:  # this is its first request since then
+        reply_round = client.reply_rounds[kind]
+        if reply_round:  # this is the client's first request since that reply
             client.reply_rounds[kind] = 0
-            is_last = answer == self._reply_round
-            if is_last and client.is_closed_loop[kind]:
+            is_latest_round = reply_round == self._reply_round
+            if is_latest_round and client.is_closed_loop[kind]:
                 self._expected_count -= 1
             client.is_closed_loop[kind] = (
-                is_last and now - self._replied_at <= _CLOSED_LOOP_WINDOW_US
+                is_latest_round and now - self._replied_at <= _CLOSED_LOOP_WINDOW_US
             )
 
     def stop_expecting(self, client: Requester) -> None:
-        """Do not expect this client: it waits for something else."""
+        """Stop expecting a request from a client, because it is blocked on something else."""
         if (
             client.reply_rounds[self._kind] == self._reply_round
             and client.is_closed_loop[self._kind]
@@ -64,9 +68,12 @@ class BatchLinger:
         client.reply_rounds[self._kind] = 0
 
     def should_linger(self, waiting: int, in_flight_count: int = 0) -> bool:
-        """Whether it is worth waiting for more clients than those that are `waiting`.
+        """Return whether enough closed-loop clients are missing to make waiting worthwhile.
 
-        `on_their_way`: quick clients whose last requests are under way.
+        Args:
+            waiting: The number of requests that are already in the batch.
+            in_flight_count: The number of closed-loop clients whose last request is still in
+                flight.
         """
         missing = self._expected_count + in_flight_count
         return missing > 0 and missing * 100 >= (waiting + missing) * _MISSING_PERCENT_MIN

@@ -1,25 +1,28 @@
-"""Group commit: the writes of this node's clients, on their way into the log.
+"""Group commit for the writes of this node's clients.
 
-Responsible for the batch that waits, for the batches that were sent and whose result is open, and for what happens to
-each. The leader puts its own batches and those of other nodes (`forwarder`) into entries (`proposer`). While one batch is
-under way, the next one grows; it grows a moment longer if clients that were just answered are about to write again
-(`returning`).
+New writes join the *open* batch. Sealing it makes it an *in-flight* batch, which the leader puts
+into a log entry (`proposer`), after `forwarder` has sent it there if this node is a follower. The
+open batch grows while another one is in flight, and a little longer if more clients are about to
+write (`batch_linger`). The elements of a batch are *runs*: consecutive requests of one client,
+represented by one `PendingReply`.
 
-A batch also has the reads that came on a connection between two writes. They are not in its bytes: this node does them
-between the two writes when it applies the batch. The entry was made after the reads came, so they see every
-write that was acknowledged before (§6.4), and need no request to the core.
+A batch also holds the reads that a connection sent between two writes. They are not encoded in the
+entry; this node executes them in position when it applies the batch. The entry was created after
+these reads arrived, so they see every write acknowledged before them (§6.4) without a read barrier.
 
-The log tells what happened to a batch, even if the leader was lost. A batch names the term in which the leader may propose
-it, and terms in the log only grow. So when an entry of a later term is applied, a batch that the log has not shown was
-not done. It waits again, before all newer writes.
+The log reveals the outcome of a batch even if the leader fails. A batch may be proposed only in the
+term that it names, and terms in the log never decrease. Once an entry of a later term has been
+applied, a batch that has not appeared in the log never will, so it is requeued ahead of all newer
+writes.
 
 Invariants:
-    1. Commands of one connection are applied in the order in which they came.
-    2. A batch that waits is certainly not applied. A write is never sent again once its client has an answer, or has left
-       and would have an answer by now.
-    3. A batch exceeds `batch_bytes_max` by less than one run, and an entry exceeds it by less than one batch. So every
-       node can take each entry.
-    4. A snapshot does not tell which entries it replaces: the result of batches that were under way stays unknown.
+    1. The commands of one connection are applied in the order of their arrival.
+    2. A write in the open batch has certainly not been applied. A write is never resent after its
+       client has received a reply, or has disconnected and would have timed out by now.
+    3. A batch exceeds `batch_bytes_max` by less than one run, and an entry exceeds it by less than
+       one batch. Every node can therefore accept every entry.
+    4. A snapshot does not show which batches it contains, so restoring one leaves the outcome of
+       the in-flight batches unknown.
 """
 
 from collections import deque
@@ -37,39 +40,40 @@ from leto.server.log.pending import PendingRead, PendingReply, PendingWrite, Req
 from leto.server.settings import Limits
 
 FAR_FUTURE_US: Final = 1 << 62
-"""Later than the time of any run."""
+"""A monotonic time that is never reached."""
 
 LINGER_MAX_US: Final = 500
-"""How long a batch grows at most, though it could be sent: less than an entry takes."""
+"""The longest time that a batch lingers for more writes. It is shorter than a commit."""
 
 APPEND_TIMEOUT_MS: Final = 8_000
-"""The time from a batch's first sending until the log has it, or never will.
+"""The time after its first transmission within which a batch enters the log, or never will.
 
-The manual promises ten seconds. After that, a write with an unknown result cannot overwrite a newer one.
+The manual promises ten seconds. After that, a write with an unknown outcome cannot overwrite a
+newer one.
 """
 
-_SCRIPT_SUSPECT_AGE_US: Final = 100_000  # scripts that are younger have not blocked a lost leader
+_SCRIPT_SUSPECT_AGE_US: Final = 100_000  # a newer script cannot have hung the lost leader
 
 WriteCheck: TypeAlias = Callable[[PendingWrite], ErrorReply | None]
-"""Says why a run must not be sent again, or None."""
+"""A function that returns the error with which to reject a write, or None to keep it."""
 
 
-def check_current_permissions(slot: PendingWrite) -> ErrorReply | None:
-    """Check the run against today's rules for its user."""
-    return slot.connection.check_permissions(slot)
+def check_current_permissions(pending: PendingWrite) -> ErrorReply | None:
+    """Return an error if the current ACL rules no longer allow the write, otherwise None."""
+    return pending.connection.check_permissions(pending)
 
 
-def _accept_all(_slot: PendingWrite) -> None:
-    """There is no objection."""
+def _accept_all(_pending: PendingWrite) -> None:
+    """Accept every write; this is the default `WriteCheck`."""
 
 
-def _reject_scripts(slot: PendingWrite) -> ErrorReply | None:
-    """Do not send scripts to the next leader that may have blocked the last one."""
-    return errors.SCRIPT_LOST_WITH_LEADER if slot.has_scripts else None
+def _reject_scripts(pending: PendingWrite) -> ErrorReply | None:
+    """Reject a write with scripts, which may have hung the last leader and could hang the next."""
+    return errors.SCRIPT_LOST_WITH_LEADER if pending.has_scripts else None
 
 
 class Batch:
-    """Runs of commands, in the order in which they will be applied."""
+    """A sequence of pending writes, and the reads between them, in the order of execution."""
 
     __slots__ = (
         "batch_id",
@@ -87,51 +91,54 @@ class Batch:
 
     def __init__(self) -> None:
         self.pending_replies: list[PendingReply] = []
-        self.bodies: list[Body] = []  # of each; empty for a read
+        self.bodies: list[Body] = []  # the encoded requests of each run; empty for a read
         self.size_bytes = 0
         self.command_count = 0
-        self.may_grow = False  # a command may make the data larger
-        self.has_scripts = False  # the log may hold other requests in their place
-        self.closed_loop_count = 0  # runs of clients that are likely to write again at once
-        self.unpacked_bytes_max = 0  # the most by which dumps in it can add to the data
-        # These three are set when the batch is sent.
+        self.may_grow = False  # some command may increase the size of the data
+        self.has_scripts = False  # if so, the leader may rewrite the requests
+        self.closed_loop_count = 0  # the number of runs from closed-loop clients
+        self.unpacked_bytes_max = 0  # an upper bound on the data that its DUMP payloads add
+        # `WriteBatcher.seal` sets the next three attributes.
         self.batch_id = 0
-        self.term: Term = 0  # the only one in which it may be proposed
+        self.term: Term = 0  # the only term in which the batch may be proposed
         self.sent_at: Micros = 0
 
-    def append(self, slot: PendingReply, body: Body) -> None:
-        """Add a run with its encoded commands."""
-        self.pending_replies.append(slot)
+    def append(self, pending: PendingReply, body: Body) -> None:
+        """Append a run of requests with its encoded bytes, and update the batch's totals."""
+        self.pending_replies.append(pending)
         self.bodies.append(body)
         self.size_bytes += len(body)
-        if isinstance(slot, PendingWrite):
-            self.command_count += len(slot.requests)
-            self.closed_loop_count += slot.connection.is_closed_loop[WRITES]
-            self.may_grow = self.may_grow or slot.may_grow
-            self.has_scripts = self.has_scripts or slot.has_scripts
+        if isinstance(pending, PendingWrite):
+            self.command_count += len(pending.requests)
+            self.closed_loop_count += pending.connection.is_closed_loop[WRITES]
+            self.may_grow = self.may_grow or pending.may_grow
+            self.has_scripts = self.has_scripts or pending.has_scripts
 
     def split_off(self, bytes_max: int) -> "Batch":
-        """Keep as many runs as one batch may have, at least one; return the rest."""
+        """Shorten this batch to about `bytes_max`, and return the excess runs as a new batch.
+
+        The run that crosses the limit stays, so this batch keeps at least one.
+        """
         rest = Batch()
         if self.size_bytes <= bytes_max:
             return rest
-        slots, bodies = self.pending_replies, self.bodies
+        all_pending, bodies = self.pending_replies, self.bodies
         self.pending_replies, self.bodies, self.size_bytes, self.command_count = [], [], 0, 0
         self.may_grow = self.has_scripts = False
         self.closed_loop_count = 0
-        for slot, body in zip(slots, bodies, strict=True):
+        for pending, body in zip(all_pending, bodies, strict=True):
             batch = self if self.size_bytes < bytes_max and not rest.pending_replies else rest
-            batch.append(slot, body)
+            batch.append(pending, body)
         return rest
 
 
 class WriteBatcher:
-    """The batch that waits, and the batches that were sent.
+    """The open batch that collects new writes, and the in-flight batches that await their outcome.
 
     Args:
-        turn: tells the time.
-        limits: how large a batch becomes, and how long clients wait.
-        life: a random number that names this process.
+        turn: Supplies the current time.
+        limits: The batch size limits and the reply timeout.
+        incarnation: A random number that identifies this process in the log.
     """
 
     def __init__(self, turn: Turn, limits: Limits, incarnation: int) -> None:
@@ -139,64 +146,67 @@ class WriteBatcher:
         self._turn = turn
         self._limits = limits
         self.open_batch = Batch()
-        self._in_flight: dict[int, Batch] = {}  # those without a result, by number, in order
-        self._unticketed_ids: deque[int] = deque()  # the numbers of sent batches without tickets
-        self._last_batch_id = 0  # of all sent batches
-        self.applied_term: Term = 0  # of the last applied entry
+        self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
+        self._unticketed_ids: deque[int] = deque()  # in-flight batches that have no ticket
+        self._last_batch_id = 0  # the id of the last sealed batch
+        self.applied_term: Term = 0  # the term of the last applied entry
         self._linger = BatchLinger(WRITES)
-        self._lingering_since: Micros | None = None  # since when the batch could have been sent
+        self._lingering_since: Micros | None = None  # when the open batch began to linger
 
     @property
     def has_in_flight(self) -> bool:
-        """Whether the result of a sent batch is open."""
+        """True if some sent batch has no known outcome yet."""
         return bool(self._in_flight)
 
     @property
     def unpacked_bytes_max(self) -> int:
-        """The most by which all dumps that are under way can add to the data."""
-        sent = sum([batch.unpacked_bytes_max for batch in self._in_flight.values()])
-        return self.open_batch.unpacked_bytes_max + sent
+        """An upper bound on the data that the DUMP payloads in all unapplied batches will add."""
+        in_flight_bytes = sum([batch.unpacked_bytes_max for batch in self._in_flight.values()])
+        return self.open_batch.unpacked_bytes_max + in_flight_bytes
 
     @property
     def is_full(self) -> bool:
-        """Whether to send the waiting batch even if the disk is busy."""
-        waiting = self.open_batch
+        """True if the open batch has reached its size limit, and should be sent without delay."""
+        batch = self.open_batch
         return (
-            waiting.size_bytes >= self._limits.batch_bytes_max
-            or waiting.command_count >= self._limits.batch_commands_max
+            batch.size_bytes >= self._limits.batch_bytes_max
+            or batch.command_count >= self._limits.batch_commands_max
         )
 
-    def add(self, slot: PendingWrite, body: Body, *, may_grow: bool = True) -> None:
-        """Add a run of writes with its encoded commands, after the open reads of its connection."""
-        waiting = self.open_batch
-        unbatched_reads = slot.connection.unbatched_reads
+    def add(self, pending: PendingWrite, body: Body, *, may_grow: bool = True) -> None:
+        """Add a run of writes to the open batch, after the pending reads of the same connection."""
+        batch = self.open_batch
+        unbatched_reads = pending.connection.unbatched_reads
         if unbatched_reads:
             for read in unbatched_reads:
-                waiting.append(read, b"")
+                batch.append(read, b"")
             unbatched_reads.clear()
-        slot.may_grow = may_grow
-        self._linger.on_request(slot.connection, self._turn.now)
-        waiting.append(slot, body)
+        pending.may_grow = may_grow
+        self._linger.on_request(pending.connection, self._turn.now)
+        batch.append(pending, body)
 
-    def add_first(self, slot: PendingWrite) -> None:
-        """Add writes of the node itself, before all others."""
-        first, slot.may_grow = Batch(), False
-        first.append(slot, encode_requests(slot.requests))
+    def add_first(self, pending: PendingWrite) -> None:
+        """Insert the node's own control commands at the front of the open batch."""
+        first, pending.may_grow = Batch(), False
+        first.append(pending, encode_requests(pending.requests))
         self._rebuild_open_batch(_accept_all, first, self.open_batch)
 
     def stop_expecting(self, client: Requester) -> None:
-        """A client waits for something else: do not wait for its next write."""
+        """Stop lingering for a client's next write, because it is blocked on something else."""
         self._linger.stop_expecting(client)
 
     def linger_deadline(self, now: Micros) -> Micros | None:
-        """The time until which the waiting batch should grow; None: send it now."""
-        on_their_way = (
+        """Return the time until which the open batch should wait for more writes.
+
+        Return None if it should be sent now. The first call that returns a time starts the wait.
+        """
+        in_flight_clients = (
             sum([batch.closed_loop_count for batch in self._in_flight.values()])
             if self._in_flight
             else 0
         )
         if (
-            self._linger.should_linger(len(self.open_batch.pending_replies), on_their_way)
+            self._linger.should_linger(len(self.open_batch.pending_replies), in_flight_clients)
             and not self.is_full
         ):
             if self._lingering_since is None:
@@ -206,10 +216,13 @@ class WriteBatcher:
         self._lingering_since = None
         return None
 
-    # --- sent batches --------------------------------------------------------------------
+    # --- in-flight batches ---------------------------------------------------------------
 
     def seal(self, term: Term) -> Batch:
-        """Take the waiting batch: the leader may propose it in this term only."""
+        """Mark the open batch as in flight and return it. It may be proposed only in `term`.
+
+        Writes beyond the size limit stay behind as the new open batch.
+        """
         batch = self.open_batch
         self.open_batch = batch.split_off(self._limits.batch_bytes_max)
         self._last_batch_id += 1
@@ -217,147 +230,157 @@ class WriteBatcher:
         self._in_flight[batch.batch_id] = batch
         return batch
 
-    def find_in_flight(self, number: int) -> Batch | None:
-        """The sent batch of that number; None if its result is known."""
-        return self._in_flight.get(number)
+    def find_in_flight(self, batch_id: int) -> Batch | None:
+        """Return the in-flight batch with this id, or None if it is no longer in flight."""
+        return self._in_flight.get(batch_id)
 
     def has_abandoned_write(self, batch: Batch) -> bool:
-        """Whether a write of this batch must not be sent again."""
-        asked_by = self._abandon_cutoff
-        return any(slot.is_abandoned(asked_by) for slot in batch.pending_replies)
+        """Return whether the batch has a request that no client awaits, and must not be resent."""
+        cutoff = self._abandon_cutoff
+        return any(pending.is_abandoned(cutoff) for pending in batch.pending_replies)
 
     @property
     def _abandon_cutoff(self) -> Micros:
-        """Clients whose requests came by then would have an answer by now."""
+        """The latest arrival time of a request that has timed out by now."""
         return self._turn.now - self._limits.reply_within_us
 
     def encode(self, batch: Batch) -> Rope:
-        """The bytes of a batch for the log."""
+        """Encode a batch for the log, preceded by the ticket that identifies it."""
         return Rope(
             (encode_ticket(self.incarnation, batch.batch_id, batch.size_bytes), *batch.bodies)
         )
 
     def encode_without_ticket(self, batch: Batch) -> Rope:
-        """The bytes of a batch without its ticket, for nodes whose machines do not know tickets.
+        """Encode a batch without a ticket, for a cluster in which some nodes lack ticket support.
 
-        In this term only this node, as the leader, puts such batches into entries, so their order identifies them.
+        Only this node, as the leader, logs such batches in this term, so their order identifies
+        them.
         """
         self._unticketed_ids.append(batch.batch_id)
         return Rope(batch.bodies)
 
-    def take_committed(self, number: int) -> Batch | None:
-        """The log has this batch, and its commands are being applied."""
-        batch = self._in_flight.pop(number, None)
+    def take_committed(self, batch_id: int) -> Batch | None:
+        """Remove and return a batch that is being applied; None if it is no longer in flight."""
+        batch = self._in_flight.pop(batch_id, None)
         if batch is not None:
             self._linger.on_replies_sent(
-                [slot.connection for slot in batch.pending_replies], self._turn.now
+                [pending.connection for pending in batch.pending_replies], self._turn.now
             )
         return batch
 
     def take_unticketed(self, term: Term) -> Batch | None:
-        """The log has a batch without a ticket, of this term: return it if this node has sent it."""
+        """Remove and return the oldest in-flight batch without a ticket, if it belongs to `term`.
+
+        Call this when such a batch is being applied. None means that this node did not send it.
+        """
         while self._unticketed_ids:
             batch = self._in_flight.get(self._unticketed_ids[0])
             if batch is not None and batch.term != term:
                 return None
-            number = self._unticketed_ids.popleft()
+            batch_id = self._unticketed_ids.popleft()
             if batch is not None:
-                return self.take_committed(number)
+                return self.take_committed(batch_id)
         return None
 
     def on_term_applied(self, term: Term) -> None:
-        """An entry of a new term has been applied: batches of earlier terms were not done."""
+        """Requeue the in-flight batches of terms before `term`, which can no longer commit."""
         self.applied_term = term
         lost = [batch for batch in self._in_flight.values() if batch.term < term]
-        suspects_by = self._turn.now - _SCRIPT_SUSPECT_AGE_US
+        suspect_cutoff = self._turn.now - _SCRIPT_SUSPECT_AGE_US
         for batch in reversed(lost):
-            self.requeue(batch, _reject_scripts if batch.sent_at <= suspects_by else _accept_all)
+            self.requeue(batch, _reject_scripts if batch.sent_at <= suspect_cutoff else _accept_all)
 
     def requeue(self, batch: Batch, check: WriteCheck = _accept_all) -> None:
-        """The log will never have this batch: send it again, before all others.
+        """Move an in-flight batch that will never be committed to the front of the open batch.
 
-        Runs to which there is an objection are refused instead.
+        Writes for which `check` returns an error are rejected with that error instead.
         """
         del self._in_flight[batch.batch_id]
         self._rebuild_open_batch(check, batch, self.open_batch)
 
     def requeue_all(self) -> None:
-        """The log will never have any of the sent batches: send them again, in their order."""
+        """Requeue all in-flight batches, in order, because none of them will be committed."""
         for batch in reversed(list(self._in_flight.values())):
             self.requeue(batch)
 
     def drop_abandoned(self) -> None:
-        """Take the writes out of the waiting batch that have an answer, so that they are never sent."""
+        """Remove the writes that no client awaits from the open batch, so they are never sent."""
         self._rebuild_open_batch(_accept_all, self.open_batch)
 
     def reject(self, batch: Batch, error: ErrorReply) -> None:
-        """The log will never have this batch: tell its clients why."""
-        self.requeue(batch, lambda _slot: error)
+        """Reject all writes of an in-flight batch that will never be committed."""
+        self.requeue(batch, lambda _pending: error)
 
     def reject_unsent(self, error: ErrorReply, cutoff: int = FAR_FUTURE_US) -> None:
-        """Refuse the waiting writes that came by then."""
+        """Reject the writes in the open batch that arrived at or before `cutoff`."""
         self._rebuild_open_batch(
-            lambda slot: error if slot.received_at <= cutoff else None, self.open_batch
+            lambda pending: error if pending.received_at <= cutoff else None, self.open_batch
         )
 
     def on_users_changed(self) -> None:
-        """Refuse the waiting writes that their users may not send any more."""
+        """Reject the writes in the open batch that the new ACL rules no longer allow."""
         self._rebuild_open_batch(check_current_permissions, self.open_batch)
 
-    def _rebuild_open_batch(self, objection_to: WriteCheck, *batches: Batch) -> None:
-        """Make a new waiting batch from the runs of these, without those that were given up.
+    def _rebuild_open_batch(self, check: WriteCheck, *batches: Batch) -> None:
+        """Replace the open batch with the concatenation of `batches`, without abandoned requests.
 
-        The objection concerns only the first batch: runs to which there is one are refused.
+        `check` applies only to the first batch. Writes for which it returns an error are rejected.
         """
-        self.open_batch = waiting = Batch()
-        given_up_by = self._abandon_cutoff
+        self.open_batch = rebuilt = Batch()
+        cutoff = self._abandon_cutoff
         for batch in batches:
-            for slot, body in zip(batch.pending_replies, batch.bodies, strict=True):
-                if slot.is_abandoned(given_up_by):
-                    slot.reject(errors.NOT_PROPOSED)
+            for pending, body in zip(batch.pending_replies, batch.bodies, strict=True):
+                if pending.is_abandoned(cutoff):
+                    pending.reject(errors.NOT_PROPOSED)
                     continue
-                error = objection_to(slot) if isinstance(slot, PendingWrite) else None
+                error = check(pending) if isinstance(pending, PendingWrite) else None
                 if error is not None:
-                    slot.reject(error)
+                    pending.reject(error)
                 else:
-                    waiting.append(slot, body)
-            objection_to = _accept_all
+                    rebuilt.append(pending, body)
+            check = _accept_all
         self._release_reads()
         self.open_batch.unpacked_bytes_max = sum([batch.unpacked_bytes_max for batch in batches])
 
     def _release_reads(self) -> None:
-        """Return reads to their connection if no later write of it is left in the waiting batch."""
+        """Return the reads in the open batch to their connections if no write follows them.
+
+        A read is batched only so that it runs before a later write of the same connection.
+        """
         batch, self.open_batch = self.open_batch, Batch()
-        # A blocking pop writes under another requester, which shares the connection's `unbatched_reads`.
-        last_writes = {
-            id(slot.connection.unbatched_reads): place
-            for place, slot in enumerate(batch.pending_replies)
-            if isinstance(slot, PendingWrite)
+        # Identify a connection by its `unbatched_reads`, because a blocking pop writes through a
+        # separate requester that shares this queue.
+        last_write_indexes = {
+            id(pending.connection.unbatched_reads): index
+            for index, pending in enumerate(batch.pending_replies)
+            if isinstance(pending, PendingWrite)
         }
         released: dict[Requester, list[PendingRead]] = {}
-        for place, (slot, body) in enumerate(zip(batch.pending_replies, batch.bodies, strict=True)):
-            last_write = last_writes.get(id(slot.connection.unbatched_reads), -1)
-            if isinstance(slot, PendingRead) and place > last_write:
-                released.setdefault(slot.connection, []).append(slot)
+        for index, (pending, body) in enumerate(
+            zip(batch.pending_replies, batch.bodies, strict=True)
+        ):
+            last_write_index = last_write_indexes.get(id(pending.connection.unbatched_reads), -1)
+            if isinstance(pending, PendingRead) and index > last_write_index:
+                released.setdefault(pending.connection, []).append(pending)
             else:
-                self.open_batch.append(slot, body)
+                self.open_batch.append(pending, body)
         for reader, reads in released.items():
             reader.restore_unbatched_reads(reads)
 
-    # --- unknown results -------------------------------------------------------------------
+    # --- unknown outcomes ----------------------------------------------------------------
 
-    def time_out_in_flight(self, asked_by: int) -> None:
-        """There is no leader: answer the sent writes that came by then, whose result is unknown."""
+    def time_out_in_flight(self, cutoff: int) -> None:
+        """Time out the in-flight requests that arrived by `cutoff`. Their outcome is unknown."""
         for batch in self._in_flight.values():
-            for slot in batch.pending_replies:
-                if slot.received_at <= asked_by:
-                    slot.reject(slot.timeout_error)
+            for pending in batch.pending_replies:
+                if pending.received_at <= cutoff:
+                    pending.reject(pending.timeout_error)
 
     def on_snapshot_restored(self, term: Term) -> None:
-        """A snapshot has replaced entries up to this term: the result of sent batches is unknown."""
+        """Fail all in-flight batches with an unknown outcome: the snapshot may contain them."""
         self.applied_term = term
-        sent, self._in_flight = self._in_flight, {}
+        in_flight, self._in_flight = self._in_flight, {}
         self._unticketed_ids.clear()
-        for batch in sent.values():
-            for slot in batch.pending_replies:
-                slot.reject(slot.timeout_error)
+        for batch in in_flight.values():
+            for pending in batch.pending_replies:
+                pending.reject(pending.timeout_error)

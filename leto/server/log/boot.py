@@ -1,13 +1,13 @@
-"""The start of a node from the files in its directory.
+"""Startup of a node from the files in its data directory.
 
-Responsible for reading the log piece by piece, and for the three ways to start:
+The log is read in chunks. There are three ways to start:
 
-    restored   the directory holds a node: it continues, in its next incarnation
-    founded    no data and no -join: the node founds a cluster of one
-    blank      no data and -join: the cluster's leader will admit the node
+    restore     the directory has data: the node continues with its next incarnation
+    bootstrap   no data and no -join: the node creates a single-node cluster
+    blank       no data, but -join: the node waits for a leader to admit it
 
 Invariants:
-    1. All that the node starts with is durable before it starts, also its new incarnation.
+    1. The node's initial state, including its new incarnation, is durable before the node starts.
 """
 
 from typing import Final
@@ -30,17 +30,20 @@ _EMPTY_SNAPSHOT: Final = SnapshotMark(configuration=EMPTY_CONFIGURATION)
 
 
 def boot(
-    turn: Turn, settings: Settings, dice: Rng, files: tuple[FileFound, ...]
+    turn: Turn, settings: Settings, rng: Rng, files: tuple[FileFound, ...]
 ) -> DiskJobs[tuple[Opened, NodeIdentity] | str]:
-    """Read the directory; return the node's log and identity, or a line for the operator: why it cannot start."""
+    """Recover or create the write-ahead log, yielding the disk jobs that this takes.
+
+    Return the opened log and the node's identity, or an error message if the node cannot start.
+    """
     recovery = Recovery(
         ((file.name, file.size_bytes) for file in files),
         chunk_bytes=settings.raft.snapshot_chunk_bytes,
         piece_bytes=settings.limits.log_piece_bytes,
     )
     while recovery.step is not None:
-        (piece,) = yield (recovery.step,)
-        recovery.feed(piece)
+        (chunk,) = yield (recovery.step,)
+        recovery.feed(chunk)
     outcome = recovery.outcome
     assert outcome is not None, "nothing is left to read"
     if isinstance(outcome, Corrupt):
@@ -52,7 +55,7 @@ def boot(
             f"the data directory belongs to node {owner!r}, not to {settings.name!r}:"
             f" start it with -id {owner}, or give another -raftdir"
         )
-    opened = _open_or_create_log(outcome, settings, dice)
+    opened = _open_or_create_log(outcome, settings, rng)
     restored, log = opened.restored, opened.log
     if not has_configuration(restored) and settings.join is None:
         return (
@@ -65,17 +68,19 @@ def boot(
     return opened, NodeIdentity(settings, restored.node_id, restored.incarnation, log.cluster_id)
 
 
-def _open_or_create_log(recovered: Recovered, settings: Settings, dice: Rng) -> Opened:
+def _open_or_create_log(recovered: Recovered, settings: Settings, rng: Rng) -> Opened:
+    """Open the existing log, or create one: for a new cluster, or a blank one with -join."""
     segment_bytes = settings.limits.segment_bytes
     if recovered.head is not None:
         return open_log(recovered, segment_bytes=segment_bytes)
     if settings.join is None:
-        return bootstrap_log(recovered, settings, dice)
-    owner = Owner(NodeId(generate_id(dice)), settings.name)
+        return bootstrap_log(recovered, settings, rng)
+    owner = Owner(NodeId(generate_id(rng)), settings.name)
     return create_log(recovered, owner, segment_bytes=segment_bytes)
 
 
 def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
+    """Log whether the node is blank, has bootstrapped a cluster, or was restored from disk."""
     node = f"{restored.node_id:016x}"
     if cluster_id == NO_CLUSTER:
         turn.info("node new: looking for its cluster", node=node)
@@ -90,26 +95,26 @@ def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
 
 
 def bootstrap_log(
-    recovered: Recovered, settings: Settings, dice: Rng, content: SnapshotMark = _EMPTY_SNAPSHOT
+    recovered: Recovered, settings: Settings, rng: Rng, content: SnapshotMark = _EMPTY_SNAPSHOT
 ) -> Opened:
-    """The log of a new cluster of one, in a directory that holds no node.
+    """Create the log of a new single-node cluster in a directory that holds no node.
 
-    The log begins with a snapshot of this `content`; the configuration in it is replaced.
+    The log starts with the snapshot `content`, whose configuration is replaced by just this node.
     """
-    node_id = NodeId(generate_id(dice))
+    node_id = NodeId(generate_id(rng))
     address = NodeIdentity(settings, node_id, incarnation=0).peer_address
     member = Member(node_id=node_id, name=settings.name, address=str(address))
     return create_log(
         recovered,
         Owner(node_id, settings.name),
-        cluster_id=ClusterId(generate_id(dice)),
+        cluster_id=ClusterId(generate_id(rng)),
         founding=attrs.evolve(content, configuration=Configuration((member,))),
         segment_bytes=settings.limits.segment_bytes,
     )
 
 
 def has_configuration(restored: Restored) -> bool:
-    """Whether the node knows a cluster: a blank one does not."""
+    """Return whether the recovered state has a Raft configuration. A blank node has none."""
     return restored.snapshot is not None or any(
         isinstance(entry.payload, Configuration) for entry in restored.entries
     )

@@ -1,4 +1,4 @@
-"""A read-only view of a node that has booted: for the doors, and for the parts of the log."""
+"""A read-only view of a booted node, for the frontends and the components of the log."""
 
 import attrs
 
@@ -16,7 +16,7 @@ from leto.wire import NO_CLUSTER
 
 @attrs.frozen(kw_only=True)
 class ClusterView:
-    """The parts that can be asked, and the questions that need several of them."""
+    """References to the components of a booted node, and queries that combine several of them."""
 
     raft: Status
     identity: NodeIdentity
@@ -24,76 +24,76 @@ class ClusterView:
     cluster_mismatch: ClusterMismatch
     storage: Storage
     links: Links
-    boot_last_index: Index  # as this process found it
+    boot_last_index: Index  # the last log index when this process started
 
     @property
     def has_replayed_log(self) -> bool:
-        """Whether the state machine has applied all entries that the log had when this process began.
+        """True if all entries that the log held at startup have been applied.
 
-        A node needs a leader for that. Until then, writes may be missing that were acknowledged to clients.
+        This requires a leader. Until then, the state machine may lack acknowledged writes.
         """
         raft = self.raft
-        # A leader may have cut entries off the log.
+        # A leader may have truncated the log since startup.
         return raft.last_applied >= min(self.boot_last_index, raft.last_log.index)
 
     @property
     def is_master(self) -> bool:
-        """Whether clients and proxies that look for a master should write to this node."""
+        """True if this node is the leader and has no cluster mismatch, so clients should use it."""
         return self.raft.role is RoleName.LEADER and self.identity.other_cluster_id == NO_CLUSTER
 
     @property
     def leader_name(self) -> str:
-        """The leader's name; empty if none is known."""
+        """The leader's name, or an empty string if no leader is known."""
         leader = self.raft.leader
         member = self.raft.configuration.member(leader) if leader is not None else None
         return member.name if member is not None else ""
 
     @property
     def leader_address(self) -> str | None:
-        """The leader's address for clients, if a leader is known."""
+        """The leader's client address, or None if it is not known."""
         leader = self.raft.leader
         if leader == self.identity.node_id:
             return str(self.identity.announced_address) if self.is_master else None
         return self.links.client_addresses.public_address(leader) if leader is not None else None
 
     def members_below(self, level: int, *, unknown_level: int = 1) -> list[str]:
-        """The names of the members that do not speak this command level, as far as is known.
+        """Return the names of the other members whose command level is below `level`.
 
-        `unheard` is the level of members that this process has not heard yet.
+        A member that has not connected to this process is assumed to have `unknown_level`.
         """
-        configuration, us = self.raft.configuration, self.identity.node_id
-        return self.links.peer_versions.members_below(level, configuration, us, unknown_level)
+        configuration, own_id = self.raft.configuration, self.identity.node_id
+        return self.links.peer_versions.members_below(level, configuration, own_id, unknown_level)
 
     @property
     def program_versions(self) -> dict[str, int | None]:
-        """The version of the program of each other member, by name; None if the member was never heard."""
+        """The program version of each other member by name, or None if it has never connected."""
         return self.links.peer_versions.program_versions(
             self.raft.configuration, self.identity.node_id
         )
 
     def can_start_at_newest_level(self, machine: LoggedMachine) -> bool:
-        """Whether a new log can begin with the newest command level.
+        """Return whether the log is still empty and no member is known to lack the newest level.
 
-        A cluster without data never has to go back to an earlier release.
+        Such a cluster can use that command level at once, because it has no data to downgrade.
         """
-        below = self.links.peer_versions.members_below
-        configuration, us = self.raft.configuration, self.identity.node_id
+        members_below = self.links.peer_versions.members_below
+        configuration, own_id = self.raft.configuration, self.identity.node_id
         is_new = machine.stamp_ms == 0 and self.has_replayed_log
         return (
             is_new
             and machine.supports_levels
-            and not below(
-                machine.newest_level, configuration, us, unknown_level=machine.newest_level
+            and not members_below(
+                machine.newest_level, configuration, own_id, unknown_level=machine.newest_level
             )
         )
 
-    def target_level(self, machine: LoggedMachine, needed: int) -> int:
-        """The level to which the log changes when a command needs the level `needed`."""
-        return machine.newest_level if self.can_start_at_newest_level(machine) else needed
+    def target_level(self, machine: LoggedMachine, required_level: int) -> int:
+        """Return the command level to switch to when a command needs `required_level`."""
+        return machine.newest_level if self.can_start_at_newest_level(machine) else required_level
 
     @property
     def all_support_forwarding(self) -> bool:
-        """Whether every member, if it leads, takes writes from other nodes."""
+        """True if every member, as a leader, accepts forwarded writes."""
         return self.links.peer_versions.all_support_forwarding(
             self.raft.configuration, self.identity.node_id
         )

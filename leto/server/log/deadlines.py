@@ -1,10 +1,10 @@
-"""Reply deadlines: every request is answered within `reply_within_us`, four seconds.
+"""Request timeouts: every request gets a reply within `reply_within_us`, by default four seconds.
 
-Responsible for the open slots, oldest first, and for the answer when their time is up. redis-py and other clients give up
-after five seconds, and would never learn whether a write was done.
+Clients such as redis-py give up after five seconds, and would then never learn whether a write was
+applied. All requests have the same timeout, so one FIFO queue and one timer are enough.
 
-Invariant: the queue holds at most as many answered slots as open ones, plus `COMPLETED_KEPT_MAX`. So a client that reads slowly
-does not keep the answers of all other clients in memory.
+Invariant: the queue holds at most as many completed replies as pending ones, plus
+`COMPLETED_KEPT_MAX`. One slow client therefore cannot keep the replies of all others in memory.
 """
 
 from typing import Final
@@ -16,82 +16,94 @@ from leto.server.log.batches import WriteBatcher
 from leto.server.log.pending import PendingReply, Requester
 
 COMPLETED_KEPT_MAX: Final = 100
-"""Answered slots that are kept even if no slot is open."""
+"""The number of completed replies that may stay in the queue even if none is pending."""
 
-_POLL_INTERVAL_US: Final = 1_000_000  # for writes that wait though their clients have left
+_POLL_INTERVAL_US: Final = 1_000_000  # for queued writes whose clients have disconnected
 
 
 class ReplyDeadlines:
-    """All open slots, in the order of their requests."""
+    """The queue of pending replies in order of arrival, which times out those that are overdue."""
 
     def __init__(self, timers: Timers, reply_timeout_us: Micros, batches: WriteBatcher) -> None:
         self._reply_timeout_us = reply_timeout_us
         self._timer = Timer(timers, lambda: self._time_out_overdue(timers.now))
         self._timers = timers
         self._batches = batches
-        # The first `_head_index` places are empty, and some of the others are answered. A deque would be simpler,
-        # but in compiled code a list takes a sixth of the time.
+        # Entries before `_head_index` are None, and some later ones are already completed. A deque
+        # would be simpler, but a list is six times as fast in compiled code.
         self._pending: list[PendingReply | None] = []
         self._head_index = 0
-        self._sweep_threshold = COMPLETED_KEPT_MAX  # the length at which answered slots are removed
+        self._sweep_threshold = COMPLETED_KEPT_MAX  # the length that triggers the next sweep
 
-    def add_pending(self, slot: PendingReply) -> None:
-        """Answer this slot in time."""
-        self._trim_to_oldest_pending()  # nearly all slots are answered in this order, so few are ever kept
-        self._pending.append(slot)
+    def add_pending(self, pending: PendingReply) -> None:
+        """Track a pending reply, so that it times out if it is not resolved by its deadline."""
+        self._trim_to_oldest_pending()  # replies mostly complete in order, so few remain
+        self._pending.append(pending)
         if self._timer.deadline is None:
-            self._timer.set(slot.received_at + self._reply_timeout_us)
+            self._timer.set(pending.received_at + self._reply_timeout_us)
         if len(self._pending) >= self._sweep_threshold:
             self._pending = [
-                slot for slot in self._pending if slot is not None and slot.encoded_reply is None
+                pending
+                for pending in self._pending
+                if pending is not None and pending.encoded_reply is None
             ]
             self._head_index, self._sweep_threshold = 0, 2 * len(self._pending) + COMPLETED_KEPT_MAX
 
-    def backdate_deadline(self, since: Micros, connection: Requester) -> None:
-        """The requests that a client brings forward in this turn came at `since`, and have had to wait."""
+    def backdate_deadline(self, received_at: Micros, connection: Requester) -> None:
+        """Time out a connection's current requests as if they had arrived at `received_at`.
+
+        This is for requests that were deferred, and are only being submitted in this turn.
+        """
         now = self._timers.now
 
-        def end() -> None:
-            for held in list(self._pending):
-                if held is not None and held.connection is connection and held.received_at <= now:
-                    held.reject(held.timeout_error)
+        def time_out() -> None:
+            for pending in list(self._pending):
+                if (
+                    pending is not None
+                    and pending.connection is connection
+                    and pending.received_at <= now
+                ):
+                    pending.reject(pending.timeout_error)
             self._batches.drop_abandoned()
 
-        self._timers.call_in(max(0, since + self._reply_timeout_us - now), end)
+        self._timers.call_in(max(0, received_at + self._reply_timeout_us - now), time_out)
 
     @property
     def has_pending(self) -> bool:
-        """Whether a client waits for an answer."""
+        """True if some client is still waiting for a reply."""
         return self._trim_to_oldest_pending() is not None
 
-    def time_out_until(self, asked_by: Micros) -> None:
-        """Answer every open slot whose request came by then."""
-        # Writes that were never proposed are certainly not applied. They must not be proposed later.
+    def time_out_until(self, cutoff: Micros) -> None:
+        """Time out every pending request that arrived at or before `cutoff`."""
+        # Unsent writes have certainly not been applied. Remove them, so that they never will be.
         if self._batches.open_batch.command_count:
-            self._batches.reject_unsent(errors.NOT_PROPOSED, asked_by)
-        while (slot := self._trim_to_oldest_pending()) is not None and slot.received_at <= asked_by:
+            self._batches.reject_unsent(errors.NOT_PROPOSED, cutoff)
+        while (
+            pending := self._trim_to_oldest_pending()
+        ) is not None and pending.received_at <= cutoff:
             self._pending[self._head_index] = None
-            slot.reject(slot.timeout_error)
+            pending.reject(pending.timeout_error)
 
     def _time_out_overdue(self, now: Micros) -> None:
-        """Answer every slot that has waited for too long; look again when the next one's time is up."""
+        """Time out the overdue requests, and set the timer for the next deadline."""
         self.time_out_until(now - self._reply_timeout_us)
         oldest = self._trim_to_oldest_pending()
         if oldest is not None:
             self._timer.set(oldest.received_at + self._reply_timeout_us)
         elif self._batches.open_batch.command_count:
-            # Not later than the deadline of the next slot: `add_pending` does not set an alarm anew.
+            # This must not be later than the next request's deadline, because `add_pending` does
+            # not reset a running timer.
             self._timer.set_in(min(_POLL_INTERVAL_US, self._reply_timeout_us))
 
     def _trim_to_oldest_pending(self) -> PendingReply | None:
-        """Remove the answered slots before the oldest open one; return that one."""
-        owed = self._pending
-        while self._head_index < len(owed):
-            oldest = owed[self._head_index]
+        """Drop completed replies from the head of the queue; return the oldest pending one."""
+        queue = self._pending
+        while self._head_index < len(queue):
+            oldest = queue[self._head_index]
             if oldest is not None and oldest.encoded_reply is None:
                 return oldest
-            owed[self._head_index] = None
+            queue[self._head_index] = None
             self._head_index += 1
-        owed.clear()
+        queue.clear()
         self._head_index = 0
         return None

@@ -1,7 +1,8 @@
-"""The errors for clients whose request was not done, or may not have been.
+"""The error replies for requests that were not applied, or whose outcome is unknown.
 
-The text of each says which of the two is true: *certainly not applied* (`not leader`, `CLUSTERDOWN`, `MISCONF`, `BUSY`:
-clients may repeat the request), or *unknown* (`UNKNOWN`: a repeated request may be done twice).
+The prefix distinguishes the two cases. After `not leader`, `CLUSTERDOWN`, `MISCONF` or `BUSY`, the
+request was certainly not applied, and is safe to retry. After `UNKNOWN`, a retry may apply it
+twice.
 """
 
 from typing import Final
@@ -63,13 +64,13 @@ _ERRORS_BY_REFUSAL: Final = {
 
 
 def exec_aborted(rejection: ErrorReply) -> ErrorReply:
-    """The answer to a refused EXEC: the transaction has ended, and nothing was done."""
+    """Return the EXECABORT error for a transaction that was discarded because of `rejection`."""
     reason = rejection.message.removeprefix("ERR ")
     return ErrorReply(f"EXECABORT Transaction discarded because of: {reason}")
 
 
 def is_retriable(error: ErrorReply) -> bool:
-    """Whether the request was certainly not done, and may succeed later or at another leader."""
+    """Return whether the request was not applied and may succeed later or on another leader."""
     return (
         error.message.startswith((_NOT_LEADER_PREFIX, "CLUSTERDOWN ", "BUSY "))
         and error != STOPPING
@@ -77,19 +78,19 @@ def is_retriable(error: ErrorReply) -> bool:
 
 
 def too_large(size_bytes: int, size_max: int) -> ErrorReply:
-    """A command is larger than a log entry can be."""
+    """Return the error for a command that is too large for a log entry."""
     return ErrorReply(f"ERR the command has {size_bytes} bytes, at most {size_max} are possible")
 
 
 def needs_upgrade(command: str, level: int, names: list[str]) -> ErrorReply:
-    """A member does not know the command, so its data would differ from then on."""
+    """Return the error for a command that the named members are too old to apply."""
     return ErrorReply(
         f"ERR '{command}' needs every node to speak command level {level}: upgrade {', '.join(names)}"
     )
 
 
 def peer_versions_unknown(names: list[str]) -> ErrorReply:
-    """Members may know the command, but this node has not heard from them since it began."""
+    """Return the error for a command that members of unknown version may not support."""
     have = "has" if len(names) == 1 else "have"
     return ErrorReply(
         f"CLUSTERDOWN {', '.join(names)} {have} not said yet which commands to expect, not applied"
@@ -97,7 +98,7 @@ def peer_versions_unknown(names: list[str]) -> ErrorReply:
 
 
 def needs_raft_upgrade(command: str) -> ErrorReply:
-    """The last release does not know the command, so with it in the log no node could go back."""
+    """Return the error for a command that prevents a downgrade, and so needs RAFT UPGRADE."""
     return ErrorReply(
         f"ERR '{command}' is new: send RAFT UPGRADE first, after which no node can go back to the last"
         " release"
@@ -105,28 +106,28 @@ def needs_raft_upgrade(command: str) -> ErrorReply:
 
 
 def from_refusal(refusal: Refusal) -> ErrorReply:
-    """The answer to a client whose write the core has refused."""
+    """Return the error reply for a write that the Raft core has refused."""
     return _ERRORS_BY_REFUSAL.get(refusal) or ErrorReply(
         f"CLUSTERDOWN {refusal.value}, not applied"
     )
 
 
-def two_clusters(ours: int, other_cluster_id: int) -> ErrorReply:
-    """This node leads a cluster of its own, and nodes of another cluster take it for their member."""
+def two_clusters(own_cluster_id: int, other_cluster_id: int) -> ErrorReply:
+    """Return the error of a single-node cluster whose node seems to belong to another cluster."""
     return ErrorReply(
-        f"CLUSTERDOWN this node founded cluster {ours:016x} alone, and seems to belong to"
+        f"CLUSTERDOWN this node founded cluster {own_cluster_id:016x} alone, and seems to belong to"
         f" cluster {other_cluster_id:016x}, not applied: see its log"
     )
 
 
 def not_leader(client_address: str | None) -> ErrorReply:
-    """A write has come to a node that does not lead."""
+    """Return the error that redirects a client to the leader; `NO_LEADER` if none is known."""
     if client_address is None:
         return NO_LEADER
     return ErrorReply(f"{_NOT_LEADER_PREFIX}{client_address}")
 
 
 def parse_leader_address(error: ErrorReply) -> str | None:
-    """The address that `not_leader` names; None if this is another error, or names none."""
+    """Return the address in a `not leader` error, or None for any other error."""
     address = error.message.removeprefix(_NOT_LEADER_PREFIX)
     return address if address != error.message else None

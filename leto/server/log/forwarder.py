@@ -1,15 +1,17 @@
-"""A follower forwards the writes of its clients to the leader.
+"""The follower's side of write forwarding: it sends its clients' batches to the leader.
 
-Responsible for when the next batch is sent, and for batches that the leader has refused. `proposer` is the leader's side. The
-log tells what happened to a batch (`batches`).
+`proposer` is the leader's side. The leader responds only to reject a batch. Otherwise the follower
+learns the outcome from the log; see `batches`.
 
 Invariants:
-    1. One batch is under way at a time, and its number always means the same commands. On each new link the node sends the
-       batch again, and the leader recognises its number. If a client has given up a write in the batch, the node withdraws
-       the batch instead: unless the leader has proposed it, the other writes are sent under a new number.
-    2. In a new term nothing is sent before this node has applied an entry of that term. By then the writes that were lost
-       with the last leader wait again, in their order, before newer ones.
-    3. A node sends nothing while its own disk cannot take entries.
+    1. At most one batch is in flight, and a batch id always refers to the same commands. The batch
+       is resent on each new link, and the leader deduplicates it by its id. If one of its writes
+       has been abandoned, the batch is withdrawn instead. Unless the leader has already proposed
+       it, the other writes are then sent under a new id.
+    2. Nothing is sent in a new term until this node has applied an entry of that term. By then, the
+       writes that were lost with the previous leader have been requeued, in order, ahead of newer
+       ones.
+    3. Nothing is sent while this node's own disk cannot store entries.
 """
 
 from __future__ import annotations
@@ -37,11 +39,11 @@ if TYPE_CHECKING:
     from leto.steps import Steps
 
 _RETRY_US: Final = 20_000
-_LEADER_POLL_US: Final = 100_000  # while there is no leader
+_LEADER_POLL_US: Final = 100_000  # the polling interval while there is no leader
 
 
 class Forwarder:
-    """Sends batches while another node leads."""
+    """The component that sends this node's write batches to the leader while it is a follower."""
 
     def __init__(self, host: Host, log: ReplicatedLog, status: Status, links: Links) -> None:
         self._turn = host.turn
@@ -55,23 +57,22 @@ class Forwarder:
         self._admission = log.admission
         self._takeover = Takeover(host)
         self._retry_timer = Timer(host.timers, self.run)
-        self._linger_timer = Timer(
-            host.timers, lambda: None
-        )  # the next batch has waited long enough
+        # Triggers a turn when the open batch has lingered long enough.
+        self._linger_timer = Timer(host.timers, lambda: None)
         self._background = host.background
-        self._batch_id = 0  # of the last sent batch
-        self._users_fingerprint = 0  # the fingerprint of the users whose rules have allowed it
-        self._append_deadline_ms = 0  # the log's time until which the leader may propose it
+        self._batch_id = 0  # the id of the last sent batch
+        self._users_fingerprint = 0  # identifies the ACL rules that authorised that batch
+        self._append_deadline_ms = 0  # the log time by which the leader must propose it
         self._sent_on_connection: ConnectionId | None = None
 
     def run(self) -> None:
-        """Send the waiting batch, if that is possible now."""
+        """Send the open batch to the leader if possible, or resend the last one on a new link."""
         batches, status = self._batches, self._status
         if not (batches.open_batch.command_count or batches.has_in_flight):
             return
         leader = status.leader
-        link = self._links.connection_to(leader) if leader is not None else None
-        if leader is None or link is None:
+        connection = self._links.connection_to(leader) if leader is not None else None
+        if leader is None or connection is None:
             self._wait_for_leader()
             return
         if batches.applied_term != status.current_term:
@@ -79,8 +80,8 @@ class Forwarder:
         if not batches.has_in_flight:
             if not (self._may_send() and self._ensure_leader_supports_forwarding(leader)):
                 return
-            if (until := batches.linger_deadline(self._turn.now)) is not None:
-                self._linger_timer.set_earlier(until)
+            if (linger_until := batches.linger_deadline(self._turn.now)) is not None:
+                self._linger_timer.set_earlier(linger_until)
                 return
             self._batch_id, self._sent_on_connection = (
                 batches.seal(status.current_term).batch_id,
@@ -89,35 +90,38 @@ class Forwarder:
             self._users_fingerprint = self._admission.users_fingerprint()
             self._append_deadline_ms = self._log_clock.log_time_ms() + APPEND_TIMEOUT_MS
         if (
-            link != self._sent_on_connection
+            connection != self._sent_on_connection
             and (batch := batches.find_in_flight(self._batch_id)) is not None
         ):
-            is_new, self._sent_on_connection = self._sent_on_connection is None, link
-            if not is_new and self._must_withdraw(leader, batch):
+            is_first_send, self._sent_on_connection = self._sent_on_connection is None, connection
+            if not is_first_send and self._must_withdraw(leader, batch):
                 self._links.send(leader, self._build_message(batch, b"", is_withdrawn=True))
                 return
             data = batches.encode(batch)
             if data.is_long:
-                self._background.add(self._send_large_batch(leader, link, batch, data))
+                self._background.add(self._send_large_batch(leader, connection, batch, data))
             else:
                 self._links.send(leader, self._build_message(batch, data.joined()))
 
     def _send_large_batch(
-        self, leader: NodeId, link: ConnectionId, batch: Batch, rope: Rope
+        self, leader: NodeId, connection: ConnectionId, batch: Batch, rope: Rope
     ) -> Steps[None]:
+        """Join a large batch in steps, then send it if it is still in flight on the same link."""
         data = yield from rope.join_in_steps()
         if (
-            link == self._sent_on_connection
+            connection == self._sent_on_connection
             and self._batches.find_in_flight(batch.batch_id) is batch
         ):
             self._links.send(leader, self._build_message(batch, data))
 
     def _must_withdraw(self, leader: NodeId, batch: Batch) -> bool:
+        """Return whether to withdraw a batch with an abandoned write instead of resending it."""
         return self._batches.has_abandoned_write(
             batch
         ) and self._links.peer_versions.supports_withdrawal(leader)
 
     def _wait_for_leader(self) -> None:
+        """Fail the writes that have waited too long for a leader, and poll again for the rest."""
         now, batches = self._turn.now, self._batches
         batches.reject_unsent(errors.NO_LEADER, now - self._leader_wait_us)
         batches.time_out_in_flight(now - self._reply_timeout_us)
@@ -125,7 +129,7 @@ class Forwarder:
             self._retry_timer.set_earlier(now + _LEADER_POLL_US)
 
     def _ensure_leader_supports_forwarding(self, leader: NodeId) -> bool:
-        """Whether the leader takes forwarded writes; if its release is too old, ask it to hand over to this node."""
+        """Return whether the leader accepts forwarded writes; if not, request its leadership."""
         if self._links.peer_versions.supports_forwarding(leader):
             return True
         address = self._links.client_addresses.internal_address(leader)
@@ -133,13 +137,13 @@ class Forwarder:
             self._takeover.request_transfer(address)
         return False
 
-    def on_batch_rejected(self, refused: BatchRejected) -> None:
-        """The leader has refused a batch."""
-        batch = self._batches.find_in_flight(refused.batch_id)
+    def on_batch_rejected(self, rejection: BatchRejected) -> None:
+        """Fail or requeue a batch that the leader has rejected, depending on the rejection code."""
+        batch = self._batches.find_in_flight(rejection.batch_id)
         if batch is None:
-            return  # the leader has repeated its answer
-        error = ErrorReply(refused.reason)
-        match refused.code:
+            return  # a duplicate rejection
+        error = ErrorReply(rejection.reason)
+        match rejection.code:
             case RejectionCode.FINAL:
                 self._batches.reject(batch, error)
             case RejectionCode.LATER:
@@ -147,13 +151,14 @@ class Forwarder:
                 self._batches.requeue(batch, check_current_permissions)
             case RejectionCode.GROWTH:
                 self._admission.on_leader_full(error)
-                self._batches.requeue(batch, lambda slot: error if slot.may_grow else None)
+                self._batches.requeue(batch, lambda pending: error if pending.may_grow else None)
 
     def _may_send(self) -> bool:
+        """Return whether writes are queued, no retry delay is running, and the disk works."""
         return (
             self._batches.open_batch.command_count > 0
             and self._retry_timer.deadline
-            is None  # else the leader has refused a batch a moment ago
+            is None  # the timer runs after the leader has rejected a batch
             and self._disk_space.has_space
             and not self._status.disk_has_hung
         )
@@ -161,6 +166,7 @@ class Forwarder:
     def _build_message(
         self, batch: Batch, data: Part, *, is_withdrawn: bool = False
     ) -> ForwardedBatch:
+        """Build the message that forwards a batch to the leader, or withdraws it."""
         return ForwardedBatch(
             term=batch.term,
             incarnation=self._batches.incarnation,

@@ -1,4 +1,4 @@
-"""The parts of a replicated log that exist before the node has booted, as one value."""
+"""The bundle of the replicated log's components that exist even before the node has booted."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 @attrs.frozen(kw_only=True)
 class ReplicatedLog:
-    """A request goes to `batches` or `reads`; the `applier` or `reads` fills its slot with the result."""
+    """The components that take a request through the replicated log.
+
+    Writes go to `batches`, and `applier` resolves their pending replies. Reads go to `reads`.
+    """
 
     machine: LoggedMachine
     batches: WriteBatcher
@@ -43,7 +46,7 @@ class ReplicatedLog:
         forwards: bool,
         on_reply: ReplyObserver | None = None,
     ) -> ReplicatedLog:
-        """Make the log of a machine; `forwards`: a follower sends its clients' writes to the leader."""
+        """Create the components for `machine`. With `forwards`, a follower forwards writes."""
         settings, turn, timers = host.settings, host.turn, host.timers
         limits = settings.limits
         batches = WriteBatcher(turn, limits, host.rng.getrandbits(64))

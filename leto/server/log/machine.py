@@ -1,7 +1,7 @@
-"""The interface through which the log uses a state machine.
+"""The interface between the replicated log and its state machine.
 
-Responsible for this interface, and for the error when a machine fails. `leto.kv.KeyValueMachine` implements it, and so
-do the machines of programs (`leto.server.program`). The log does not know what a machine holds.
+`leto.kv.KeyValueMachine` implements it, and so do the machines in `leto.server.program`. The log
+knows nothing about a machine's contents.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -13,11 +13,11 @@ from leto.resp import Reply, Request
 from leto.steps import Incremental, Steps
 
 Execute: TypeAlias = Callable[[Request, int], Reply | Incremental[Reply]]
-"""Executes a request at a stamp; what takes long is left to be done in steps."""
+"""A function that executes a request at a given time, and returns a reply or incremental work."""
 
 
 class CannotApply(LetoError):
-    """An entry of the log cannot be applied. The node ends, and would end again at each start."""
+    """A fatal error: a log entry cannot be applied, and would fail again after every restart."""
 
     def __init__(self, index: Index, error: Exception) -> None:
         super().__init__(
@@ -28,132 +28,132 @@ class CannotApply(LetoError):
 
 
 class Preparation(Protocol):
-    """Prepares the requests of one entry before the leader proposes it."""
+    """The leader's rewriting of one entry's requests, such as scripts, before it proposes them."""
 
     def rewrite_requests(self, requests: Iterable[Request], /) -> Steps[list[Request]]:
-        """Return what the entry holds in place of these requests."""
+        """Return the requests to store in the entry instead of `requests`, working in steps."""
         ...
 
 
 class LoggedMachine(Protocol):
-    """A state machine that executes the requests of a log, and knows time only from the log."""
+    """A state machine that executes the log's requests, and gets its time only from the log."""
 
     @property
     def summary(self) -> str:
-        """A description of the content in two or three words, for an operator."""
+        """A description of the contents in two or three words, for messages to the operator."""
         ...
 
     @property
     def memory_bytes(self) -> int:
-        """An estimate of the memory that the content takes; 0 if the machine does not know."""
+        """An estimate of the memory that the contents use, or 0 if it is unknown."""
         ...
 
-    # --- command levels: see `leto.control_commands` -------------------------------------------------
+    # --- command levels: see `leto.control_commands` ----------------------------------
 
     @property
     def command_level(self) -> int:
-        """The command level that the log has reached."""
+        """The command level (feature version) that the log has reached."""
         ...
 
     @property
     def newest_level(self) -> int:
-        """The command level at which this release uses all that it has for this machine."""
+        """The command level that enables all of this release's features for this machine."""
         ...
 
     @property
     def supports_levels(self) -> bool:
-        """Whether the log may tell this machine that every node follows a command level."""
+        """True if the log may contain commands that raise this machine's command level."""
         ...
 
     @property
     def upgrades_itself(self) -> bool:
-        """Whether the leader raises the level as soon as all members know it, without RAFT UPGRADE."""
+        """True if the leader raises the level once all members support it, without RAFT UPGRADE."""
         ...
 
     @property
     def tickets_level(self) -> int:
-        """The command level from which on all nodes know tickets: see `leto.server.log.entries`."""
+        """The first command level that implies ticket support; see `leto.server.log.entries`."""
         ...
 
     # --- time ------------------------------------------------------------------------------
 
     @property
     def stamp_ms(self) -> int:
-        """The log's time: the greatest stamp so far."""
+        """The log time, which is the largest entry timestamp applied so far."""
         ...
 
     @property
     def correction_ms(self) -> int:
-        """The difference between Unix time and stamps; see `leto.server.log.log_clock`."""
+        """The offset that converts stamps to Unix time; see `leto.server.log.log_clock`."""
         ...
 
     @property
     def keeps_unix_time(self) -> bool:
-        """Whether the content depends on Unix time, so that the log has to correct it."""
+        """True if the contents depend on Unix time, so that the log must keep it correct."""
         ...
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """The Unix time at which the content changes next without a request; None if it does not."""
+        """The Unix time at which something next expires, or None if nothing will."""
         ...
 
     def advance_time(self, stamp_ms: int, /) -> Incremental[None] | None:
-        """Set the time to this stamp, perhaps in steps. Stamps never go back."""
+        """Advance the log time to `stamp_ms`, never backwards; return any remaining work."""
         ...
 
     # --- requests ----------------------------------------------------------------------------
 
     @property
     def needs_preparation(self) -> bool:
-        """Whether the leader calls `prepare` for entries with scripts (`PendingWrite.has_scripts`)."""
+        """True if the leader must call `prepare` for entries that contain scripts."""
         ...
 
     def prepare(self, stamp_ms: int, bytes_max: int, /) -> Preparation:
-        """Prepare an entry of this stamp; the result may have `bytes_max` more bytes than the requests."""
+        """Start rewriting the requests of an entry. They may grow by at most `bytes_max`."""
         ...
 
     def begin_entry(self, index: Index, /) -> None:
-        """The following requests belong to this entry."""
+        """Record the log index of the entry whose requests follow."""
         ...
 
     def begin(self, request: Request, stamp_ms: int, /) -> Reply | Incremental[Reply]:
-        """Execute a committed request at the log's time. No request of a client makes this raise."""
+        """Execute a committed request at the log time. No client request can make this raise."""
         ...
 
     def begin_read(self, request: Request, unix_ms: int, /) -> Reply | Incremental[Reply]:
-        """Answer a read at the reader's time."""
+        """Execute a read at the Unix time `unix_ms`."""
         ...
 
     def begin_stale_read(self, request: Request, unix_ms: int, /) -> Reply | Incremental[Reply]:
-        """Answer a read that accepts old data: keys that have expired by that time are not shown."""
+        """Execute a read that allows stale data, hiding keys that have expired by `unix_ms`."""
         ...
 
     def read_must_wait(self, request: Request, unix_ms: int, /) -> bool:
-        """Whether the read concerns a key that expires by that time, and is not deleted yet."""
+        """Return whether the read uses a key that expires by `unix_ms` but is not deleted yet."""
         ...
 
     # --- snapshots -----------------------------------------------------------------------------
 
     def snapshot(self, chunk_bytes: int, /) -> Iterator[bytes]:
-        """Freeze the content now, and yield it in pieces; later changes are not in them."""
+        """Freeze the contents now, and return an iterator over chunks of that frozen state."""
         ...
 
     def begin_restore(self) -> None:
-        """Delete the content; the pieces of a snapshot follow."""
+        """Discard the contents, and prepare to receive the chunks of a snapshot."""
         ...
 
     def restore_chunk(self, chunk: bytes, /) -> None:
-        """Take the next bytes of a snapshot. They may begin and end anywhere.
+        """Consume the next bytes of a snapshot. Chunk boundaries may fall anywhere.
 
         Raises:
-            SnapshotUnreadable: these are not the bytes of a snapshot.
+            SnapshotUnreadable: The bytes are not a valid snapshot.
         """
         ...
 
     def finish_restore(self) -> None:
-        """Complete the restored content.
+        """Complete the restore after the last chunk.
 
         Raises:
-            SnapshotUnreadable: bytes are missing.
+            SnapshotUnreadable: The snapshot is truncated.
         """
         ...

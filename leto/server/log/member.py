@@ -1,10 +1,10 @@
-"""A node that has booted, as a member of its cluster.
+"""The local node as a member of its cluster, once it has booted.
 
-Responsible for connecting the consensus core with the disk, the links and the state machine. Each rule is in the module
-that it concerns.
+This module wires the Raft core to the disk, the links to peers and the state machine. The policies
+are in the modules that it connects.
 
 Invariants:
-    1. This node proposes entries, and lets time pass, only while it leads.
+    1. This node proposes entries and advances the log time only while it is the leader.
 """
 
 from collections import deque
@@ -52,39 +52,41 @@ from leto.wire import (
 )
 
 FrontendMessage: TypeAlias = ForwardedAdminCommand | AdminCommandResponse | CheckMessage
-"""A message from a door of one node to the same door of another."""
+"""A message from a frontend on one node to the same frontend on another node."""
 
 
 class LogListener(Protocol):
-    """Is told what the log has done."""
+    """The receiver of notifications from the replicated log."""
 
     def on_applied(self, entries: tuple[Entry, ...]) -> None:
-        """These entries have been applied."""
+        """Handle entries that have just been applied to the state machine."""
         ...
 
     def on_restored(self) -> None:
-        """The state machine has been restored from a snapshot."""
+        """Handle a completed restore of the state machine from a snapshot."""
         ...
 
     def on_role_change(self) -> None:
-        """The core's role, term or leader has changed."""
+        """Handle a change of the Raft role, term or leader."""
         ...
 
     def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
-        """Another node has a message for a door."""
+        """Handle a message that another node has sent to a frontend."""
         ...
 
 
-def _reject_consistency_check(answer: Callable[[Reply], None]) -> None:
-    answer(ErrorReply("ERR a program's nodes compare the results of its commands by themselves"))
+def _reject_consistency_check(on_reply: Callable[[Reply], None]) -> None:
+    """Reply with an error: this is the default handler, for nodes without a key-value store."""
+    on_reply(ErrorReply("ERR a program's nodes compare the results of its commands by themselves"))
 
 
-def _reject_shard_command(_request: Request, answer: Callable[[Reply], None]) -> None:
-    answer(ErrorReply("ERR only a cluster with keys can be divided, not the nodes of a program"))
+def _reject_shard_command(_request: Request, on_reply: Callable[[Reply], None]) -> None:
+    """Reply with an error: this is the default handler, for nodes that cannot be sharded."""
+    on_reply(ErrorReply("ERR only a cluster with keys can be divided, not the nodes of a program"))
 
 
 class LocalMember(LinkListener):
-    """The member: `run` does its work in a turn."""
+    """The booted node's Raft core, storage and membership. Call `run` in each turn."""
 
     def __init__(
         self,
@@ -95,6 +97,7 @@ class LocalMember(LinkListener):
         identity: NodeIdentity,
         listener: LogListener,
     ) -> None:
+        """Create and connect the components on top of the recovered log, and open the links."""
         self._host = host
         self._log = log
         self._admission = log.admission
@@ -119,7 +122,7 @@ class LocalMember(LinkListener):
         )
         node = Node(host.settings.raft, opened.restored, host.rng)
 
-        def begin_to_join() -> Joiner:
+        def start_joiner() -> Joiner:
             return Joiner(host, identity, opened.log, node.status, self._events.append)
 
         self.own_membership = OwnMembership(
@@ -127,10 +130,10 @@ class LocalMember(LinkListener):
             identity,
             node.status,
             opened.log,
-            begin_to_join if host.settings.join else None,
+            start_joiner if host.settings.join else None,
         )
         self.cluster_mismatch = ClusterMismatch(host, log.machine, identity, opened.log)
-        self.raft_driver = replica = RaftDriver(
+        self.raft_driver = driver = RaftDriver(
             node,
             self._events,
             host.turn,
@@ -146,117 +149,128 @@ class LocalMember(LinkListener):
             ),
         )
         self.cluster_view = ClusterView(
-            raft=replica.status,
+            raft=driver.status,
             identity=identity,
             own_membership=self.own_membership,
             cluster_mismatch=self.cluster_mismatch,
             storage=self.storage,
             links=links,
-            boot_last_index=replica.status.last_log.index,
+            boot_last_index=driver.status.last_log.index,
         )
-        self._proposer = Proposer(host, log, replica, self.storage, links)
-        self._forwarder = Forwarder(host, log, replica.status, links)
-        self.membership = Membership(host, log.machine, replica, links, identity)
-        self._address_changes = AddressChanges(host, replica, links, identity)
+        self._proposer = Proposer(host, log, driver, self.storage, links)
+        self._forwarder = Forwarder(host, log, driver.status, links)
+        self.membership = Membership(host, log.machine, driver, links, identity)
+        self._address_changes = AddressChanges(host, driver, links, identity)
         self._configuration: Configuration | None = None
         self._discovery = PeerDiscovery(
-            host, identity, replica.status, links, self.own_membership, self.cluster_mismatch
+            host, identity, driver.status, links, self.own_membership, self.cluster_mismatch
         )
+        # `KeyValueFrontend` replaces this.
         self.start_consistency_check: Callable[[Callable[[Reply], None]], None] = (
-            _reject_consistency_check  # see `KeyValueFrontend`
+            _reject_consistency_check
         )
-        # Given by `leto.server.sharding`.
+        # `leto.server.sharding` replaces these two hooks.
         self.serve_shard_command: Callable[[Request, Callable[[Reply], None]], None] = (
             _reject_shard_command
         )
         self.on_configuration_change: Callable[[], None] = lambda: None
-        # Set until the core has ordered the write that names this cluster.
+        # The id of the new shard during a split, until the core has issued the write that stores
+        # it.
         self._next_cluster_id: ClusterId | None = None
-        self.is_retiring = False  # another node is to lead, since this one stops; written here
-        self._is_withdrawing = False  # another node is to lead, since this one's disk is full
+        self.is_retiring = False  # true while leadership is being handed over for a shutdown
+        self._is_withdrawing = False  # true while it is being handed over for lack of disk space
         self._clock_check_timer = Timer(host.timers, self._compare_clocks)
         links.open(identity, self, self._events.append)
         log.reads.on_stale_reads_expected = links.broadcast_ping
 
-    # --- a turn ------------------------------------------------------------------
+    # --- main loop ---------------------------------------------------------------
 
     def run(self) -> None:
-        """Let the core and the parts of the log work until all are quiet."""
-        replica, reads, applier, storage = (
+        """Run the Raft core, submit queued writes and reads, and repeat until no event is left."""
+        driver, reads, applier, storage = (
             self.raft_driver,
             self._log.reads,
             self._log.applier,
             self.storage,
         )
         while True:
-            if replica.run():
-                if replica.status.configuration is not self._configuration:
+            if driver.run():
+                if driver.status.configuration is not self._configuration:
                     self._adopt_configuration()
-                if replica.has_timer_fired:  # a withdrawal begins and ends by the core's timer
+                # A handover for a full disk starts and ends on the core's timer.
+                if driver.has_timer_fired:
                     self._log_withdrawal()
-                is_changing = storage.is_restoring or applier.is_mid_entry
-                if is_changing != reads.is_suspended:
-                    reads.set_suspended(is_suspended=is_changing)
-            if replica.is_leading:
+                is_state_partial = storage.is_restoring or applier.is_mid_entry
+                if is_state_partial != reads.is_suspended:
+                    reads.set_suspended(is_suspended=is_state_partial)
+            if driver.is_leading:
                 self._proposer.run()
             else:
                 self._forwarder.run()
             if reads.queued:
-                reads.request_barrier(replica.request_read)
-            if not replica.events:
+                reads.request_barrier(driver.request_read)
+            if not driver.events:
                 return
 
     def on_disk_failure(self, reason: str) -> None:
-        """A disk job has failed: the contents of the disk are unknown."""
+        """Report a failed disk job to the Raft core, which will then stop."""
         self._events.append(WriteFailed(reason))
 
     def on_disk_space_change(self) -> None:
-        """The disk has room for more commands again, or none beyond its reserve."""
-        room = self._host.disk_space
-        self._events.append(DiskSpaceChanged(room.has_space, room.has_reserve))
+        """Report to the Raft core whether the disk has space for more writes."""
+        disk_space = self._host.disk_space
+        self._events.append(DiskSpaceChanged(disk_space.has_space, disk_space.has_reserve))
 
     def force_recovery(
-        self, lost: list[str], survivors: tuple[NodeId, ...], then: Callable[[Outcome], None]
+        self,
+        lost_names: list[str],
+        survivors: tuple[NodeId, ...],
+        on_outcome: Callable[[Outcome], None],
     ) -> None:
-        """Continue without the lost members, on an operator's order."""
-        self._turn.error("RECOVERY: members are said to be lost for good", lost=",".join(lost))
+        """Force a configuration of the `survivors` after a lost quorum, and log the outcome."""
+        self._turn.error(
+            "RECOVERY: members are said to be lost for good", lost=",".join(lost_names)
+        )
 
-        def tell(outcome: Outcome) -> None:
+        def log_outcome(outcome: Outcome) -> None:
             match outcome:
                 case Committed():
-                    self._turn.error("RECOVERY: the survivors go on", lost=",".join(lost))
+                    self._turn.error("RECOVERY: the survivors go on", lost=",".join(lost_names))
                 case Refused(refusal=refusal):
                     self._turn.error("RECOVERY: refused", reason=refusal.value)
                 case _:
                     self._turn.error("RECOVERY: the survivors have not agreed yet")
-            then(outcome)
+            on_outcome(outcome)
 
-        self.raft_driver.force_configuration(survivors, tell)
+        self.raft_driver.force_configuration(survivors, log_outcome)
 
-    def upgrade(self, answer: Callable[[Reply], None]) -> None:
-        """Let the log use this release's new commands, on an operator's order."""
+    def upgrade(self, on_reply: Callable[[Reply], None]) -> None:
+        """Handle RAFT UPGRADE: raise the log to the newest command level if all members have it."""
         if not self._log.machine.supports_levels:
-            answer(OK)  # its content does not depend on levels
+            on_reply(OK)  # this machine has no command levels
             return
         level = self._log.machine.newest_level
-        lagging = self.cluster_view.members_below(level)
-        if lagging:
-            names = ", ".join(lagging)
-            answer(ErrorReply(f"ERR upgrade or start {names} first; nothing was changed"))
+        outdated = self.cluster_view.members_below(level)
+        if outdated:
+            names = ", ".join(outdated)
+            on_reply(ErrorReply(f"ERR upgrade or start {names} first; nothing was changed"))
             return
 
-        def tell(reply: Reply) -> Reply:
-            answer(reply)
+        def forward_reply(reply: Reply) -> Reply:
+            on_reply(reply)
             return reply
 
-        slot = PendingWrite(InternalRequester(), [level_command(level)], self._turn.now)
-        slot.transform = tell
-        self._log.batches.add_first(slot)
+        pending = PendingWrite(InternalRequester(), [level_command(level)], self._turn.now)
+        pending.transform = forward_reply
+        self._log.batches.add_first(pending)
 
-    # --- a new group ----------------------------------------------------------------
+    # --- shard splits ------------------------------------------------------------
 
     def move_to_new_shard(self, cluster_id: ClusterId, first_request: Request) -> None:
-        """The entry that is being applied makes this node a voter of a new group, whose log begins with this request."""
+        """Leave the old shard, and become a voter of a new one that starts with `first_request`.
+
+        Call this while the entry that splits the shard is being applied.
+        """
         self._turn.info("moving to a new group", group=f"{cluster_id:016x}")
         self.links.close("this node moves to a new group")
         entry = encode_entry(self._log.machine.stamp_ms, [encode_request(first_request)])
@@ -264,30 +278,32 @@ class LocalMember(LinkListener):
         self.raft_driver.split(cluster_id, entry.joined())
 
     def _enter_new_shard(self, cluster_id: ClusterId) -> None:
-        """The core has ordered the write that names the new group. Peers hear of the group when the write is durable."""
+        """Finish a split: requeue the writes, and reopen the links once the new id is durable."""
         self._next_cluster_id = None
         self._log.batches.requeue_all()  # see `Proposer`, invariant 6
         self._log.log_clock.forget_terms_after(self.raft_driver.status.last_log.term)
 
-        def written(_data: tuple[bytes, ...]) -> None:
+        def on_durable(_data: tuple[bytes, ...]) -> None:
             self.identity.cluster_id = cluster_id
             self.links.open(self.identity, self, self._events.append)
 
-        self._host.disk_queue.submit((), written)
+        self._host.disk_queue.submit((), on_durable)
 
-    # --- the end of a leader ---------------------------------------------------------
+    # --- leader duties -----------------------------------------------------------
 
     def retire(self) -> None:
-        """This node stops: let another one lead, if there is one that could (§3.10)."""
+        """Transfer leadership before a shutdown, if this node is the leader (§3.10)."""
         if self.raft_driver.is_leading:
             self.is_retiring = True
             self.raft_driver.request_transfer(None, self._on_retire_outcome)
 
     def _on_retire_outcome(self, outcome: Outcome) -> None:
-        # Retiring ends when another node leads: until then the next leader may need our vote.
+        """Stop waiting for a successor if the leadership transfer has failed."""
+        # After a transfer, keep running until a new leader is known: it may need our vote.
         self.is_retiring = isinstance(outcome, Transferred)
 
     def _compare_clocks(self) -> None:
+        """Check the log time against the members' clocks, periodically while this node leads."""
         log_clock = self._log.log_clock
         if log_clock.is_leading:
             correction_ms = log_clock.check_clocks()
@@ -296,10 +312,11 @@ class LocalMember(LinkListener):
             self._clock_check_timer.set_in(CLOCK_CHECK_INTERVAL_US)
 
     def _correct_time(self, correction_ms: int) -> None:
+        """Propose a new offset between stamps and Unix time, if all members support that."""
         machine = self._log.machine
         level = CONTROL_COMMANDS_LEVEL
         if machine.command_level < level and self.cluster_view.members_below(level):
-            return  # older nodes would not know the word
+            return  # older nodes do not know this control command
         level = self.cluster_view.target_level(machine, level)
         self._turn.warn(
             "Unix time by the log was not that of the members' clocks",
@@ -309,6 +326,7 @@ class LocalMember(LinkListener):
         self._log.batches.add_first(PendingWrite(InternalRequester(), requests, self._turn.now))
 
     def _adopt_configuration(self) -> None:
+        """Propagate the Raft core's new configuration to the links and the other components."""
         self._configuration = configuration = self.raft_driver.status.configuration
         if configuration.is_forced:
             names = ",".join(member.name for member in configuration.members)
@@ -326,18 +344,19 @@ class LocalMember(LinkListener):
         self.on_configuration_change()
 
     def _log_withdrawal(self) -> None:
+        """Log a warning when this leader starts a leadership transfer because of full disks."""
         status = self.raft_driver.status
         if status.is_transferring_for_full_disk and not self._is_withdrawing:
             assert status.transfer_target is not None, "a withdrawal has a target"
-            has_room = self._host.disk_space.has_space
-            reason = "too few nodes that answer have room" if has_room else "the disk stays full"
+            has_space = self._host.disk_space.has_space
+            reason = "too few nodes that answer have room" if has_space else "the disk stays full"
             self._turn.warn(f"handing over: {reason}", to=self._name_of(status.transfer_target))
         self._is_withdrawing = status.is_transferring_for_full_disk
 
-    # --- what the core has done ------------------------------------------------------
+    # --- callbacks from the Raft core --------------------------------------------
 
     def _on_applied(self, entries: tuple[Entry, ...]) -> None:
-        """These entries have been applied."""
+        """Update the log clock, batches, reads and membership after entries have been applied."""
         log_clock, batches, term = self._log.log_clock, self._log.batches, entries[-1].id.term
         log_clock.on_entries_applied()
         is_leading = self.raft_driver.is_leading
@@ -348,7 +367,7 @@ class LocalMember(LinkListener):
         if term != batches.applied_term:
             batches.on_term_applied(term)
             if not (is_leading or self._admission.forwards_writes):
-                # These writes were lost with this node's leadership.
+                # Writes requeued after a loss of leadership cannot be forwarded.
                 batches.reject_unsent(self._admission.redirect_to_leader())
         self._log.reads.on_log_time_advanced()
         self._listener.on_applied(entries)
@@ -357,12 +376,12 @@ class LocalMember(LinkListener):
                 self.own_membership.on_configuration_committed(entry.payload)
 
     def _on_restored(self, last_included: EntryId) -> None:
-        """The state machine has been restored from a snapshot."""
+        """Fail the in-flight writes and notify the listener after a snapshot has been restored."""
         self._log.batches.on_snapshot_restored(last_included.term)
         self._listener.on_restored()
 
     def _on_role_change(self, role: AnnounceRole) -> None:
-        """The core's role, term or leader has changed."""
+        """Log a new Raft role, term or leader, and update the components that depend on it."""
         log = self._log
         if role.leader not in {None, self.identity.node_id}:
             self.is_retiring = False
@@ -375,23 +394,24 @@ class LocalMember(LinkListener):
             self._proposer.end_term()
             if not self._admission.forwards_writes:
                 log.batches.reject_unsent(self._admission.redirect_to_leader())
-            if role.leader:  # a cluster is founded in a term that no node has led
+            if role.leader:  # a new cluster's first term has the placeholder leader 0
                 self._turn.info("following", leader=self._name_of(role.leader), term=role.term)
             else:
                 self._turn.info("no leader", role=role.role.value, term=role.term)
         if role.leader is not None and self.links.peer_versions.supports_withdrawal(role.leader):
-            log.log_clock.await_leader(role.term)  # earlier releases do not tell their time
+            log.log_clock.await_leader(role.term)  # earlier releases do not report their time
         log.reads.cancel_retry_delay()
         self._address_changes.schedule_poll()
         self._discovery.on_cluster_change()
         self._listener.on_role_change()
 
     def _name_of(self, node_id: NodeId) -> str:
+        """Return a node's name for log messages, or its id in hex if the name is unknown."""
         member = self.raft_driver.status.configuration.member(node_id)
-        known = member or self.links.hello_of(node_id)
-        return known.name if known is not None else f"{node_id:016x}"
+        member_or_hello = member or self.links.hello_of(node_id)
+        return member_or_hello.name if member_or_hello is not None else f"{node_id:016x}"
 
-    # --- what links ask, and tell: see `LinkListener` -----------------------------------------
+    # --- `LinkListener` implementation -------------------------------------------
 
     @property
     def command_level(self) -> int:
@@ -404,31 +424,34 @@ class LocalMember(LinkListener):
     def is_removed(self, node_id: NodeId) -> bool:
         return self.own_membership.is_removed(node_id)
 
-    def is_of_other_cluster(self, theirs: Hello) -> bool:
-        return self.own_membership.is_of_other_cluster(theirs.cluster_id)
+    def is_of_other_cluster(self, hello: Hello) -> bool:
+        return self.own_membership.is_of_other_cluster(hello.cluster_id)
 
     def build_ping(self) -> Ping:
+        """Build a ping with this node's clock readings and whether it serves stale reads."""
         log = self._log
         has_readers = log.reads.are_stale_reads_expected
         return Ping(self._turn.unix_ms, *log.log_clock.term_and_stamp(), has_readers=has_readers)
 
     def on_ping(self, sender: NodeId, ping: Ping) -> None:
+        """Record the sender's wall clock, and also its log time if it is a leader."""
         log_clock = self._log.log_clock
         if ping.unix_ms:
             log_clock.peer_clocks.record(sender, ping.unix_ms)
         if ping.term:
             log_clock.record_leader_time(ping.term, ping.stamp_us)
 
-    def on_removal_notice(self, by: Hello, text: str) -> None:
-        self.own_membership.on_removal_notice(by, text)
+    def on_removal_notice(self, sender: Hello, text: str) -> None:
+        self.own_membership.on_removal_notice(sender, text)
 
-    def on_cluster_mismatch(self, theirs: Hello, address: str, how: str) -> None:
-        self.cluster_mismatch.on_detected(theirs.cluster_id, address, how)
+    def on_cluster_mismatch(self, hello: Hello, address: str, reason: str) -> None:
+        self.cluster_mismatch.on_detected(hello.cluster_id, address, reason)
 
     def on_link_up(self) -> None:
         self._address_changes.schedule_poll()
 
     def on_peer_message(self, sender: NodeId, word: ServerMessage) -> None:
+        """Dispatch a non-Raft message to the proposer, the forwarder or the frontend."""
         if isinstance(word, ForwardedBatch):
             self._proposer.on_forwarded_batch(sender, word)
         elif isinstance(word, BatchRejected):

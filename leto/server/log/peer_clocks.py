@@ -1,10 +1,11 @@
-"""The members' wall clocks, and the time on which a majority of them agrees.
+"""The members' wall clocks, and the range of times on which a majority agrees.
 
-Responsible for the times in the peers' pings. Each is kept as its distance from this node's monotonic clock, so a step of
-this node's wall clock does not change it. A delayed ping makes a clock look a little slow, never fast.
+Peers report their clocks in pings. Each reading is stored as an offset from this node's monotonic
+clock, so a jump of the local wall clock does not affect it. Network delay makes a clock appear
+slightly slow, never fast.
 
 Invariants:
-    1. The clocks of a minority change nothing, however wrong they are.
+    1. A minority of wrong clocks has no effect, however wrong they are.
 """
 
 from collections.abc import Iterator
@@ -18,43 +19,43 @@ _UNKNOWN: Final = -(1 << 62)
 
 
 class PeerClocks:
-    """The clocks of the members, this node's among them."""
+    """The estimated wall clocks of all members, including this node."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
         self._configuration = EMPTY_CONFIGURATION
         self._own_id = NodeId(0)
-        self._offsets_ms: dict[NodeId, int] = {}  # the distance from this node's monotonic clock
+        self._offsets_ms: dict[NodeId, int] = {}  # each peer's wall clock minus our monotonic clock
 
-    def set_configuration(self, configuration: Configuration, ourselves: NodeId) -> None:
-        """Count the clocks of these members from now on."""
-        self._configuration, self._own_id = configuration, ourselves
+    def set_configuration(self, configuration: Configuration, own_id: NodeId) -> None:
+        """Set the members whose clocks are taken into account."""
+        self._configuration, self._own_id = configuration, own_id
 
     def record(self, node_id: NodeId, unix_ms: int) -> None:
-        """Take in the time of a peer's clock."""
+        """Record the wall-clock time that a peer has just reported."""
         self._offsets_ms[node_id] = unix_ms - self._turn.now // 1000
 
     def time_of(self, node_id: NodeId) -> int | None:
-        """The time of a member's clock now; None if the member has never told it."""
+        """Estimate a member's current wall-clock time; return None if it has never reported one."""
         if node_id == self._own_id:
             return self._turn.unix_ms
-        ahead_ms = self._offsets_ms.get(node_id)
-        return None if ahead_ms is None else self._turn.now // 1000 + ahead_ms
+        offset_ms = self._offsets_ms.get(node_id)
+        return None if offset_ms is None else self._turn.now // 1000 + offset_ms
 
     def clamp_to_majority(self, unix_ms: int) -> int | None:
-        """The time nearest to this one that no majority of clocks contradicts.
+        """Return the time closest to `unix_ms` that is neither ahead of nor behind a majority.
 
-        None if this node knows the clocks of fewer than a majority.
+        Return None if fewer than a majority of the clocks are known.
         """
         quorum_value = self._configuration.quorum_value
-        least = quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter)))
-        most = -quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter), -1))
-        if not self._configuration.voters or _UNKNOWN in {least, -most}:
+        lower_bound = quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter)))
+        upper_bound = -quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter), -1))
+        if not self._configuration.voters or _UNKNOWN in {lower_bound, -upper_bound}:
             return None
-        return min(max(unix_ms, least), most)
+        return min(max(unix_ms, lower_bound), upper_bound)
 
     def member_times(self) -> Iterator[tuple[str, int]]:
-        """The names of the members whose clocks are known, each with its time."""
+        """Yield the name and current wall-clock time of each member whose clock is known."""
         for member in self._configuration.members:
             unix_ms = self.time_of(member.node_id)
             if unix_ms is not None:
@@ -62,4 +63,5 @@ class PeerClocks:
 
 
 def _signed_or_unknown(unix_ms: int | None, sign: int = 1) -> int:
+    """Return `sign * unix_ms`, or a sentinel that sorts below all times if it is None."""
     return _UNKNOWN if unix_ms is None else sign * unix_ms

@@ -1,14 +1,14 @@
-"""Slots: the places for replies that this node owes to its clients.
+"""Pending replies: the placeholders for replies that this node has yet to send.
 
-Responsible for one thing: a slot is filled once, with the encoded replies to all its requests. The first of these counts:
-the result, a refusal, or the deadline of four seconds. Later ones are dropped. A slot holds a *run*: requests of one
-kind that came together, so a pipeline costs one slot. Each request of each client needs a slot, so the classes
-have `__slots__` and plain attributes.
+A `PendingReply` works like a future. It covers a *run* of consecutive requests of one kind from one
+client, so a pipeline needs only one. It is resolved once, by whichever comes first: the result, a
+rejection or the four-second timeout. Later outcomes are ignored. These objects are on the path of
+every request, so the classes use `__slots__` and plain attributes.
 
 Invariants:
-    1. A filled slot holds as many replies as it has requests, in their order.
-    2. A slot calls `transform` only for its first result, even if an error replaces that result later.
-       Callbacks resume the connection, and by then a later request may have stopped it again.
+    1. A resolved `PendingReply` holds one reply per request, in order.
+    2. `transform` is called only for the first result, even if an error replaces that result later.
+       Such callbacks resume the connection, which a later request may have suspended again by then.
 """
 
 from __future__ import annotations
@@ -37,61 +37,64 @@ if TYPE_CHECKING:
     from leto.steps import Steps
 
 REPLY_CHUNK_BYTES: Final = 512 * 1024
-"""How much of a long reply is sent in one turn."""
+"""The number of bytes of a large reply that are sent in one turn."""
 
 ReplyTransform: TypeAlias = Callable[[Reply], Reply]
-"""Turns the state machine's reply into the client's."""
+"""A function that converts the state machine's reply into the reply for the client."""
 
 
 def unchanged(reply: Reply) -> Reply:
-    """A `ReplyTransform` that gives the client the state machine's reply."""
+    """Return the reply as it is; this is the identity `ReplyTransform`."""
     return reply
 
 
 class Requester(typing.Protocol):
-    """Has sent the requests of a slot: a client's connection, or the program around the node."""
+    """The sender of requests: a client connection, the node itself, or an embedding program."""
 
     protocol: Protocol
-    unbatched_reads: deque[PendingRead]  # since the last open write; see `leto.server.keys.routing`
-    # Its last answered write and read: see `leto.server.log.batch_linger`.
+    unbatched_reads: deque[PendingRead]  # reads since the last pending write
+    # The state of `leto.server.log.batch_linger` for this client's writes and reads.
     reply_rounds: list[int]
     is_closed_loop: list[bool]
 
     def schedule_flush(self) -> None:
-        """A slot may have been filled."""
+        """Schedule the sending of replies, because a pending reply may have become ready."""
         ...
 
     def translate_error(self, error: ErrorReply, request: Request) -> ErrorReply:
-        """Translate an error into words that the client understands."""
+        """Convert an error into the variant that this client understands."""
         ...
 
     def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
-        """Add these reads to `unbatched_reads` again: the write that had taken them along was refused."""
+        """Put reads back into `unbatched_reads`, because the write after them was rejected."""
         ...
 
     def on_request_failed(self, request: Request, error: ErrorReply) -> None:
-        """A request was answered with an error."""
+        """Record that a request has received an error reply."""
         ...
 
     def try_proxy(self, slot: PendingReply, replies: Sequence[Reply]) -> bool:
-        """Whether another group will answer requests that this one has refused; the slot is filled then."""
+        """Try to proxy requests that this shard has rejected to another shard.
+
+        Return True if so; the proxy then resolves `pending`.
+        """
         ...
 
     def track_reads(self, requests: Sequence[Request]) -> None:
-        """Tell the client when a key changes that these requests have read."""
+        """Track the keys that the requests have read, for client-side cache invalidation."""
         ...
 
     def check_permissions(self, slot: PendingReply) -> ErrorReply | None:
-        """Why the client may not send these requests any more, or None."""
+        """Return an error if the client is no longer allowed to run the requests, else None."""
         ...
 
     def check_read_permission(self, slot: PendingRead, request: Request) -> ErrorReply | None:
-        """Why the client may not do this one read of the slot any more, or None."""
+        """Return an error if the client is no longer allowed to run this one read, else None."""
         ...
 
 
 class InternalRequester(Requester):
-    """Takes the place of a client's connection: for requests of the node itself, and of a program."""
+    """A `Requester` without a connection, for requests from the node or an embedding program."""
 
     protocol: Protocol = RESP2
 
@@ -100,78 +103,81 @@ class InternalRequester(Requester):
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
 
     def schedule_flush(self) -> None:
-        """There is no connection on which to send the replies."""
+        """Do nothing, because there is no connection to flush."""
 
     def translate_error(self, error: ErrorReply, _request: Request) -> ErrorReply:
-        """A program understands the log's words."""
+        """Return the error unchanged."""
         return error
 
     def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
-        """No read of a program is in a write's batch."""
+        """Do nothing, because internal reads are never batched with writes."""
 
     def on_request_failed(self, request: Request, error: ErrorReply) -> None:
-        """Only errors of clients are counted."""
+        """Do nothing, because error statistics cover only real clients."""
 
     def try_proxy(self, _slot: PendingReply, _replies: Sequence[Reply]) -> bool:
-        """Only requests of clients are passed on to other groups."""
+        """Return False, because only real clients' requests are proxied to other shards."""
         return False
 
     def track_reads(self, requests: Sequence[Request]) -> None:
-        """Only clients cache what they have read."""
+        """Do nothing, because only real clients use client-side caching."""
 
     def check_permissions(self, _slot: PendingReply) -> None:
-        """A node may do everything."""
+        """Allow the requests, because ACLs do not apply to internal requests."""
 
     def check_read_permission(self, _slot: PendingRead, _request: Request) -> None:
-        """A node may read everything."""
+        """Allow the read, because ACLs do not apply to internal requests."""
 
 
 class ChunkedReply:
-    """A long reply in pieces. To join them, or to send all in one turn, would keep other clients waiting.
+    """An encoded reply of more than `REPLY_CHUNK_BYTES`, kept as a queue of chunks.
 
-    Only replies of more than `REPLY_CHUNK_BYTES` are kept like this.
+    Joining the chunks, or sending all of them in one turn, would block other clients.
     """
 
     __slots__ = ("_chunks", "_size_bytes")
 
-    def __init__(self, pieces: list[bytes]) -> None:
-        self._chunks = deque(_split_large_chunks(pieces))
-        self._size_bytes = sum(map(len, pieces))
+    def __init__(self, chunks: list[bytes]) -> None:
+        self._chunks = deque(_split_large_chunks(chunks))
+        self._size_bytes = sum(map(len, chunks))
 
     def __len__(self) -> int:
-        """How many bytes are left."""
+        """Return the number of bytes that have not been taken yet."""
         return self._size_bytes
 
     def take(self, bytes_max: int) -> bytes:
-        """Remove and return about so many bytes; all of them, if little would be left."""
+        """Remove and return about `bytes_max` bytes, or all of them if little would remain."""
         taken: list[bytes | memoryview] = []
         taken_bytes = 0
         while self._chunks and (taken_bytes < bytes_max or self._size_bytes <= REPLY_CHUNK_BYTES):
-            piece = self._chunks.popleft()
-            taken.append(piece)
-            taken_bytes += len(piece)
-            self._size_bytes -= len(piece)
+            chunk = self._chunks.popleft()
+            taken.append(chunk)
+            taken_bytes += len(chunk)
+            self._size_bytes -= len(chunk)
         return b"".join(taken)
 
 
-def _split_large_chunks(pieces: list[bytes]) -> Iterator[bytes | memoryview]:
-    """Cut long pieces into parts, without copying."""
-    for piece in pieces:
-        if len(piece) <= REPLY_CHUNK_BYTES:
-            yield piece
+def _split_large_chunks(chunks: list[bytes]) -> Iterator[bytes | memoryview]:
+    """Yield the chunks, splitting those above `REPLY_CHUNK_BYTES` without copying them."""
+    for chunk in chunks:
+        if len(chunk) <= REPLY_CHUNK_BYTES:
+            yield chunk
         else:
-            for at in range(0, len(piece), REPLY_CHUNK_BYTES):
-                yield memoryview(piece)[at : at + REPLY_CHUNK_BYTES]
+            for offset in range(0, len(chunk), REPLY_CHUNK_BYTES):
+                yield memoryview(chunk)[offset : offset + REPLY_CHUNK_BYTES]
 
 
 class PendingReply:
-    """Replies owed to `connection` for `requests`, which came at `received_at`.
+    """A placeholder for the replies to `requests`, which `connection` sent at `received_at`.
 
-    `encoded_reply`: the replies as bytes; None until the slot is filled.
-    `transform`: turns each answer, or error, into the client's reply; for requests that the server has made from the client's.
-    `is_tracked`: the client caches what it reads, and wants to know when that changes.
-    `null_count`: the number of null replies.
-    `timeout_error`: the answer if there is no other one by the deadline.
+    Attributes:
+        encoded_reply: The encoded replies, or None while unresolved. Empty if the client no longer
+            waits.
+        transform: Converts each reply or error for the client. It is used when the server has
+            derived the requests from the client's own.
+        is_tracked: True if the keys that are read must be tracked for client-side caching.
+        null_count: The number of null replies.
+        timeout_error: The reply to send if the deadline passes.
     """
 
     timeout_error = errors.UNKNOWN
@@ -189,13 +195,14 @@ class PendingReply:
 
     @property
     def may_block(self) -> bool:
-        """Whether the answer has no deadline."""
+        """True if the request may block indefinitely, so that it has no reply deadline."""
         return False
 
     def is_abandoned(self, cutoff: Micros) -> bool:
-        """Whether the requests must not be sent to the log again.
+        """Return whether the requests must no longer be sent to the log.
 
-        True once the client has an answer; or if the client has left, and its requests came by `asked_by`.
+        That is so if the client already has a reply, or if it has disconnected and the requests
+        arrived at or before `cutoff`.
         """
         return self.encoded_reply is not None and (
             bool(self.encoded_reply) or self.received_at <= cutoff
@@ -205,30 +212,34 @@ class PendingReply:
         self.connection = connection
         self.requests = requests
         self.received_at = received_at
-        self.protocol: Protocol = connection.protocol  # HELLO may change it behind us
+        # A later HELLO may change the connection's protocol.
+        self.protocol: Protocol = connection.protocol
         self.encoded_reply: bytes | ChunkedReply | None = None
         self.transform: ReplyTransform | None = None
         self.is_tracked = False
         self.null_count = 0
 
     def is_unresolved(self) -> bool:
-        """Whether the slot has not been filled."""
+        """Return whether the reply is still outstanding."""
         return self.encoded_reply is None
 
     def resolve(self, replies: Sequence[Reply]) -> None:
-        """Answer the requests, unless the slot has been filled."""
+        """Encode and store one reply per request and schedule a flush, unless already resolved.
+
+        If there are errors, the requests may be proxied to another shard instead.
+        """
         if self.encoded_reply is None:
             assert len(replies) == len(self.requests), "one reply a request (invariant 1)"
             if self.transform is not None:
                 replies = [self.transform(reply) for reply in replies]
-            protocol, has_failed, encoded = self.protocol, False, list[bytes]()
+            protocol, has_error, encoded = self.protocol, False, list[bytes]()
             for reply in replies:
                 encoded.append(encode_reply(reply, protocol))
                 if reply is None:
                     self.null_count += 1
                 elif isinstance(reply, ErrorReply):
-                    has_failed = True
-            if has_failed:
+                    has_error = True
+            if has_error:
                 if self.connection.try_proxy(self, replies):
                     return
                 for request, reply in zip(self.requests, replies, strict=True):
@@ -241,60 +252,65 @@ class PendingReply:
             self.connection.schedule_flush()
 
     def resolve_in_steps(self, replies: Sequence[Reply]) -> Steps[None]:
-        """Answer the requests with long replies, a piece at a time."""
+        """Resolve with large replies, encoding one chunk per step so that other clients can run."""
         if self.is_tracked:
             self._track()
-        then, self.transform = (
+        # Invariant 2: the request may time out between two steps.
+        transform, self.transform = (
             self.transform,
             None,
-        )  # invariant 2: the deadline may come between two steps
-        if then is not None and self.encoded_reply is None:
-            replies = [then(reply) for reply in replies]
-        written: list[bytes] = []
+        )
+        if transform is not None and self.encoded_reply is None:
+            replies = [transform(reply) for reply in replies]
+        chunks: list[bytes] = []
         for reply in replies:
-            for piece in encode_in_steps(reply, self.protocol):
-                written.append(piece)
+            for chunk in encode_in_steps(reply, self.protocol):
+                chunks.append(chunk)
                 yield
-        self._store_chunks(written)
+        self._store_chunks(chunks)
 
     def resolve_with_parts(self, parts: Iterable[Reply]) -> Steps[None]:
-        """Answer the only request with an array that comes in parts."""
+        """Resolve a single request with an array that is produced and encoded in parts."""
         self._store_chunks((yield from encode_parts(parts, self.protocol)))
 
     def _track(self) -> None:
-        """Remember the keys that were read; only once, because later scripts may be another client's."""
+        """Register the keys that were read for client-side caching.
+
+        This happens only once, because a script that runs later may belong to another client.
+        """
         self.is_tracked = False
         self.connection.track_reads(self.requests)
 
-    def _store_chunks(self, written: list[bytes]) -> None:
-        """Fill the slot with these pieces, unless it has been filled."""
+    def _store_chunks(self, chunks: list[bytes]) -> None:
+        """Store the encoded chunks as the reply and schedule a flush, unless already resolved."""
         if self.encoded_reply is None:
-            pieces = ChunkedReply(written)
-            self.encoded_reply = pieces if len(pieces) > REPLY_CHUNK_BYTES else b"".join(written)
+            chunked = ChunkedReply(chunks)
+            self.encoded_reply = chunked if len(chunked) > REPLY_CHUNK_BYTES else b"".join(chunks)
             self.connection.schedule_flush()
 
     def reject(self, error: ErrorReply) -> None:
-        """Answer every request with this error, unless the slot has been filled."""
+        """Reply to every request with `error`, unless already resolved."""
         if self.encoded_reply is None:
             translate_error, protocol = self.connection.translate_error, self.protocol
             replies = [translate_error(error, request) for request in self.requests]
             if self.transform is not None:
-                self.is_tracked = False  # the client gets nothing to cache
+                self.is_tracked = False  # an error gives the client nothing to cache
                 self.resolve(replies)
                 return
-            self.encoded_reply = b"".join([encode_reply(one, protocol) for one in replies])
+            self.encoded_reply = b"".join([encode_reply(reply, protocol) for reply in replies])
             self.connection.schedule_flush()
 
     def drop(self) -> None:
-        """The client does not wait for the answer any more."""
+        """Discard the reply, because the client is no longer waiting for it."""
         self.encoded_reply = b""
 
 
 class PendingWrite(PendingReply):
-    """Requests for the log.
+    """A pending reply to writes, which go through the log.
 
-    `may_grow`: one of them may make the data larger.
-    `has_scripts`: one of them is, or contains, a script.
+    Attributes:
+        may_grow: True if some request may increase the size of the data.
+        has_scripts: True if some request is or contains a script.
     """
 
     __slots__ = ("has_scripts", "may_grow")
@@ -306,15 +322,19 @@ class PendingWrite(PendingReply):
 
 
 class PendingRead(PendingReply):
-    """Requests that read the state machine.
+    """A pending reply to reads of the state machine.
 
-    `is_ready`: the state machine is recent enough. The reads are done when all earlier requests of the client are answered.
-    `first_ready_ms`: when that was first so, by the log's time. Keys that had expired by then have to be deleted first.
-    `lease_valid_until`: the end of the lease, if the core has allowed the reads by a lease.
-    `is_result_fixed`: the answer is certain, but is still being written.
-    `needs_acl_recheck`: users have changed since the reads came, so permissions are checked again.
-    `allows_stale`: if there is no leader, the reads are done with the data that this node has.
-    `remainder`: the requests that were cut off, for which replies are owed next.
+    Attributes:
+        is_local: True if the reads use this node's data without a read barrier.
+        is_ready: True once the state machine is recent enough. The reads run when all earlier
+            requests of the client have their replies.
+        first_ready_ms: The log time at which they could first run. Keys that had expired by then
+            must be deleted first.
+        lease_valid_until: The end of the leader lease, if the reads rely on one.
+        is_result_fixed: True if the result is determined, but is still being encoded.
+        needs_acl_recheck: True if the ACL has changed since the reads arrived.
+        allows_stale: True if the reads may use this node's data when there is no leader.
+        remainder: The requests that `split_off` has moved out, whose replies come next.
     """
 
     timeout_error = errors.READ_TIMED_OUT
@@ -348,21 +368,21 @@ class PendingRead(PendingReply):
         self.lease_valid_until: Micros | None = None
         self.remainder: PendingRead | None = None
 
-    def is_abandoned(self, _asked_by: Micros) -> bool:
-        """Whether the slot has been filled or dropped: nothing depends on a read without a client."""
+    def is_abandoned(self, _cutoff: Micros) -> bool:
+        """Return whether the reads are resolved or dropped. Reads have no effect to wait for."""
         return self.encoded_reply is not None
 
     def fix_result(self) -> None:
-        """The answer is certain from now on, though its bytes are not written yet."""
+        """Mark the result as determined, so that the read is not run again while it is encoded."""
         self.is_result_fixed, self.is_ready = True, False
         if self.is_tracked:
             self._track()
 
     def split_off(self, count: int, now: Micros) -> None:
-        """Keep the first requests, which are being done, and leave the rest for later.
+        """Keep the first `count` requests, and move the others to `remainder` to run later.
 
-        The core has allowed all of them, and later data is only newer. So the end of a lease does not concern the rest
-        (§6.4). The deadline of the rest counts from now.
+        All of them have passed the read barrier, and later data can only be newer, so the remainder
+        does not depend on the lease (§6.4). Its timeout counts from `now`.
         """
         rest = type(self)(self.connection, self.requests[count:], now, is_local=self.is_local)
         rest.protocol = self.protocol
@@ -373,21 +393,24 @@ class PendingRead(PendingReply):
 
 
 class PendingBlocked(PendingReply):
-    """A command that waits for an element, with the client's own timeout."""
+    """A pending reply to a blocking command such as BLPOP, which has its own timeout."""
 
     __slots__ = ()
 
     def on_head_of_queue(self) -> None:
-        """All earlier requests of the client are answered: the timeout begins."""
+        """Start the command's timeout, now that all earlier requests of the client are answered."""
         raise NotImplementedError
 
     def unblock(self, verdict: Reply) -> None:
-        """Answer with this, unless the command may have taken an element: then its result is the answer."""
+        """End the wait with the given reply, unless the command may already have taken an element.
+
+        In that case the command's own result becomes the reply.
+        """
         raise NotImplementedError
 
 
 class PendingAdminReply(PendingReply):
-    """A command to the node itself, such as JOIN, LEAVE or SNAPSHOT."""
+    """A pending reply to a command for the node itself, such as JOIN, LEAVE or SNAPSHOT."""
 
     __slots__ = ("timeout_error",)
 
@@ -402,18 +425,18 @@ class PendingAdminReply(PendingReply):
         self.timeout_error = timeout_error
 
     def reply(self, reply: Reply) -> None:
-        """Answer the request."""
+        """Resolve the single request with `reply`."""
         self.resolve((reply,))
 
     def reply_raw(self, encoded: bytes) -> None:
-        """Answer with these bytes, which are not a reply of RESP: for SYNC."""
+        """Resolve with raw bytes that are not a RESP reply, as SYNC requires."""
         if self.encoded_reply is None:
             self.encoded_reply = encoded
             self.connection.schedule_flush()
 
 
 class DeferredSlot(PendingAdminReply):
-    """A request that `start` begins only when all earlier requests of the client are answered."""
+    """A pending reply whose `start` callback runs once all earlier requests have their replies."""
 
     __slots__ = ("_start",)
 
@@ -429,7 +452,7 @@ class DeferredSlot(PendingAdminReply):
         self._start: Callable[[], None] | None = start
 
     def have_turn(self) -> None:
-        """Begin the request, unless it has begun."""
+        """Call the `start` callback, unless it has already been called."""
         start, self._start = self._start, None
         if start is not None:
             start()

@@ -1,18 +1,22 @@
-"""The leader proposes entries: each may hold the batches of several nodes.
+"""The leader's side of group commit: it combines the batches of several nodes into log entries.
 
-Responsible for when an entry is proposed, for the batches in it, and for those that other nodes forward (`forwarder` is
-their side). The leader answers a forwarded batch only if it refuses the batch: otherwise its node sees it in the log.
+This module decides when to propose an entry and which batches it holds. Followers send their
+batches through `forwarder`. The leader responds to a forwarded batch only to reject it; otherwise
+the follower finds the batch in the log.
 
 Invariants:
-    1. A batch is proposed once, and only in the term that it names. Batches that are not in an entry when the term ends are
-       dropped: their nodes will see that they were not done.
-    2. If a batch comes again, the leader gives the same answer. No node leads a term twice, so the answers need not be
-       durable.
-    3. The clients of one node cannot keep those of another out of the log.
-    4. While scripts wait or run, nothing is proposed, so scripts see everything that the log has before their entry.
-    5. A batch that comes or waits for too long is not proposed: its clients have given up (`forwarder`).
-    6. No batch of a dividing member is proposed. That node sees this log only up to the dividing entry, and sends the batches
-       that it has not seen there to its new group.
+    1. A batch is proposed at most once, and only in the term that it names. Batches still queued
+       when the term ends are dropped, and their senders learn from the log that they were not
+       applied.
+    2. A duplicate batch gets the same response as the original. No node leads the same term twice,
+       so the responses need not be durable.
+    3. The clients of one node cannot starve those of another node.
+    4. Nothing is proposed while scripts are waiting or running, so scripts see all entries before
+       their own.
+    5. A batch that arrives or waits past its deadline is not proposed, because its clients have
+       timed out.
+    6. No batch is proposed for a member that is leaving in a split. That node sees this log only up
+       to the split entry, and resends to its new shard the batches that it has not seen.
 """
 
 from collections import deque
@@ -44,7 +48,7 @@ _DISK_FULL_REFUSALS: Final = frozenset({Refusal.DISK_FULL, Refusal.DISKS_FULL})
 
 
 class EntryBuilder(NamedTuple):
-    """The batches of the next entry."""
+    """The batches that have been selected for the next log entry."""
 
     term: Term
     own_batch: Batch | None
@@ -52,19 +56,19 @@ class EntryBuilder(NamedTuple):
 
     @property
     def has_scripts(self) -> bool:
-        """Whether a batch has scripts."""
-        is_own = self.own_batch is not None and self.own_batch.has_scripts
-        return is_own or any(batch.has_scripts for _, batch in self.forwarded_batches)
+        """True if any of the batches contains a script."""
+        own_has_scripts = self.own_batch is not None and self.own_batch.has_scripts
+        return own_has_scripts or any(batch.has_scripts for _, batch in self.forwarded_batches)
 
     @property
     def may_grow(self) -> bool:
-        """Whether a batch may make the data larger."""
-        is_own = self.own_batch is not None and self.own_batch.may_grow
-        return is_own or any(batch.may_grow for _, batch in self.forwarded_batches)
+        """True if any of the batches may increase the size of the data."""
+        own_may_grow = self.own_batch is not None and self.own_batch.may_grow
+        return own_may_grow or any(batch.may_grow for _, batch in self.forwarded_batches)
 
 
 class Proposer:
-    """Puts batches into the log while this node leads."""
+    """The component that turns local and forwarded batches into log entries on the leader."""
 
     def __init__(
         self,
@@ -85,34 +89,34 @@ class Proposer:
         self._links = links
         self._admission = log.admission
         self._forwarded: deque[tuple[NodeId, ForwardedBatch]] = deque()
-        self._forwarded_first = False  # the last entry had no room for all of them
-        # The last batch of each node in this term, and why it was refused: invariant 2.
+        self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
+        # For invariant 2: the incarnation, id and rejection of each node's last batch in this term.
         self._last_batch_by_node: dict[NodeId, tuple[int, int, BatchRejected | None]] = {}
-        self._proposed_bytes = 0  # of the entries that are not committed
+        self._proposed_bytes = 0  # the total size of the uncommitted proposals
         self._upgrades_itself = log.machine.upgrades_itself
-        self._build_steps: Steps[None] | None = (
-            None  # the next entry, if it takes several turns to make
-        )
-        self._step_timer = Timer(host.timers, lambda: None)  # brings the next turn at once
-        self._linger_timer = Timer(
-            host.timers, lambda: None
-        )  # the next entry has waited long enough
+        # The remaining work of an entry that takes several turns to build.
+        self._build_steps: Steps[None] | None = None
+        self._step_timer = Timer(host.timers, lambda: None)  # triggers the next turn immediately
+        # Triggers a turn when the open batch has lingered long enough.
+        self._linger_timer = Timer(host.timers, lambda: None)
 
     def end_term(self) -> None:
-        """This node does not lead any more."""
+        """Drop the forwarded batches and any partly built entry on losing leadership."""
         self._build_steps = None
         self._step_timer.set(None)
         self._forwarded.clear()
         self._last_batch_by_node.clear()
 
     def on_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> None:
-        """Another node forwards a batch."""
+        """Queue a follower's batch for the next entry, or reject it. Duplicates are not queued."""
         if not self._raft_driver.is_leading or batch.term != self._raft_driver.status.current_term:
-            return  # that node will learn of the new term, and see what the log has
-        life, number, refused = self._last_batch_by_node.get(sender, (0, 0, None))
-        if life == batch.incarnation and batch.batch_id <= number:
-            if refused is not None and batch.batch_id == number:
-                self._links.send(sender, refused)
+            return  # the sender will learn of the new term, and find the outcome in the log
+        last_incarnation, last_batch_id, last_rejection = self._last_batch_by_node.get(
+            sender, (0, 0, None)
+        )
+        if last_incarnation == batch.incarnation and batch.batch_id <= last_batch_id:
+            if last_rejection is not None and batch.batch_id == last_batch_id:
+                self._links.send(sender, last_rejection)
             return
         self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, None
         if batch.is_withdrawn:
@@ -125,7 +129,7 @@ class Proposer:
             self._reject_forwarded(sender, batch, rejection)
 
     def run(self) -> None:
-        """Propose the next entry, if it is time for one."""
+        """Continue building the current entry, or propose a new one if it is time to do so."""
         if self._build_steps is not None:
             if self._step_timer.deadline is None:
                 self._run_build_step()
@@ -135,56 +139,59 @@ class Proposer:
             or self._forwarded
             or self._log_clock.needs_time_entry
         ):
-            return  # as in most calls
+            return  # the common case
         if not self._log_clock.is_leading:
-            return  # until it has applied the entries of earlier terms, it may not know the log's time
+            return  # the log time is unknown until the entries of earlier terms are applied
         if self._forwarded:
             self._reject_overdue()
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
-            return  # the next leader will propose the batches
+            return  # leadership is being transferred; the next leader will propose the batches
         if (
             self._has_scripts_to_prepare
             and self._raft_driver.applied_index < self._raft_driver.status.last_log.index
         ):
-            return  # scripts need all earlier entries: invariant 4
-        has_waiting = self._batches.open_batch.command_count or self._forwarded
-        if (has_waiting and self._may_propose() and not self._linger_if_useful()) or (
+            return  # scripts must see all earlier entries (invariant 4)
+        has_batches = self._batches.open_batch.command_count or self._forwarded
+        if (has_batches and self._may_propose() and not self._linger_if_useful()) or (
             self._log_clock.needs_time_entry
         ):
-            if has_waiting and (not self._machine.stamp_ms or self._upgrades_itself):
+            if has_batches and (not self._machine.stamp_ms or self._upgrades_itself):
                 self._raise_to_newest_level()
             self._propose()
 
     def _reject_overdue(self) -> None:
+        """Reject the queued batches that are past their deadline or come from splitting members."""
         now_ms = self._log_clock.stamp_ms()
-        dividing = self._raft_driver.status.configuration.splitting
-        if dividing or any(_append_deadline_ms(batch) < now_ms for _, batch in self._forwarded):
-            waiting, self._forwarded = self._forwarded, deque()
-            for sender, batch in waiting:
-                if _append_deadline_ms(batch) < now_ms or sender in dividing:
+        splitting = self._raft_driver.status.configuration.splitting
+        if splitting or any(_append_deadline_ms(batch) < now_ms for _, batch in self._forwarded):
+            queued, self._forwarded = self._forwarded, deque()
+            for sender, batch in queued:
+                if _append_deadline_ms(batch) < now_ms or sender in splitting:
                     self._reject_forwarded(sender, batch, _too_late_rejection(batch))
                 else:
                     self._forwarded.append((sender, batch))
 
     def _raise_to_newest_level(self) -> None:
-        """Let the log use the newest command level: in a new cluster at once, with programs once every member knows it.
+        """Queue a switch to the newest command level, if that is safe without RAFT UPGRADE.
 
-        When the waiting commands came, this node may not have known yet that the cluster is new.
+        It is safe in a new cluster, and for a program's machine once every member supports the
+        level. The check is needed here, because this node may not have known that the cluster was
+        new when the queued commands arrived.
         """
-        machine, consensus = self._machine, self._admission.cluster_view
-        if consensus is None or machine.command_level >= machine.newest_level:
+        machine, view = self._machine, self._admission.cluster_view
+        if view is None or machine.command_level >= machine.newest_level:
             return
-        if consensus.can_start_at_newest_level(machine) or (
-            self._upgrades_itself and not consensus.members_below(machine.newest_level)
+        if view.can_start_at_newest_level(machine) or (
+            self._upgrades_itself and not view.members_below(machine.newest_level)
         ):
-            slot = PendingWrite(
+            pending = PendingWrite(
                 InternalRequester(), [level_command(machine.newest_level)], self._turn.now
             )
-            self._batches.add_first(slot)
+            self._batches.add_first(pending)
 
     @property
     def _has_scripts_to_prepare(self) -> bool:
-        """Whether scripts wait, and the machine runs scripts before their entry is proposed."""
+        """True if a queued batch has scripts that the leader must run before proposing it."""
         if self._batches.open_batch.has_scripts or (
             self._forwarded and any(batch.has_scripts for _, batch in self._forwarded)
         ):
@@ -192,7 +199,7 @@ class Proposer:
         return False
 
     def _may_propose(self) -> bool:
-        """Whether to propose the next entry now, and not let it grow while others are being written."""
+        """Return whether to propose now, instead of letting the batch grow during a disk write."""
         if self._storage.writes_in_flight < self._limits.writes_in_flight_max:
             return True
         return (
@@ -202,18 +209,22 @@ class Proposer:
         )
 
     def _linger_if_useful(self) -> bool:
-        """Whether more clients are about to write, so that the next entry should wait for them."""
-        until = None if self._forwarded else self._batches.linger_deadline(self._turn.now)
-        if until is not None:
-            self._linger_timer.set_earlier(until)
-        return until is not None
+        """Return whether to delay the entry for more clients' writes, and set the timer if so."""
+        deadline = None if self._forwarded else self._batches.linger_deadline(self._turn.now)
+        if deadline is not None:
+            self._linger_timer.set_earlier(deadline)
+        return deadline is not None
 
     def _propose(self) -> None:
+        """Build the next entry from the queued batches, and propose it.
+
+        An entry that is large or has scripts is built in steps, over several turns.
+        """
         draft = self._collect_batches()
         batches: list[Body] = [batch.data for _, batch in draft.forwarded_batches]
         if draft.own_batch is not None:
-            knows_tickets = self._admission.all_support_tickets
-            encode = self._batches.encode if knows_tickets else self._batches.encode_without_ticket
+            use_tickets = self._admission.all_support_tickets
+            encode = self._batches.encode if use_tickets else self._batches.encode_without_ticket
             batches.append(encode(draft.own_batch))
         stamp_ms = self._log_clock.begin_entry()
         if draft.has_scripts and self._machine.needs_preparation:
@@ -226,36 +237,37 @@ class Proposer:
         self._run_build_step()
 
     def _collect_batches(self) -> EntryBuilder:
-        """Take as many batches as the next entry has room for."""
+        """Dequeue as many batches as fit into one entry. Forwarded ones left over go first next."""
         term, bytes_max = self._raft_driver.status.current_term, self._limits.batch_bytes_max
-        own: Batch | None = None
+        own_batch: Batch | None = None
         forwarded: list[tuple[NodeId, ForwardedBatch]] = []
         if self._forwarded_first:
             bytes_max -= self._take_forwarded(forwarded, bytes_max)
         if bytes_max > 0 and self._batches.open_batch.command_count:
-            own = self._batches.seal(term)
-            bytes_max -= own.size_bytes
+            own_batch = self._batches.seal(term)
+            bytes_max -= own_batch.size_bytes
         if self._forwarded:
             self._take_forwarded(forwarded, bytes_max)
         self._forwarded_first = bool(self._forwarded)
-        return EntryBuilder(term, own, forwarded)
+        return EntryBuilder(term, own_batch, forwarded)
 
     def _run_scripts_and_propose(
         self, draft: EntryBuilder, batches: list[Body], stamp_ms: int
     ) -> Steps[None]:
-        """Run the scripts of an entry, which then holds their writes in their place."""
+        """Run the entry's scripts, replace them with the writes that they made, and propose it."""
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
-        decided: list[Rope] = []
+        rewritten: list[Rope] = []
         for batch in batches:
             data = batch.joined() if isinstance(batch, Rope) else batch
             requests = yield from preparation.rewrite_requests(decode_requests(data))
-            decided.append(replace_requests(data, requests))
-        yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, decided), stamp_ms)
+            rewritten.append(replace_requests(data, requests))
+        yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, rewritten), stamp_ms)
 
     def _assemble_and_propose(self, draft: EntryBuilder, entry: Rope, stamp_ms: int) -> Steps[None]:
+        """Join the entry's bytes in steps and propose it, or requeue it if that took too long."""
         data = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
-        until_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
-        if self._log_clock.stamp_ms() > min([stamp_ms + APPEND_TIMEOUT_MS, *until_ms]):
+        deadlines_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
+        if self._log_clock.stamp_ms() > min([stamp_ms + APPEND_TIMEOUT_MS, *deadlines_ms]):
             self._log_clock.on_entry_lost(stamp_ms)
             self._requeue_or_reject(
                 draft, errors.NOT_PROPOSED, RejectionCode.LATER, is_transient=True
@@ -264,7 +276,7 @@ class Proposer:
             self._submit_to_raft(draft, data, stamp_ms)
 
     def _run_build_step(self) -> None:
-        """Take the next step; the others follow in later turns."""
+        """Run one step of building the entry, and schedule another turn if work remains."""
         assert self._build_steps is not None, "an entry is being made"
         for _ in self._build_steps:
             self._step_timer.set_in(0)
@@ -272,6 +284,7 @@ class Proposer:
         self._build_steps = None
 
     def _submit_to_raft(self, draft: EntryBuilder, data: Part, stamp_ms: int) -> None:
+        """Pass an encoded entry to the Raft core, with the followers that await its commit."""
         self._proposed_bytes += len(data)
         self._raft_driver.propose(
             data,
@@ -285,39 +298,50 @@ class Proposer:
         )
 
     def _on_proposal_outcome(
-        self, draft: EntryBuilder, size_bytes: int, stamp_ms: int, began: Micros, outcome: Outcome
+        self,
+        draft: EntryBuilder,
+        size_bytes: int,
+        stamp_ms: int,
+        proposed_at: Micros,
+        outcome: Outcome,
     ) -> None:
+        """Record the latency of a committed entry, or clean up after one that failed."""
         self._proposed_bytes -= size_bytes
         if isinstance(outcome, Committed):
-            self._commit_latency.record(self._turn.now - began)
+            self._commit_latency.record(self._turn.now - proposed_at)
             return
         self._log_clock.on_entry_lost(stamp_ms)
         if isinstance(outcome, Refused):
             self._on_proposal_refused(outcome.refusal, draft)
 
-    def _take_forwarded(self, into: list[tuple[NodeId, ForwardedBatch]], bytes_max: int) -> int:
-        """Take forwarded batches until they have so many bytes; return how many they have."""
+    def _take_forwarded(self, selected: list[tuple[NodeId, ForwardedBatch]], bytes_max: int) -> int:
+        """Move forwarded batches to `selected` until they reach `bytes_max`; return their size."""
         size_bytes = 0
         while self._forwarded and size_bytes < bytes_max:
-            into.append(self._forwarded.popleft())
-            size_bytes += len(into[-1][1].data)
+            selected.append(self._forwarded.popleft())
+            size_bytes += len(selected[-1][1].data)
         return size_bytes
 
     def _on_proposal_refused(self, refusal: Refusal, draft: EntryBuilder) -> None:
-        """The core has refused the entry, so nothing of it was done."""
-        # The next leader may take the batch.
-        is_passing = refusal in _TRANSIENT_REFUSALS and self._admission.forwards_writes
+        """Requeue or reject the batches of an entry that the Raft core has refused."""
+        # The next leader may accept the batch.
+        is_transient = refusal in _TRANSIENT_REFUSALS and self._admission.forwards_writes
         code = RejectionCode.LATER
-        if (
-            refusal in _DISK_FULL_REFUSALS
-        ):  # after GROWTH, the sender at once repeats the writes that do not grow
+        # After GROWTH, the sender immediately resends the writes that add no data.
+        if refusal in _DISK_FULL_REFUSALS:
             code = RejectionCode.GROWTH if draft.may_grow else RejectionCode.FINAL
-        self._requeue_or_reject(draft, errors.from_refusal(refusal), code, is_transient=is_passing)
+        self._requeue_or_reject(
+            draft, errors.from_refusal(refusal), code, is_transient=is_transient
+        )
 
     def _requeue_or_reject(
         self, draft: EntryBuilder, error: ErrorReply, code: RejectionCode, *, is_transient: bool
     ) -> None:
-        """Nothing of an entry was done: send its batches again if the reason is passing, or refuse them."""
+        """Dispose of the batches of an entry that did not enter the log.
+
+        The local batch is requeued if `is_transient`, and rejected otherwise. Forwarded batches are
+        returned to their senders with `code`.
+        """
         if draft.own_batch is not None and is_transient:
             self._batches.requeue(draft.own_batch)
         elif draft.own_batch is not None:
@@ -328,15 +352,18 @@ class Proposer:
             )
 
     def _reject_forwarded(
-        self, sender: NodeId, batch: ForwardedBatch, refused: BatchRejected
+        self, sender: NodeId, batch: ForwardedBatch, rejection: BatchRejected
     ) -> None:
-        self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, refused
-        self._links.send(sender, refused)
+        """Send a rejection to a follower, and remember it in case the batch arrives again."""
+        self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, rejection
+        self._links.send(sender, rejection)
 
 
 def _append_deadline_ms(batch: ForwardedBatch) -> int:
+    """Return the log time by which a batch must be proposed. 0 on the wire means no deadline."""
     return batch.until_ms or _NEVER_MS
 
 
 def _too_late_rejection(batch: ForwardedBatch) -> BatchRejected:
+    """Return the retriable rejection for a batch that is overdue or has been withdrawn."""
     return BatchRejected(batch.batch_id, RejectionCode.LATER, errors.NOT_PROPOSED.message)

@@ -1,11 +1,13 @@
-"""Drives the consensus core: gives events to it, and performs its actions, until the core is quiet.
+"""The driver of the Raft core: it feeds events to the core and performs the resulting actions.
 
-Responsible for the driver's part of the contract in `leto.raft.actions`: each request gets its answer, entries go to the state
-machine in portions, and the other actions go to the disk and to the links.
+This implements the driver's side of the contract in `leto.raft.actions`. Outcomes go to the
+callbacks of their requests, committed entries go to the state machine, and the other actions go to
+storage and to the links.
 
 Invariants:
-    1. The core gets events in the order in which they happened.
-    2. One turn applies about `apply_bytes_per_call`; the next turn comes at once for the rest.
+    1. The core receives events in the order in which they happened.
+    2. One turn of the event loop applies about `apply_bytes_per_call`. If entries remain, the next
+       turn follows immediately.
 """
 
 from collections import deque
@@ -58,14 +60,14 @@ OutcomeCallback = Callable[[Outcome], None]
 
 
 class RaftDriver:
-    """The core with its driver.
+    """A wrapper around the Raft core that turns its events and actions into calls and callbacks.
 
     Args:
-        events: the queue of events for the core; `run` takes them.
-        send: sends a message to a peer, or drops it.
-        applied: called when all entries of one `Apply` have been applied.
-        role_changed: called when the core's role, term or leader has changed.
-        fail: called with the reason when the core has stopped for good.
+        events: The queue of events for the core, which `run` drains.
+        send: Sends a message to a peer, or drops it.
+        on_applied: Called when all entries of one `Apply` action have been applied.
+        on_role_change: Called when the role, term or leader has changed.
+        on_fail_stop: Called with the reason when the core has stopped permanently.
     """
 
     def __init__(
@@ -97,99 +99,115 @@ class RaftDriver:
         self._last_request_id: RequestId = 0
         self._apply_queue: deque[Entry] = deque()
         self._current_apply: Apply | None = None
-        self._make_applied_event: Callable[[Index], Event] = (
-            Applied  # the end of that order; see `split`
-        )
+        # Builds the event that completes an `Apply`; `split` overrides it.
+        self._make_applied_event: Callable[[Index], Event] = Applied
         self._apply_bytes_left = limits.apply_bytes_per_call
         self._turn_number = turn.number  # the last turn in which `run` was called
-        self.has_timer_fired = False  # the core's timer, in this turn
+        self.has_timer_fired = False  # true if the core's timer has fired in this turn
         self._timer_deadline = node.deadline
-        self.deadline = node.deadline  # when `run` must be called again
+        self.deadline = node.deadline  # the time by which `run` must be called again
         self.status = node.status
         self.is_leading = False
 
     @property
     def applied_index(self) -> Index:
-        """The last entry that the state machine has applied, even if an `Apply` is not finished."""
+        """The index of the last applied entry, even in the middle of an `Apply` action."""
         if self._apply_queue:
             return self._apply_queue[0].id.index - 1
-        ordered = self._current_apply.entries[-1].id.index if self._current_apply is not None else 0
-        return max(ordered, self.status.last_applied)
+        current_apply_end = (
+            self._current_apply.entries[-1].id.index if self._current_apply is not None else 0
+        )
+        return max(current_apply_end, self.status.last_applied)
 
     def propose(
         self,
         data: Part,
-        then: OutcomeCallback,
+        on_outcome: OutcomeCallback,
         *,
         may_grow: bool,
         term: Term,
         awaited_by: tuple[NodeId, ...],
     ) -> None:
-        """Propose a command: see `CommandsProposed`."""
-        request_id = self._register_callback(then)
+        """Queue a proposal for the core; see `CommandsProposed` for the keyword arguments."""
+        request_id = self._register_callback(on_outcome)
         if isinstance(data, Checksummed):
             proposal = Proposal(request_id, data.data, data.checksum)
         else:
             proposal = Proposal(request_id, data)
         self.events.append(CommandsProposed((proposal,), may_grow, term, awaited_by))
 
-    def request_read(self, then: OutcomeCallback, policy: ReadPolicy = ReadPolicy.INDEX) -> None:
-        """Ask when the state machine is recent enough for a read."""
-        self.events.append(ReadRequested(self._register_callback(then), policy))
+    def request_read(
+        self, on_outcome: OutcomeCallback, policy: ReadPolicy = ReadPolicy.INDEX
+    ) -> None:
+        """Request a read barrier. `on_outcome` is called when reading is safe, or on failure."""
+        self.events.append(ReadRequested(self._register_callback(on_outcome), policy))
 
     def request_changes(
-        self, changes: tuple[ConfigurationChange, ...], then: OutcomeCallback
+        self, changes: tuple[ConfigurationChange, ...], on_outcome: OutcomeCallback
     ) -> None:
-        """Ask for a new configuration: these changes are made in this order, in one entry."""
-        self.events.append(ChangeRequested(self._register_callback(then), changes))
+        """Request a configuration change that applies `changes`, in order, in one log entry."""
+        self.events.append(ChangeRequested(self._register_callback(on_outcome), changes))
 
-    def request_transfer(self, to: NodeId | None, then: OutcomeCallback) -> None:
-        """Ask the leader to hand over to a node; None: to the best one (§3.10)."""
-        self.events.append(TransferRequested(self._register_callback(then), to))
+    def request_transfer(self, target: NodeId | None, on_outcome: OutcomeCallback) -> None:
+        """Request a leadership transfer to `target`, or to the best candidate if None (§3.10)."""
+        self.events.append(TransferRequested(self._register_callback(on_outcome), target))
 
-    def force_configuration(self, survivors: tuple[NodeId, ...], then: OutcomeCallback) -> None:
-        """Continue with the survivors of a lost quorum, on an operator's order."""
-        self.events.append(ConfigurationForced(self._register_callback(then), survivors))
+    def force_configuration(
+        self, survivors: tuple[NodeId, ...], on_outcome: OutcomeCallback
+    ) -> None:
+        """Force a configuration of only the `survivors`, to recover from a lost quorum."""
+        self.events.append(ConfigurationForced(self._register_callback(on_outcome), survivors))
 
-    def request_snapshot(self, then: OutcomeCallback) -> None:
-        """Ask for a snapshot now."""
-        self.events.append(SnapshotRequested(self._register_callback(then)))
+    def request_snapshot(self, on_outcome: OutcomeCallback) -> None:
+        """Request that the core takes a snapshot now."""
+        self.events.append(SnapshotRequested(self._register_callback(on_outcome)))
 
     def split(self, cluster_id: int, first_command: bytes) -> None:
-        """The entry that is being applied is the last one of the old cluster for this node: see `SplitApplied`."""
+        """Make the entry that is being applied the last one of the old shard on this node.
+
+        Later queued entries are dropped, and the core receives `SplitApplied` instead of `Applied`.
+        """
         assert self._current_apply is not None, "an entry is being applied"
         while len(self._apply_queue) > 1:
             self._apply_queue.pop()
-        last = self._apply_queue[0].id.index
+        last_index = self._apply_queue[0].id.index
         self._current_apply = Apply(
-            tuple([e for e in self._current_apply.entries if e.id.index <= last])
+            tuple([entry for entry in self._current_apply.entries if entry.id.index <= last_index])
         )
 
-        def report(index: Index) -> Event:
+        def make_split_event(index: Index) -> Event:
             self._make_applied_event = Applied
             return SplitApplied(index=index, cluster_id=cluster_id, first_command=first_command)
 
-        self._make_applied_event = report
+        self._make_applied_event = make_split_event
 
     def run(self) -> bool:
-        """Continue until the core is quiet, or has used its share of the turn; return whether there were events."""
-        may_fire = self._turn_number != self._turn.number  # False in the node's first turn
-        if may_fire:
+        """Apply queued entries, process queued events, and fire the core's timer if it is due.
+
+        Return whether the core has processed any event.
+        """
+        is_new_turn = self._turn_number != self._turn.number  # False in the node's very first turn
+        if is_new_turn:
             self._turn_number, self.has_timer_fired = self._turn.number, False
             self._apply_bytes_left = self._limits.apply_bytes_per_call
         if self._apply_queue:
             self._apply_within_budget()
-        is_active = bool(self.events)
-        if is_active:
+        has_events = bool(self.events)
+        if has_events:
             self._process_events()
-        # After the events, because they may have changed the deadline.
-        if may_fire and self._timer_deadline is not None and self._timer_deadline <= self._turn.now:
-            is_active = self.has_timer_fired = True
+        # Check the timer after the events, because they may have moved the deadline.
+        if (
+            is_new_turn
+            and self._timer_deadline is not None
+            and self._timer_deadline <= self._turn.now
+        ):
+            has_events = self.has_timer_fired = True
             self.events.append(TimerFired())
             self._process_events()
-        return is_active
+        return has_events
 
     def _process_events(self) -> None:
+        """Feed all queued events to the core, perform its actions, and update the deadline."""
         node, events, now = self._node, self.events, self._turn.now
         while events:
             for action in node.handle(events.popleft(), now, is_last=not events):
@@ -201,12 +219,14 @@ class RaftDriver:
             now if self._apply_queue and not self._applier.is_paused else self._timer_deadline
         )
 
-    def _register_callback(self, then: OutcomeCallback) -> RequestId:
+    def _register_callback(self, on_outcome: OutcomeCallback) -> RequestId:
+        """Store a callback under a new request id, and return that id."""
         self._last_request_id += 1
-        self._callbacks[self._last_request_id] = then
+        self._callbacks[self._last_request_id] = on_outcome
         return self._last_request_id
 
     def _perform(self, action: Action) -> None:
+        """Perform one action of the Raft core."""
         match action:
             case Write():
                 self._storage.write(action)
@@ -233,21 +253,22 @@ class RaftDriver:
             case FailStop(reason=reason):
                 self._on_fail_stop(reason)
             case Trace():
-                pass  # a server asks for none
+                pass  # the server does not enable traces
             case _:
                 assert_never(action)
 
     def _apply_within_budget(self) -> None:
-        applying = self._apply_queue
-        while applying and self._apply_bytes_left > 0 and not self._applier.is_paused:
-            entry = applying[0]
+        """Apply queued entries within this turn's byte budget; notify the core when done."""
+        queue = self._apply_queue
+        while queue and self._apply_bytes_left > 0 and not self._applier.is_paused:
+            entry = queue[0]
             self._log_clock.invalidate_expiry_cache()
             if not self._applier.apply(entry):
                 self._apply_bytes_left = 0
                 return
-            applying.popleft()
+            queue.popleft()
             self._apply_bytes_left -= entry.size_bytes
-            if not applying:
+            if not queue:
                 assert self._current_apply is not None, "what is applied was ordered"
                 self._on_applied(self._current_apply.entries)
                 self.events.append(self._make_applied_event(entry.id.index))

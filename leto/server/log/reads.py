@@ -1,15 +1,18 @@
-"""Linearizable reads of this node's state machine (§6.4), many at a time.
+"""Batched linearizable reads of this node's state machine (§6.4).
 
-Responsible for asking the core when the state machine is recent enough, with one request for all reads that wait, and for
-doing the reads then. If the core refuses, this node asks again until the reads' deadline.
+A *read barrier* is a request to the Raft core that completes when the state machine is recent
+enough. All queued reads share one barrier, and run after it. If the core refuses, the barrier is
+retried until the reads time out.
 
 Invariants:
-    1. A read that is not local is done only after the core has answered a request that was made after the read came.
-    2. No read shows a key that has expired by the leader's clock, as far as this node knows that clock. The read waits for
-       the entry that deletes the key everywhere. A read that accepts old data does not wait, and does not see the key.
-    3. A read on a lease is done in a turn during which the lease holds. Its answer may leave later (§6.4.1).
-    4. If users have changed since a read came, its permission is checked again when it is done. So it never shows data
-       that its user may not see any more.
+    1. A read that is not local runs only after a barrier that was requested after the read arrived.
+    2. No read returns a key that has expired by the leader's clock, as far as this node knows that
+       clock. The read waits for the entry that deletes the key on all nodes. A stale read does not
+       wait, and treats the key as missing.
+    3. A lease read runs in a turn during which the lease is valid. Its reply may be sent later
+       (§6.4.1).
+    4. If the ACL has changed since a read arrived, its permissions are checked again when it runs,
+       so it never returns data that its user may no longer see.
 """
 
 from collections.abc import Callable
@@ -33,12 +36,12 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 RETRY_US = 50_000
-_STALE_READS_TTL_US: Final = 60_000_000  # reads of old data, after the last one
-LINGER_TURNS_MAX: Final = 8  # for which reads wait for others that can share their request
+_STALE_READS_TTL_US: Final = 60_000_000  # how long more stale reads are expected after one
+LINGER_TURNS_MAX: Final = 8  # how long reads wait for others to share their barrier
 
 
 class ReadBatcher:
-    """The reads that wait for the core."""
+    """The queue of reads that wait for a read barrier, and their execution after it."""
 
     def __init__(
         self,
@@ -49,63 +52,63 @@ class ReadBatcher:
         background: BackgroundJobs,
         policy: ReadPolicy,
     ) -> None:
-        self.is_suspended = False  # the state machine is between two states
+        self.is_suspended = False  # true while the state machine is partly updated
         self._turn = turn
         self._read, self._read_stale = machine.begin_read, machine.begin_stale_read
         self._background = background
         self._log_clock = log_clock
         log_clock.on_leader_time = self.on_log_time_advanced
-        self._stale_reads_until: Micros = 0  # until then, reads of old data are expected
+        self._stale_reads_until: Micros = 0  # stale reads are expected until then
         self.on_stale_reads_expected: Callable[[], None] = lambda: None
         self._policy = policy
-        self.queued: list[PendingRead] = []  # for the next request to the core
-        self._in_flight: list[PendingRead] = []  # for the answer to the last one
-        self._retry_timer = Timer(timers, lambda: None)  # each turn asks
+        self.queued: list[PendingRead] = []  # reads that wait for the next barrier
+        self._in_flight: list[PendingRead] = []  # reads that wait for the current barrier
+        self._retry_timer = Timer(timers, lambda: None)  # only triggers a turn, which retries
         self._waiting_for_log_time: list[PendingRead] = []
         self._linger = BatchLinger(READS)
-        self._requested_in_turn = 0  # the turn of that request
-        # The core's answers take a round trip: a cluster of one needs none.
+        self._requested_in_turn = 0  # the turn in which the current barrier was requested
+        # True if the last barrier took a network round trip. A single-node cluster needs none.
         self._needs_round_trip = False
-        self._lingered_turns = 0  # for which the reads have waited for others
-        self._linger_timer = Timer(timers, lambda: None)  # brings a turn while reads wait
+        self._lingered_turns = 0  # how many turns the queued reads have lingered
+        self._linger_timer = Timer(timers, lambda: None)  # triggers a turn while reads linger
 
-    def add(self, slot: PendingRead) -> None:
-        """Ask the core on behalf of these reads, by the end of the turn."""
-        self.queued.append(slot)
-        self._linger.on_request(slot.connection, self._turn.now)
+    def add(self, pending: PendingRead) -> None:
+        """Queue reads for the next read barrier."""
+        self.queued.append(pending)
+        self._linger.on_request(pending.connection, self._turn.now)
 
     @property
     def are_stale_reads_expected(self) -> bool:
-        """Whether clients read old data here: then the leader tells this node of commits at once."""
+        """True if clients read stale data here, so the leader should report commits immediately."""
         return self._turn.now < self._stale_reads_until
 
     def expect_stale_reads(self) -> None:
-        """A client reads old data here, or soon will."""
+        """Record that clients read stale data here, and notify the peers if that is new."""
         was_expected = self.are_stale_reads_expected
         self._stale_reads_until = self._turn.now + _STALE_READS_TTL_US
         if not was_expected:
             self.on_stale_reads_expected()
 
-    def after_read_barrier(self, then: Callable[[], None]) -> None:
-        """Call this once the node has applied all writes that were acknowledged by now, or knows no leader."""
-        slot = PendingRead(_BarrierRequester(then), [], self._turn.now, is_local=False)
-        slot.allows_stale = True
-        self.queued.append(slot)
+    def after_read_barrier(self, callback: Callable[[], None]) -> None:
+        """Run `callback` once all acknowledged writes are applied here, or no leader is known."""
+        pending = PendingRead(_BarrierRequester(callback), [], self._turn.now, is_local=False)
+        pending.allows_stale = True
+        self.queued.append(pending)
 
     def request_barrier(
         self, request_read: Callable[[Callable[[Outcome], None], ReadPolicy], None]
     ) -> None:
-        """Ask the core on behalf of all reads that wait, unless a request is under way."""
+        """Request one barrier for all queued reads, unless one is in flight or must be delayed."""
         if not self.queued or self._in_flight or self._retry_timer.deadline is not None:
             return
-        self.queued = [slot for slot in self.queued if slot.encoded_reply is None]
+        self.queued = [pending for pending in self.queued if pending.encoded_reply is None]
         if self.queued and not self._linger_if_useful():
             self._in_flight, self.queued = self.queued, []
             self._requested_in_turn = self._turn.number
             request_read(self._on_barrier_outcome, self._policy)
 
     def _linger_if_useful(self) -> bool:
-        """Whether more clients are about to read, so that the request should wait for a few turns."""
+        """Return whether to delay the barrier by a turn, because more clients are about to read."""
         if self._linger_timer.deadline is not None:
             return True
         if (
@@ -120,121 +123,135 @@ class ReadBatcher:
         return False
 
     def cancel_retry_delay(self) -> None:
-        """There is news of the leader: the core may allow now what it has refused."""
+        """Allow a refused barrier to be retried immediately, after a change of the leader."""
         self._retry_timer.set(None)
 
-    def execute(self, slot: PendingRead, bytes_max: int) -> bool:
-        """Do the reads of a slot whose turn has come; False if they have to wait for the log's time.
+    def execute(self, pending: PendingRead, bytes_max: int) -> bool:
+        """Run reads that have passed their barrier; return whether their reply is ready.
 
-        When the replies have more than `bytes_max`, the rest of the slot is left for later.
+        The reads may have to wait for a new barrier or for the log time, or may be answered in the
+        background. Once the replies exceed `bytes_max`, the remaining requests are split off for
+        later.
         """
-        if slot.lease_valid_until is not None and self._turn.now >= slot.lease_valid_until:
-            slot.is_ready, slot.lease_valid_until = False, None  # invariant 3: ask again
-            self.queued.append(slot)
+        if pending.lease_valid_until is not None and self._turn.now >= pending.lease_valid_until:
+            # Invariant 3: request a new barrier.
+            pending.is_ready, pending.lease_valid_until = False, None
+            self.queued.append(pending)
             return False
-        if self.is_suspended or (not slot.is_local and self._log_clock.must_wait_for_expiry(slot)):
-            self._waiting_for_log_time.append(slot)
+        if self.is_suspended or (
+            not pending.is_local and self._log_clock.must_wait_for_expiry(pending)
+        ):
+            self._waiting_for_log_time.append(pending)
             return False
         read = self._read
-        if slot.is_local and self._log_clock.has_expired_key:
+        if pending.is_local and self._log_clock.has_expired_key:
             read = self._read_stale
-        if slot.needs_acl_recheck:
-            read = with_acl_recheck(slot, read)
-        reader_ms = self._log_clock.unix_time_ms()
+        if pending.needs_acl_recheck:
+            read = with_acl_recheck(pending, read)
+        unix_ms = self._log_clock.unix_time_ms()
         replies: list[Reply] = []
         size_bytes = 0
-        for request in slot.requests:
-            reply = read(request, reader_ms)
-            if isinstance(reply, bytes) and len(reply) <= LONG_BYTES:  # as most are
+        for request in pending.requests:
+            reply = read(request, unix_ms)
+            if isinstance(reply, bytes) and len(reply) <= LONG_BYTES:  # the common case
                 size_bytes += len(reply)
             elif isinstance(reply, Incremental) or is_large_reply(reply):
-                if replies and not _is_in_write_batch(slot):
+                if replies and not _is_in_write_batch(pending):
                     break
-                self._reply_in_steps(slot, reply)
+                self._reply_in_steps(pending, reply)
                 return False
             else:
                 size_bytes += reply_size_bytes(reply)
             replies.append(reply)
             if size_bytes > bytes_max:
                 break
-        if len(replies) < len(slot.requests):
-            slot.split_off(len(replies), self._turn.now)
-        slot.resolve(replies)
-        return slot.encoded_reply is not None  # or another group will answer
+        if len(replies) < len(pending.requests):
+            pending.split_off(len(replies), self._turn.now)
+        pending.resolve(replies)
+        return pending.encoded_reply is not None  # None if proxied to another shard
 
-    def _reply_in_steps(self, slot: PendingRead, reply: Reply | Incremental[Reply]) -> None:
-        """Answer the first request of a slot, unless the slot is in a write's batch, and will be answered there."""
-        if _is_in_write_batch(slot):
+    def _reply_in_steps(self, pending: PendingRead, reply: Reply | Incremental[Reply]) -> None:
+        """Produce a large reply to the first request in the background, and split off the rest.
+
+        Reads that are batched with a later write are left alone, because the applier answers them.
+        """
+        if _is_in_write_batch(pending):
             return
-        if len(slot.requests) > 1:
-            slot.split_off(1, self._turn.now)
-        slot.fix_result()
-        self._background.add(_resolve_in_steps(slot, reply), slot.is_unresolved)
+        if len(pending.requests) > 1:
+            pending.split_off(1, self._turn.now)
+        pending.fix_result()
+        self._background.add(_resolve_in_steps(pending, reply), pending.is_unresolved)
 
     def set_suspended(self, *, is_suspended: bool) -> None:
-        """Hold all reads back while the state machine is between two states."""
+        """Suspend or resume all reads. They must not run while the state is partly updated."""
         self.is_suspended = is_suspended
         if not is_suspended:
             self.on_log_time_advanced()
 
     def on_log_time_advanced(self) -> None:
-        """The state machine's time has changed: try the reads again that have waited for that."""
+        """Retry the reads that were waiting for the log time to advance."""
         waiting, self._waiting_for_log_time = self._waiting_for_log_time, []
-        for slot in waiting:
-            slot.connection.schedule_flush()
+        for pending in waiting:
+            pending.connection.schedule_flush()
 
     def _on_barrier_outcome(self, outcome: Outcome) -> None:
-        asked, self._in_flight = self._in_flight, []
+        """Mark the barrier's reads as ready, or requeue them for a retry if it has failed.
+
+        If no leader is known, reads that allow stale data are woken instead of being requeued.
+        """
+        reads, self._in_flight = self._in_flight, []
         if isinstance(outcome, Readable):
             self._needs_round_trip = self._turn.number != self._requested_in_turn
-            self._linger.on_replies_sent([slot.connection for slot in asked], self._turn.now)
-            for slot in asked:
-                slot.is_ready = True
-                slot.lease_valid_until = outcome.valid_until
-                slot.connection.schedule_flush()
+            self._linger.on_replies_sent([pending.connection for pending in reads], self._turn.now)
+            for pending in reads:
+                pending.is_ready = True
+                pending.lease_valid_until = outcome.valid_until
+                pending.connection.schedule_flush()
             return
         if not isinstance(outcome, Refused | Unknown) or outcome.leader is None:
-            for slot in asked:
-                if slot.allows_stale:
-                    slot.connection.schedule_flush()
-            asked = [slot for slot in asked if not slot.allows_stale]
-        self.queued = [slot for slot in asked if slot.encoded_reply is None] + self.queued
+            for pending in reads:
+                if pending.allows_stale:
+                    pending.connection.schedule_flush()
+            reads = [pending for pending in reads if not pending.allows_stale]
+        self.queued = [pending for pending in reads if pending.encoded_reply is None] + self.queued
         self._retry_timer.set_in(RETRY_US)
 
 
 class _BarrierRequester(InternalRequester):
-    """Asks the core as a client would, and calls `then` in place of a read."""
+    """A fake client that waits for a read barrier, and calls a callback instead of reading."""
 
     def __init__(self, callback: Callable[[], None]) -> None:
         super().__init__()
         self._callback = callback
 
     def schedule_flush(self) -> None:
-        """The state machine is recent enough."""
+        """Call the callback, because the barrier has completed."""
         self._callback()
 
 
-def with_acl_recheck(slot: PendingRead, read: Execute) -> Execute:
-    """Wrap `read`, so that the user's permission is checked again: see `ReadBatcher`, invariant 4."""
-    return partial(_read_if_allowed, slot, read)
+def with_acl_recheck(pending: PendingRead, read: Execute) -> Execute:
+    """Wrap `read` so that it first checks the user's current permissions (invariant 4)."""
+    return partial(_read_if_allowed, pending, read)
 
 
 def _read_if_allowed(
-    slot: PendingRead, read: Execute, request: Request, stamp_ms: int
+    pending: PendingRead, read: Execute, request: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    rejection = slot.connection.check_read_permission(slot, request)
+    """Run a read if the ACL still allows it; otherwise return the permission error."""
+    rejection = pending.connection.check_read_permission(pending, request)
     return read(request, stamp_ms) if rejection is None else rejection
 
 
-def _is_in_write_batch(slot: PendingRead) -> bool:
-    """Whether these reads are in the batch of a later write."""
-    unbatched_reads = slot.connection.unbatched_reads
-    return not unbatched_reads or unbatched_reads[0] is not slot
+def _is_in_write_batch(pending: PendingRead) -> bool:
+    """Return whether these reads have been moved into the batch of a later write."""
+    unbatched_reads = pending.connection.unbatched_reads
+    return not unbatched_reads or unbatched_reads[0] is not pending
 
 
-def _resolve_in_steps(slot: PendingRead, reply: Reply | Incremental[Reply]) -> Steps[None]:
-    if isinstance(reply, IncrementalAggregate) and slot.transform is None:
-        yield from slot.resolve_with_parts(reply.parts)
+def _resolve_in_steps(pending: PendingRead, reply: Reply | Incremental[Reply]) -> Steps[None]:
+    """Finish computing a large reply and encode it, in steps, to resolve `pending`."""
+    if isinstance(reply, IncrementalAggregate) and pending.transform is None:
+        yield from pending.resolve_with_parts(reply.parts)
         return
-    whole = (yield from reply.steps) if isinstance(reply, Incremental) else reply
-    yield from slot.resolve_in_steps([whole])
+    complete_reply = (yield from reply.steps) if isinstance(reply, Incremental) else reply
+    yield from pending.resolve_in_steps([complete_reply])

@@ -1,8 +1,10 @@
-"""Which nodes are members of the cluster, and how one becomes a member.
+"""Cluster membership: bootstrapping, joining, leaving and address changes.
 
-Reading order: `membership` (JOIN, LEAVE and other changes, at the leader), `address_changes` (new addresses of members),
-`own_membership` (whether this node is a member), `joiner` (how a blank node asks to be admitted, with `probe`),
-`bootstrap` (which of several blank nodes founds their cluster), `discovery` (how a member finds the others again),
-`cluster_mismatch` (a second cluster that was founded by accident), `takeover` (lets this node lead in place of one with an
-earlier release).
+A *blank* node is one that has no Raft configuration yet.
+
+Suggested reading order: `membership` (JOIN, LEAVE and other changes on the leader),
+`address_changes` (members that have moved), `own_membership` (this node's own status), `joiner`
+(how a blank node joins, using `probe`), `bootstrap` (which of several blank nodes creates the
+cluster), `discovery` (how a member finds peers that have moved), `cluster_mismatch` (a second
+cluster created by accident), and `takeover` (takes leadership from a node of an earlier release).
 """

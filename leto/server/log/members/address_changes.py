@@ -1,15 +1,16 @@
-"""The leader records new addresses of members.
+"""The leader's tracking of members whose addresses have changed.
 
-A member's identity is its node id; its address may change. A member that was started at a new address dials the others, and
-its `Hello` has the new address. The leader dials the member there before it proposes a change, so a wrong address
-changes nothing. It does so with its own address, too.
+A member is identified by its node id, so its address may change. A member that restarts at a new
+address dials its peers, and reports that address in its `Hello`. The leader verifies the address
+with a handshake before it proposes the change, so a wrong address has no effect. It verifies its
+own new address in the same way.
 
-A node that was started without a host uses the one in the configuration, and does not notice that its machine has a new one.
-So the leader also looks at the remote end of the member's link. If the member answers there, and not at its old address,
-it has moved.
+A node without a configured host uses the one in the Raft configuration, and does not notice when
+its machine gets a new one. The leader therefore also watches the remote address of each member's
+link. If the member responds there and not at its old address, it has moved.
 
-Two members may have exchanged their addresses. No two members may share an address at any time, so each gets the address
-that the other had.
+Two members may have swapped addresses. Members must never share an address, so each of the two is
+given the other's old one.
 """
 
 from typing import Final
@@ -26,13 +27,14 @@ from leto.server.log.members.membership import check_peer_address
 from leto.server.log.raft_driver import RaftDriver
 from leto.wire import Hello
 
-_RETRY_US: Final = 100_000  # another change is under way, or this leader is not ready
-_PROBE_RETRY_US: Final = 10_000_000  # the member did not answer at the address that it names
+_RETRY_US: Final = 100_000  # another change is in progress, or this leader is not ready
+# After a member did not respond at the address that it reported.
+_PROBE_RETRY_US: Final = 10_000_000
 _NO_ADDRESS: Final = ""
 
 
 class AddressChanges:
-    """Looks for members whose address in the configuration is out of date."""
+    """The leader's task that updates outdated member addresses in the Raft configuration."""
 
     def __init__(
         self, host: Host, raft_driver: RaftDriver, links: Links, identity: NodeIdentity
@@ -41,19 +43,19 @@ class AddressChanges:
         self._raft_driver = raft_driver
         self._links = links
         self._identity = identity
-        self._not_before: dict[NodeId, Micros] = {}  # when to try again, by member
-        # Remote ends of links whose members answer at their old address.
+        self._not_before: dict[NodeId, Micros] = {}  # the earliest next attempt for each member
+        # Observed addresses to ignore, because the member still responds at its configured one.
         self._dismissed_addresses: dict[NodeId, str] = {}
         self._timer = Timer(host.timers, self._poll)
 
     def schedule_poll(self) -> None:
-        """A member has named its address, or the configuration or the leader has changed."""
+        """Check the members' addresses in the next turn."""
         self._timer.set_in(0)
 
     def _poll(self) -> None:
-        """Look for members that have moved."""
+        """Start verifying each member whose reported or observed address has changed."""
         now, status = self._turn.now, self._raft_driver.status
-        put_off, self._not_before = self._not_before, {}
+        retry_times, self._not_before = self._not_before, {}
         if not self._raft_driver.is_leading:
             self._dismissed_addresses.clear()
             return
@@ -61,80 +63,84 @@ class AddressChanges:
             self._timer.set_in(_RETRY_US)
             return
         for member in status.configuration.members:
-            address = self._reported_address(member, status.configuration)
-            seen = self._observed_address(member, status.configuration)
-            if address is None or (address == member.address and seen is None):
+            reported = self._reported_address(member, status.configuration)
+            observed = self._observed_address(member, status.configuration)
+            if reported is None or (reported == member.address and observed is None):
                 continue
-            not_before = put_off.get(member.node_id, 0)
+            not_before = retry_times.get(member.node_id, 0)
             if now < not_before:
                 self._postpone(member, not_before)
-            elif address != member.address:
-                self._verify_new_address(member, address)
-            elif seen is not None:
-                self._verify_old_address(member, seen)
+            elif reported != member.address:
+                self._verify_new_address(member, reported)
+            elif observed is not None:
+                self._verify_old_address(member, observed)
 
     def _reported_address(self, member: Member, configuration: Configuration) -> str | None:
-        """The address that the member names, if the configuration could have it."""
-        known = parse_address(member.address)
-        if known is None or not known.has_specific_host:
-            return None  # a founder learns its host from the first JOIN
+        """Return the address that a member reports for itself, or None if it is not usable."""
+        configured = parse_address(member.address)
+        if configured is None or not configured.has_specific_host:
+            return None  # the bootstrap node learns its host from the first JOIN
         if member.node_id == self._identity.node_id:
-            said = str(self._identity.peer_address)
+            reported = str(self._identity.peer_address)
         else:
             hello = self._links.hello_of(member.node_id)
-            said = hello.peer_address if hello is not None else ""
-        return said if _is_usable_address(said, member, configuration) else None
+            reported = hello.peer_address if hello is not None else ""
+        return reported if _is_usable_address(reported, member, configuration) else None
 
     def _observed_address(self, member: Member, configuration: Configuration) -> str | None:
-        """The address at the remote end of the member's link, if its host differs from the configuration's."""
-        known = parse_address(member.address)
-        if known is None or known.is_hostname:
+        """Return the address seen on a member's link if it suggests a new host, otherwise None."""
+        configured = parse_address(member.address)
+        if configured is None or configured.is_hostname:
             return None
         if member.node_id != self._identity.node_id:
-            seen = self._links.observed_address(member.node_id)
+            observed = self._links.observed_address(member.node_id)
         elif self._identity.has_configured_host or self._links.is_reached_by_peers(member.node_id):
             return None
         else:
-            seen = str(Address(self._links.own_host, self._identity.peer_address.port))
-        there = parse_address(seen)
+            observed = str(Address(self._links.own_host, self._identity.peer_address.port))
+        parsed = parse_address(observed)
         if (
-            there is None
-            or there.host == known.host
-            or self._dismissed_addresses.get(member.node_id) == seen
+            parsed is None
+            or parsed.host == configured.host
+            or self._dismissed_addresses.get(member.node_id) == observed
         ):
             return None
-        return seen if _is_usable_address(seen, member, configuration) else None
+        return observed if _is_usable_address(observed, member, configuration) else None
 
-    def _verify_old_address(self, member: Member, seen: str) -> None:
+    def _verify_old_address(self, member: Member, observed: str) -> None:
+        """Dial a member's configured address, and try `observed` if the member is not there."""
         self._postpone(member, self._turn.now + _PROBE_RETRY_US)
 
-        def introduced(found: Hello | str) -> None:
-            if isinstance(found, Hello) and found.node_id == member.node_id:
-                self._dismissed_addresses[member.node_id] = seen
+        def on_handshake(result: Hello | str) -> None:
+            if isinstance(result, Hello) and result.node_id == member.node_id:
+                self._dismissed_addresses[member.node_id] = observed
             else:
-                self._verify_new_address(member, seen)
+                self._verify_new_address(member, observed)
 
-        self._links.handshake_with(member.address, introduced)
+        self._links.handshake_with(member.address, on_handshake)
 
     def _verify_new_address(self, member: Member, address: str) -> None:
+        """Dial `address`, and propose it as the member's address if the member responds there."""
         self._postpone(member, self._turn.now + _PROBE_RETRY_US)
 
-        def introduced(found: Hello | str) -> None:
-            if isinstance(found, Hello) and found.node_id == member.node_id:
+        def on_handshake(result: Hello | str) -> None:
+            if isinstance(result, Hello) and result.node_id == member.node_id:
                 self._propose_address(member, address)
             else:
-                there = found if isinstance(found, str) else f"{found} is there"
+                reason = result if isinstance(result, str) else f"{result} is there"
                 self._turn.warn(
                     "member not found where it says it is",
                     peer=member.name,
                     address=address,
-                    reason=there,
+                    reason=reason,
                 )
 
-        self._links.handshake_with(address, introduced)
+        self._links.handshake_with(address, on_handshake)
 
     def _propose_address(self, member: Member, address: str) -> None:
-        def answered(outcome: Outcome) -> None:
+        """Propose the configuration change that moves a member to `address`."""
+
+        def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Committed):
                 self._turn.info("member moved", peer=member.name, address=address)
             if isinstance(outcome, Committed | Refused):
@@ -142,15 +148,17 @@ class AddressChanges:
 
         configuration = self._raft_driver.status.configuration
         self._raft_driver.request_changes(
-            changes_for_move(configuration, member, address), answered
+            changes_for_move(configuration, member, address), on_outcome
         )
 
     def _postpone(self, member: Member, until: Micros) -> None:
+        """Skip this member until the given time, and poll again then."""
         self._not_before[member.node_id] = until
         self._timer.set_earlier(until)
 
 
 def _is_usable_address(address: str, member: Member, configuration: Configuration) -> bool:
+    """Return whether `address` is a valid peer address alongside those of the other members."""
     others = [other.address for other in configuration.members if other is not member]
     return check_peer_address(address, others) is None
 
@@ -158,10 +166,14 @@ def _is_usable_address(address: str, member: Member, configuration: Configuratio
 def changes_for_move(
     configuration: Configuration, member: Member, address: str
 ) -> tuple[ChangeAddress, ...]:
-    """The changes that give this address to the member, and the member's old one to the member that had it."""
+    """Return the changes that move a member to `address`.
+
+    If another member has that address, the two swap. The other one's address is cleared first, so
+    that no address is ever shared.
+    """
     move = ChangeAddress(member.node_id, address)
     for other in configuration.members:
         if other.address == address and other.node_id != member.node_id:
-            there = ChangeAddress(other.node_id, member.address)
-            return ChangeAddress(other.node_id, _NO_ADDRESS), move, there
+            move_other = ChangeAddress(other.node_id, member.address)
+            return ChangeAddress(other.node_id, _NO_ADDRESS), move, move_other
     return (move,)

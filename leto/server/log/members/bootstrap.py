@@ -1,18 +1,21 @@
-"""Which of several blank nodes founds their cluster, when -join names them all.
+"""The election of the blank node that creates a cluster, when -join lists all of its nodes.
 
-With this rule, every host can use one command line, at the first start and at each later one. A node that does not
-answer may hold the data. So the nodes found a cluster only when all nodes that -join names have answered in the same
-round, and all are blank. An operator may name nodes that will never answer (`RAFT FOUND WITHOUT`): then more than half
-is enough, this once.
+This lets every node use the same command line, on its first start and on all later ones. The
+addresses in -join are the *targets*, and a node is *blank* if it has no configuration. A target
+that does not respond may hold existing data, so a cluster is created only when all targets have
+responded in the same round and all are blank. An operator can exclude dead targets once with `RAFT
+FOUND WITHOUT`, as long as a majority remains.
 
-Each node supports one founder: the node with the smallest id. A node's support is the id of the cluster to which it will belong,
-which is the founder's own id. The support is durable before other nodes hear of it. The founder founds the cluster
-when all others support it.
+Each node votes for one *founder*, the node with the smallest id. It votes by adopting the founder's
+node id as its cluster id, which is durable before other nodes can see it. The founder creates the
+cluster once all nodes have voted for it.
 
 Invariants:
-    1. A node supports another founder only if the first one has given up or is gone: its disk was lost and a new node
-       answers at its address, or the operator has named it as dead. So no two founders ever have the support of all.
-    2. A node alone founds nothing: its disk may have been lost, and others may have the data.
+    1. A node changes its vote only if its founder has withdrawn or is gone: a new node responds at
+       that address after a disk loss, or the operator has excluded it. Two founders can therefore
+       never both have all votes.
+    2. A node never creates a cluster alone, because it may have lost its disk while others still
+       have the data.
 """
 
 from collections.abc import Callable, Iterable
@@ -35,114 +38,126 @@ _BOOTSTRAP_LEADER: Final = NodeId(0)
 
 @attrs.define(eq=False)
 class Bootstrap:
-    """The answers of the other nodes in one round of questions, and the decisions that follow."""
+    """The responses from one round of probing the targets, and the decisions based on them."""
 
     _identity: NodeIdentity
     _status: Status
     _emit_event: Callable[[Event], None]
-    _targets: tuple[str, ...]  # the addresses that -join names
-    _responded: dict[str, None] = attrs.field(factory=dict, init=False)  # an ordered set of targets
-    _blank_by_target: dict[str, ProbeResult] = attrs.field(factory=dict, init=False)  # by target
-    excluded_targets: tuple[str, ...] = ()  # targets that the operator has named as dead
+    _targets: tuple[str, ...]  # the addresses in -join
+    _responded: dict[str, None] = attrs.field(factory=dict, init=False)  # used as an ordered set
+    _blank_by_target: dict[str, ProbeResult] = attrs.field(factory=dict, init=False)
+    excluded_targets: tuple[str, ...] = ()  # targets that the operator has declared dead
 
     def begin_round(self) -> None:
-        """Forget the answers: this node asks all targets again."""
+        """Clear the responses before all targets are probed again."""
         self._responded.clear()
         self._blank_by_target.clear()
 
     def record_response(self, target: str) -> None:
-        """A node has answered at this target, so an operator cannot call it dead."""
+        """Record that a target has responded, which prevents its exclusion."""
         self._responded[target] = None
 
-    def record_blank(self, target: str, seen: ProbeResult) -> None:
-        """The node at this target does not belong to a cluster."""
-        self._blank_by_target[target] = seen
+    def record_blank(self, target: str, result: ProbeResult) -> None:
+        """Record that the node at `target` does not belong to a cluster yet."""
+        self._blank_by_target[target] = result
 
-    # --- what follows at the end of a round ------------------------------------------------
+    # --- decisions at the end of a round ---------------------------------------------------
 
     @property
     def targets_only_self(self) -> bool:
-        """Whether every target is this node."""
-        is_asked = len(self._blank_by_target) == len(self._targets)
-        return is_asked and list(self._blank_nodes) == [self._identity.node_id]
+        """True if every target has responded and has turned out to be this node."""
+        all_responded = len(self._blank_by_target) == len(self._targets)
+        return all_responded and list(self._blank_nodes) == [self._identity.node_id]
 
     @property
     def missing_targets(self) -> tuple[str, ...]:
-        """The targets that must answer before a cluster is founded: each may hold the data."""
-        words = [seen.excluded_targets for seen in self._blank_by_target.values()]
-        without = {*self.excluded_targets, *(target for word in words for target in word)}
-        excused = without.difference(self._responded)
+        """The targets that block the bootstrap: neither known to be blank nor validly excluded."""
+        peer_exclusions = [result.excluded_targets for result in self._blank_by_target.values()]
+        excluded = {
+            *self.excluded_targets,
+            *(target for exclusions in peer_exclusions for target in exclusions),
+        }
+        ignored = excluded.difference(self._responded)
         return tuple(
-            t for t in self._targets if t not in self._blank_by_target and t not in excused
+            target
+            for target in self._targets
+            if target not in self._blank_by_target and target not in ignored
         )
 
     @property
     def excludable_targets(self) -> tuple[str, ...]:
-        """The missing targets, if an operator could allow the cluster without them."""
+        """The missing targets if excluding them would allow the bootstrap, otherwise empty."""
         missing = self.missing_targets
-        is_possible = self._has_majority and not any(t in self._responded for t in missing)
-        return missing if is_possible else ()
+        can_exclude = self._has_majority and not any(
+            target in self._responded for target in missing
+        )
+        return missing if can_exclude else ()
 
     @property
     def next_founder_vote(self) -> ClusterId | None:
-        """The founder that this node should support, if it has supported another one, or none."""
+        """The founder to vote for, as a cluster id, or None if this node's vote need not change."""
         if not self._may_vote:
             return None
-        nodes, support = self._blank_nodes, self._identity.cluster_id
-        founder = nodes.get(NodeId(support))
-        founders = [node for node, seen in nodes.items() if seen.cluster_id == ClusterId(node)]
-        if founder is None:  # this node has supported none, or the founder is gone
+        nodes, current_vote = self._blank_nodes, self._identity.cluster_id
+        founder = nodes.get(NodeId(current_vote))
+        candidates = [
+            node_id for node_id, result in nodes.items() if result.cluster_id == ClusterId(node_id)
+        ]
+        if founder is None:  # this node has not voted yet, or its founder is gone
             choice = min(nodes)
         elif founder.node_id == self._identity.node_id:
-            # Of two founders, the one with the larger id gives up.
-            choice = min([founder.node_id, *founders])
-        elif founder.cluster_id in {NO_CLUSTER, support}:
+            # If two nodes vote for themselves, the one with the larger id withdraws.
+            choice = min([founder.node_id, *candidates])
+        elif founder.cluster_id in {NO_CLUSTER, current_vote}:
             return None
         else:
-            theirs = NodeId(founder.cluster_id)
-            choice = theirs if theirs in nodes else min(nodes)
-        return None if ClusterId(choice) == support else ClusterId(choice)
+            founders_vote = NodeId(founder.cluster_id)
+            choice = founders_vote if founders_vote in nodes else min(nodes)
+        return None if ClusterId(choice) == current_vote else ClusterId(choice)
 
     @property
     def may_bootstrap(self) -> bool:
-        """Whether all nodes support this one."""
-        us = ClusterId(self._identity.node_id)
-        return self._may_vote and all(seen.cluster_id == us for seen in self._blank_nodes.values())
+        """True if all nodes have voted for this node as the founder."""
+        own_id = ClusterId(self._identity.node_id)
+        return self._may_vote and all(
+            result.cluster_id == own_id for result in self._blank_nodes.values()
+        )
 
     def bootstrap(self) -> None:
-        """Found the cluster, with this node as its only member.
+        """Create the cluster, with this node as its only member.
 
-        As when a node joins, the configuration comes from a leader. This leader does not exist: the node sends the
-        messages to itself, and the second one hands leadership over to it (§3.10).
+        The Raft core expects its first configuration from a leader, so this injects two messages
+        from a fictitious one: an `AppendEntries` with the configuration, and a `TimeoutNow` that
+        hands over leadership (§3.10).
         """
         identity = self._identity
         address, name = str(identity.peer_address), identity.settings.name
         member = Member(node_id=identity.node_id, name=name, address=address)
         term = self._status.current_term + 1
-        first = Entry(EntryId(term, 1), Configuration((member,)))
+        first_entry = Entry(EntryId(term, 1), Configuration((member,)))
         append = AppendEntries(
-            term=term, round=1, prev=BEFORE_LOG, entries=(first,), leader_commit=1
+            term=term, round=1, prev=BEFORE_LOG, entries=(first_entry,), leader_commit=1
         )
         self._emit_event(MessageReceived(_BOOTSTRAP_LEADER, append))
         self._emit_event(MessageReceived(_BOOTSTRAP_LEADER, TimeoutNow(term=term)))
 
-    # --- the operator's order --------------------------------------------------------------
+    # --- RAFT FOUND WITHOUT ----------------------------------------------------------------
 
-    def check_exclusion(self, without: Iterable[str]) -> str | None:
-        """Why an operator cannot found the cluster without these targets, or None."""
-        given = dict.fromkeys(without)
-        unknown = [target for target in given if target not in self._targets]
-        left = len(self._targets) - len(given)
+    def check_exclusion(self, targets: Iterable[str]) -> str | None:
+        """Return the reason why these targets cannot be excluded, or None if they can."""
+        excluded = dict.fromkeys(targets)
+        unknown = [target for target in excluded if target not in self._targets]
+        remaining_count = len(self._targets) - len(excluded)
         if unknown:
             return f"{unknown[0]} is not one of the nodes that -join names: {self._targets_text}"
-        if left * 2 <= len(self._targets):
+        if remaining_count * 2 <= len(self._targets):
             return (
                 f"more than half of the nodes that -join names have to be there: {self._targets_text}."
                 " For fewer, change -join, or start one node without it"
             )
         return None
 
-    # --- inside ----------------------------------------------------------------------------
+    # --- helpers ---------------------------------------------------------------------------
 
     @property
     def _targets_text(self) -> str:
@@ -150,16 +165,21 @@ class Bootstrap:
 
     @property
     def _blank_nodes(self) -> dict[NodeId, ProbeResult]:
-        """The blank nodes that -join names."""
-        return {s.node_id: s for s in self._blank_by_target.values() if s.node_id is not None}
+        """The probe results of the blank targets, keyed by node id."""
+        return {
+            result.node_id: result
+            for result in self._blank_by_target.values()
+            if result.node_id is not None
+        }
 
     @property
     def _has_majority(self) -> bool:
-        """Whether this node and enough others have answered, and are blank."""
+        """True if a majority of the targets is blank, including this node and another one."""
         nodes = self._blank_nodes
         is_majority = len(self._blank_by_target) * 2 > len(self._targets)
         return is_majority and len(nodes) > 1 and self._identity.node_id in nodes  # invariant 2
 
     @property
     def _may_vote(self) -> bool:
+        """True if a majority of the targets is blank and no target is missing."""
         return self._has_majority and not self.missing_targets

@@ -1,11 +1,12 @@
-"""A second cluster at the addresses of this node's cluster: one of the two was founded by accident.
+"""Handling of a second cluster at this cluster's addresses, one of which was created by accident.
 
-Responsible for the description that operators read, with the number of keys in both clusters, and for noticing when the other
-cluster is gone. `leto.server.log.members.discovery` and `links` find the other cluster.
+`leto.server.log.members.discovery` and `leto.server.host.links` detect the other cluster. This
+module reports it to the operator, with the key counts of both clusters, and probes it until it is
+gone.
 
-A node that has founded its cluster alone, and never had another member, takes no writes while the other cluster exists.
-Most often the disk of that node was lost, or it was started without -join by mistake, and the other cluster has the data.
-Any other node may have the data itself, and continues to take writes.
+A node that has always been the only member of its cluster rejects writes while the other cluster
+exists. Usually such a node has lost its disk or was started without -join by mistake, and the other
+cluster has the real data. Any other node may have the real data itself, and keeps accepting writes.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -23,12 +24,12 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 _PROBE_INTERVAL_US: Final = 5_000_000
-_GONE_AFTER_US: Final = 20_000_000  # after it was last seen
+_GONE_AFTER_US: Final = 20_000_000  # since the other cluster was last seen
 _PROBE_TIMEOUT_US: Final = 2_000_000
 
 
 class ClusterMismatch:
-    """The other cluster, as long as it exists."""
+    """The monitor of a conflicting cluster, from its detection until it is gone."""
 
     def __init__(
         self, host: Host, machine: LoggedMachine, identity: NodeIdentity, log: WriteAheadLog
@@ -38,20 +39,20 @@ class ClusterMismatch:
         self._identity = identity
         self._log = log
         self._cluster_id = NO_CLUSTER
-        self._address = ""  # a client address there, if one is known
+        self._address = ""  # a client address of the other cluster, if one is known
         self._key_count: int | None = None
         self._last_seen_at: Micros = 0
         self._reason = ""
-        self._is_logged = False  # the operator has been told
+        self._is_logged = False  # true once the mismatch has been logged
         self._probe: Probe | None = None
         self._timer = Timer(host.timers, self._probe_other_cluster)
 
-    def on_detected(self, cluster_id: ClusterId, address: str, how: str) -> None:
-        """A node of the other cluster has the address of a member, or looks for its members at this node."""
+    def on_detected(self, cluster_id: ClusterId, address: str, reason: str) -> None:
+        """Start monitoring a conflicting cluster, and block writes if this node never had peers."""
         self._last_seen_at = self._host.turn.now
         if self._cluster_id != NO_CLUSTER:
             return
-        self._cluster_id, self._address, self._reason = cluster_id, address, how
+        self._cluster_id, self._address, self._reason = cluster_id, address, reason
         self._key_count, self._is_logged = None, False
         if not self._log.had_peers:
             self._identity.other_cluster_id = cluster_id
@@ -59,26 +60,26 @@ class ClusterMismatch:
 
     @property
     def description(self) -> str:
-        """Both clusters, and what the operator has to do; empty if there is no other cluster."""
+        """A message about both clusters and how to resolve the conflict; empty if there is none."""
         if self._cluster_id == NO_CLUSTER:
             return ""
         name, cluster_id = self._identity.settings.name, self._identity.cluster_id
-        ours = f"cluster {cluster_id:016x} of {name} has {self._machine.summary}"
-        there = f" at {self._address}" if self._address else ""
-        keys = "an unknown number of" if self._key_count is None else str(self._key_count)
-        theirs = f"cluster {self._cluster_id:016x}{there} has {keys} keys"
-        refuses = self._identity.other_cluster_id != NO_CLUSTER
-        stops = f" {name} takes no writes until then." if refuses else ""
+        our_summary = f"cluster {cluster_id:016x} of {name} has {self._machine.summary}"
+        location = f" at {self._address}" if self._address else ""
+        key_count = "an unknown number of" if self._key_count is None else str(self._key_count)
+        other_summary = f"cluster {self._cluster_id:016x}{location} has {key_count} keys"
+        rejects_writes = self._identity.other_cluster_id != NO_CLUSTER
+        writes_notice = f" {name} takes no writes until then." if rejects_writes else ""
         return (
-            f"TWO CLUSTERS: which one holds your data? {ours}, {theirs}. Keep the one with your"
+            f"TWO CLUSTERS: which one holds your data? {our_summary}, {other_summary}. Keep the one with your"
             " data. Stop each node of the other one and move its data directory away; in the cluster that you"
-            f" keep, LEAVE its name if that is still a member; then start the node with -join.{stops}"
+            f" keep, LEAVE its name if that is still a member; then start the node with -join.{writes_notice}"
         )
 
-    # --- inside ------------------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------------------
 
     def _probe_other_cluster(self) -> None:
-        """Ask whether the other cluster still exists, and how many keys it has."""
+        """Probe the other cluster, if its address is known, to see whether it still exists."""
         if self._address:
             self._probe = Probe(
                 self._host,
@@ -91,28 +92,32 @@ class ClusterMismatch:
             self._log_and_reschedule()
 
     def _on_response(self, reply: Reply) -> None:
-        seen = parse_probe_result(reply)
+        """Update the other cluster's key count, or clear the mismatch if it is gone."""
+        result = parse_probe_result(reply)
         assert self._probe is not None, "it was answered"
         self._probe.close()
-        is_there = seen is not None and seen.cluster_id == self._cluster_id and not seen.is_blank
-        if seen is not None and is_there and not is_other_shard(seen, self._identity):
-            self._last_seen_at, self._key_count = self._host.turn.now, seen.key_count
-        elif seen is not None and seen.node_id is not None:
-            self._clear()  # the node there has another cluster now, or has turned out to share the keys
+        still_exists = (
+            result is not None and result.cluster_id == self._cluster_id and not result.is_blank
+        )
+        if result is not None and still_exists and not is_other_shard(result, self._identity):
+            self._last_seen_at, self._key_count = self._host.turn.now, result.key_count
+        elif result is not None and result.node_id is not None:
+            self._clear()  # that node has changed clusters, or is in another shard of ours
             return
         self._log_and_reschedule()
 
     def _log_and_reschedule(self) -> None:
-        """Tell the operator, then look again later."""
+        """Log the mismatch once; then schedule the next probe, or clear it after a long silence."""
         if not self._is_logged:
             self._is_logged = True
             self._host.turn.error(self.description, reason=self._reason)
         silence_us = self._host.turn.now - self._last_seen_at
         if silence_us > _GONE_AFTER_US and self._identity.other_cluster_id == NO_CLUSTER:
             self._clear()
-        else:  # a node that takes no writes waits for an answer: the other cluster may have the data
+        else:  # a node that rejects writes never gives up: the other cluster may have the data
             self._timer.set_in(_PROBE_INTERVAL_US)
 
     def _clear(self) -> None:
+        """Forget the other cluster, and accept writes again."""
         self._host.turn.info("the other cluster is gone", cluster=f"{self._cluster_id:016x}")
         self._cluster_id = self._identity.other_cluster_id = NO_CLUSTER

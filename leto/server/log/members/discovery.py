@@ -1,10 +1,12 @@
-"""How a member finds the others again when their addresses have changed.
+"""Rediscovery of peers whose addresses have changed.
 
-A member without a leader, or without a link to some member, asks at the client ports that `-join` names, and at those of
-the peers that it reaches: which node is there, at which address do peers reach it, and which node leads?
-`leto.server.host.links` then opens links, and the leader records the addresses (`leto.server.log.members.address_changes`).
+A member that has no leader, or lacks a link to some member, probes the client addresses in `-join`
+and those of its connected peers. Each response names the node, its peer address and the leader.
+`leto.server.host.links` then opens links, and the leader records the new addresses
+(`leto.server.log.members.address_changes`).
 
-A node at an address of `-join` may also belong to another cluster: see `leto.server.log.members.cluster_mismatch`.
+A probe may also reveal another cluster at a `-join` address; see
+`leto.server.log.members.cluster_mismatch`.
 """
 
 from typing import Final
@@ -22,13 +24,13 @@ from leto.server.log.members.own_membership import OwnMembership
 from leto.server.log.members.probe import Probe, ProbeResult, is_other_shard, parse_probe_result
 from leto.wire import Hello
 
-_URGENT_INTERVAL_US: Final = 3_000_000  # an election takes less
+_URGENT_INTERVAL_US: Final = 3_000_000  # longer than an election takes
 _IDLE_INTERVAL_US: Final = 10_000_000
 _PROBE_TIMEOUT_US: Final = 2_000_000
 
 
 class PeerDiscovery:
-    """Asks one address after another."""
+    """The task that probes known addresses, one at a time, to find missing members."""
 
     def __init__(
         self,
@@ -46,16 +48,15 @@ class PeerDiscovery:
         self._links = links
         self._own_membership = own_membership
         self._cluster_mismatch = cluster_mismatch
-        self._unconfirmed_addresses = (
-            self._join_addresses
-        )  # the ones at which no peer has answered yet
-        # The addresses of this round, and whether each was asked.
+        # The -join addresses at which no member has responded yet.
+        self._unconfirmed_addresses = self._join_addresses
+        # The addresses of the current round, and whether each has been probed.
         self._probed: dict[str, bool] = {}
         self._probe: Probe | None = None
         self._timer = Timer(host.timers, self._probe_next)
 
     def on_cluster_change(self) -> None:
-        """The leader or the configuration has changed."""
+        """Restart discovery, if it is needed, after a change of the leader or the configuration."""
         self._unconfirmed_addresses = self._join_addresses
         if not self._is_needed:
             self._go_idle()
@@ -64,7 +65,7 @@ class PeerDiscovery:
             self._timer.set_earlier(self._host.turn.now + pause_us)
 
     def _probe_next(self) -> None:
-        """Ask at the next address."""
+        """Probe the next address, and start a new round if all addresses have been probed."""
         if not self._is_needed:
             self._go_idle()
             return
@@ -73,7 +74,9 @@ class PeerDiscovery:
             if self._has_lost_members:
                 addresses = (*self._join_addresses, *self._links.client_addresses_of_peers())
             self._probed = dict.fromkeys(addresses, False)
-        address = next((address for address, asked in self._probed.items() if not asked), None)
+        address = next(
+            (address for address, is_probed in self._probed.items() if not is_probed), None
+        )
         if address is None:
             self._timer.set_in(self._interval_us)
             return
@@ -87,76 +90,82 @@ class PeerDiscovery:
         )
 
     def _on_response(self, reply: Reply) -> None:
-        """A node has answered."""
-        seen = parse_probe_result(reply)
-        if seen is not None and not seen.is_blank:
-            self._handle_probe_result(seen)
+        """Process the reply to a probe, then move on to the next address."""
+        result = parse_probe_result(reply)
+        if result is not None and not result.is_blank:
+            self._handle_probe_result(result)
         self._schedule_next_probe()
 
     def _schedule_next_probe(self) -> None:
-        """Continue with the next address."""
+        """Close the current probe and schedule the next, with a pause if the round is over."""
         self._close_probe()
         self._timer.set_in(self._interval_us if all(self._probed.values()) else 0)
 
     @property
     def _is_needed(self) -> bool:
+        """True if this node has joined, and has lost members or has unconfirmed -join addresses."""
         if self._own_membership.is_blank:
             return False
         return self._has_lost_members or bool(self._unconfirmed_addresses)
 
     @property
     def _has_lost_members(self) -> bool:
-        """Whether this node has lost members, whose addresses may have changed."""
+        """True if there is no leader, or if -join is set and some member has no link."""
         if self._status.leader is None:
             return True
         return bool(self._join_addresses) and self._links.has_unlinked_member
 
     @property
     def _interval_us(self) -> Micros:
+        """The pause between rounds, which is shorter if this node has no leader or is alone."""
         is_urgent = self._status.leader is None or self._own_membership.is_alone
         return _URGENT_INTERVAL_US if is_urgent else _IDLE_INTERVAL_US
 
-    def _handle_probe_result(self, seen: ProbeResult) -> None:
+    def _handle_probe_result(self, result: ProbeResult) -> None:
+        """Act on a probed node: report a foreign cluster, or dial a member that has no link."""
         assert self._probe is not None, "it has answered"
-        if is_other_shard(seen, self._identity):
-            self._mark_confirmed(
-                self._probe.address
-            )  # a node keeps its -join when its group divides
+        if is_other_shard(result, self._identity):
+            # A node keeps its -join addresses after a shard split.
+            self._mark_confirmed(self._probe.address)
             return
-        if self._own_membership.is_of_other_cluster(seen.cluster_id):
+        if self._own_membership.is_of_other_cluster(result.cluster_id):
             self._cluster_mismatch.on_detected(
-                seen.cluster_id, self._probe.address, "-join leads there"
+                result.cluster_id, self._probe.address, "-join leads there"
             )
             return
-        member = self._status.configuration.member(seen.node_id) if seen.node_id else None
+        member = self._status.configuration.member(result.node_id) if result.node_id else None
         if member is not None and not self._links.is_up(member.node_id):
-            self._dial_member(seen.peer_address)
+            self._dial_member(result.peer_address)
         elif member is not None:
             self._mark_confirmed(self._probe.address)
-        if seen.leader_address:
-            self._probed.setdefault(seen.leader_address, False)
+        if result.leader_address:
+            self._probed.setdefault(result.leader_address, False)
 
     def _mark_confirmed(self, address: str) -> None:
-        """The node at this address of -join is not a stranger."""
+        """Record that a -join address leads to this cluster, so it needs no further probes."""
         self._unconfirmed_addresses = tuple(
-            [one for one in self._unconfirmed_addresses if one != address]
+            [other for other in self._unconfirmed_addresses if other != address]
         )
 
-    def _dial_member(self, said: str) -> None:
-        """Dial a member at the host at which it has answered: the member may still name its old host."""
+    def _dial_member(self, reported_address: str) -> None:
+        """Dial a member's peer port on the probed host, and fall back to its reported address.
+
+        The probed host comes first, because the member may still report its old host.
+        """
         assert self._probe is not None, "it has answered"
-        there, peer = parse_address(self._probe.address), parse_address(said)
-        if there is None or peer is None:
-            return  # version 0.1 did not say it
-        here = str(Address(there.host, peer.port))
+        probed, reported = parse_address(self._probe.address), parse_address(reported_address)
+        if probed is None or reported is None:
+            return  # version 0.1 does not report its peer address
+        candidate = str(Address(probed.host, reported.port))
 
-        def introduced(found: Hello | str) -> None:
-            if isinstance(found, str) and said != here:
-                self._links.handshake_with(said, lambda _: None)
+        def on_handshake(result: Hello | str) -> None:
+            if isinstance(result, str) and reported_address != candidate:
+                self._links.handshake_with(reported_address, lambda _: None)
 
-        self._links.handshake_with(here, introduced)
+        self._links.handshake_with(candidate, on_handshake)
 
     def _go_idle(self) -> None:
+        """End the current round, and check again later if -join is set."""
         self._timer.set(self._host.turn.now + _IDLE_INTERVAL_US if self._join_addresses else None)
         self._probed.clear()
         self._close_probe()

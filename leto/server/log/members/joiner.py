@@ -1,15 +1,16 @@
-"""How a blank node joins a cluster.
+"""The procedure by which a blank node, one without a configuration, joins a cluster.
 
-Responsible for the questions to the client ports that `-join` names. `INFO raft` tells the cluster's id, which this node
-makes durable. Then it sends `JOIN`, as an operator could. If the node there does not lead, its answer names the
-leader. The leader dials this node, and the rest is Raft. If all nodes are blank, `leto.server.log.members.bootstrap`
-decides which of them founds the cluster, and when.
+The node probes the client addresses in `-join`, called the *targets*. It learns the cluster id from
+`INFO raft`, makes that id durable, and then sends `JOIN`, just as an operator could. A node that is
+not the leader redirects it. The leader dials the new node, and Raft does the rest. If all targets
+are blank, `leto.server.log.members.bootstrap` decides which of them creates the cluster.
 
 Invariants:
-    1. JOIN is sent only when the cluster's id is durable here: this node accepts links from that cluster alone.
-    2. JOIN is sent only while the disk has room for what a member must hold.
-    3. A final refusal ends the node, with its text. After any other answer the node tries again, and logs the reason: a new
-       one at once, a repeated one at growing intervals.
+    1. JOIN is sent only after the cluster id is durable, because this node accepts links only from
+       that cluster.
+    2. JOIN is sent only while the disk has free space.
+    3. A permanent rejection stops the node with the error message. Any other failure is retried and
+       logged: a new reason immediately, and a repeated one at growing intervals.
 """
 
 from __future__ import annotations
@@ -43,11 +44,11 @@ if TYPE_CHECKING:
     from leto.server.host.identity import NodeIdentity
     from leto.wal import WriteAheadLog
 
-_LOG_INTERVAL_MIN_US: Final = 5_000_000  # before a repeated reason is logged again
+_LOG_INTERVAL_MIN_US: Final = 5_000_000  # the initial delay before a reason is logged again
 _WARNING_DELAY_US: Final = 10_000_000
 _LOG_INTERVAL_MAX_US: Final = 300_000_000
 
-_EXCLUSION_TTL_US: Final = 60_000_000  # how long RAFT FOUND counts
+_EXCLUSION_TTL_US: Final = 60_000_000  # how long RAFT FOUND WITHOUT stays in effect
 _REPLY_TIMEOUT_US: Final = 3_500_000
 _BOOTSTRAP_UNDECIDED: Final = ErrorReply(
     "UNKNOWN the nodes have not founded the cluster yet: `leto status` says for which node they wait"
@@ -55,11 +56,11 @@ _BOOTSTRAP_UNDECIDED: Final = ErrorReply(
 _REPLACED: Final = ErrorReply("ERR another RAFT FOUND has taken the place of this one")
 
 _TRANSIENT_ERROR_PREFIXES: Final = ("LOADING", "CLUSTERDOWN", "UNKNOWN", "BUSY", "ERR cannot reach")
-"""The beginnings of errors after which another attempt may succeed."""
+"""The prefixes of errors after which a retry may succeed."""
 
 
 class Joiner:
-    """Sends one inquiry after another until this node is a member."""
+    """The task that probes the targets in rounds until this node has become a member."""
 
     def __init__(
         self,
@@ -67,7 +68,7 @@ class Joiner:
         identity: NodeIdentity,
         log: WriteAheadLog,
         status: Status,
-        tell: Callable[[Event], None],
+        emit_event: Callable[[Event], None],
     ) -> None:
         self._host = host
         self._turn = host.turn
@@ -75,16 +76,14 @@ class Joiner:
         self._identity = identity
         self._log = log
         self._targets = host.settings.join_addresses
-        self._target_index = 0  # the targets that were asked in this round
-        self.bootstrap = Bootstrap(identity, status, tell, self._targets)
+        self._target_index = 0  # the position in `_targets` within the current round
+        self.bootstrap = Bootstrap(identity, status, emit_event, self._targets)
         self._backoff_us = self._limits.dial_backoff_min_us
-        self._failure_reasons: dict[
-            str, str
-        ] = {}  # why this node could not join in this round, by target
-        # What the last round has shown, for operators.
+        self._failure_reasons: dict[str, str] = {}  # why each target failed in the current round
+        # A summary of the last round, for the operator.
         self.wait_reason = f"it asks {', '.join(self._targets)}"
         self._is_stopped = False
-        self._bootstrap_callback: Callable[[Reply], None] | None = None  # answers RAFT FOUND
+        self._bootstrap_callback: Callable[[Reply], None] | None = None  # replies to RAFT FOUND
         self._reply_timer = Timer(
             host.timers, lambda: self._reply_to_bootstrap_command(_BOOTSTRAP_UNDECIDED)
         )
@@ -93,69 +92,74 @@ class Joiner:
         self._log_interval_us = _LOG_INTERVAL_MIN_US
         self._next_log_at: Micros = 0
         self._warn_after = self._turn.now + _WARNING_DELAY_US
-        self._current_target = self._targets[0]  # or a leader that a target has named
+        self._current_target = self._targets[0]  # may also be a leader that a target redirected to
         self._timer = Timer(host.timers, self._probe_target)
         self._probe_target()
 
     def finish(self) -> None:
-        """This node is a member now."""
+        """Stop probing, because this node has become a member."""
         self._stop()
         self._turn.info("joined", cluster=f"{self._identity.cluster_id:016x}")
         self._reply_to_bootstrap_command(OK)
 
-    def bootstrap_without(self, named: Iterable[str], answer: Callable[[Reply], None]) -> None:
-        """Let the cluster be founded without these nodes, this once, on an operator's order."""
-        without = tuple([str(parse_partial_address(text, CLIENT_PORT) or text) for text in named])
-        rejection = self.bootstrap.check_exclusion(without)
+    def bootstrap_without(
+        self, addresses: Iterable[str], on_reply: Callable[[Reply], None]
+    ) -> None:
+        """Handle RAFT FOUND WITHOUT: allow the cluster to be created without these dead targets."""
+        excluded = tuple(
+            [str(parse_partial_address(text, CLIENT_PORT) or text) for text in addresses]
+        )
+        rejection = self.bootstrap.check_exclusion(excluded)
         if rejection is not None:
-            answer(ErrorReply(f"ERR {rejection}; nothing was changed"))
+            on_reply(ErrorReply(f"ERR {rejection}; nothing was changed"))
             return
         self._reply_to_bootstrap_command(_REPLACED)
-        self._bootstrap_callback = answer
-        self.bootstrap.excluded_targets = without
-        self._turn.error("RAFT FOUND: nodes are said to be dead", without=",".join(without))
+        self._bootstrap_callback = on_reply
+        self.bootstrap.excluded_targets = excluded
+        self._turn.error("RAFT FOUND: nodes are said to be dead", without=",".join(excluded))
         self._reply_timer.set_in(_REPLY_TIMEOUT_US)
         self._exclusion_timer.set_in(_EXCLUSION_TTL_US)
         self._backoff_us = self._limits.dial_backoff_min_us
         if self._probe.is_closed:
             self._timer.set_in(0)
 
-    # --- inside ------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------
 
     def _reply_to_bootstrap_command(self, reply: Reply) -> None:
-        """Answer RAFT FOUND, if it has no answer yet."""
-        order, self._bootstrap_callback = self._bootstrap_callback, None
-        if order is not None:
-            order(reply)
+        """Send `reply` to the pending RAFT FOUND command, if there is one."""
+        callback, self._bootstrap_callback = self._bootstrap_callback, None
+        if callback is not None:
+            callback(reply)
 
     def _clear_exclusions(self) -> None:
         self.bootstrap.excluded_targets = ()
 
     def _probe_target(self) -> None:
+        """Connect to the current target and send `INFO raft`."""
         self._probe = Probe(
             self._host, self._current_target, self._on_response, self._try_next_target
         )
 
     def _on_response(self, reply: Reply) -> None:
-        """A node has answered."""
-        seen = parse_probe_result(reply)
+        """Handle the current target's reply to `INFO raft` or to `JOIN`."""
+        result = parse_probe_result(reply)
         self.bootstrap.record_response(self._current_target)
         if self._current_target in self.bootstrap.excluded_targets:
             self._clear_exclusions()
             self._reply_to_bootstrap_command(
                 ErrorReply(f"ERR {self._current_target} answers; nothing was changed")
             )
-        if seen is not None:
+        if result is not None:
             self._identity.learn_host(self._probe.local_address)
-            self._handle_probe_result(seen)
+            self._handle_probe_result(result)
         elif isinstance(reply, ErrorReply):
             self._on_error_reply(reply)
-        else:  # OK: this node is in the leader's configuration, which the leader will send
+        else:  # JOIN returned OK, so the leader will send its configuration
             self._probe.close()
             self._timer.set_in(RESPONSE_TIMEOUT_US)
 
     def _try_next_target(self, reason: str) -> None:
-        """This attempt is over: try the next target, and after the last one wait for a while."""
+        """Record why this attempt failed, and move to the next target or end the round."""
         self._probe.close()
         if reason:
             self._failure_reasons[self._current_target] = reason
@@ -167,8 +171,9 @@ class Joiner:
             self._end_round()
 
     def _end_round(self) -> None:
-        founding, reasons = self.bootstrap, self._failure_reasons
-        if founding.targets_only_self:
+        """Act on a finished round: bootstrap, vote for a founder, or retry with backoff."""
+        bootstrap, reasons = self.bootstrap, self._failure_reasons
+        if bootstrap.targets_only_self:
             self._stop()
             self._host.stop(
                 EXIT_FAILED,
@@ -176,27 +181,28 @@ class Joiner:
                 " begin a new cluster, or name a node of the cluster that this one is to join",
             )
             return
-        if founding.may_bootstrap:
+        if bootstrap.may_bootstrap:
             self._turn.info("founding", cluster=f"{self._identity.cluster_id:016x}")
-            founding.bootstrap()
+            bootstrap.bootstrap()
             return
-        support = founding.next_founder_vote
-        if support is not None:
+        vote = bootstrap.next_founder_vote
+        if vote is not None:
             self._backoff_us = self._limits.dial_backoff_min_us
-            self._persist_cluster_id(support, self._begin_round)
+            self._persist_cluster_id(vote, self._begin_round)
             return
         self.wait_reason = self._describe_missing()
         self._log_failure("; ".join(dict.fromkeys(reasons.values())))
         self._timer.set_in(with_jitter(self._host.rng, self._backoff_us))
         self._backoff_us = min(self._backoff_us * 2, self._limits.dial_backoff_max_us)
         reasons.clear()
-        founding.begin_round()
+        bootstrap.begin_round()
 
     def _describe_missing(self) -> str:
-        """Name the nodes for which this one waits, and what the operator can do."""
-        sent_on = "its leader has not admitted this node yet"
+        """Return a message that names the targets this node waits for, and what to do about it."""
+        default_reason = "its leader has not admitted this node yet"
         missing = [
-            f"{t} ({self._failure_reasons.get(t, sent_on)})" for t in self.bootstrap.missing_targets
+            f"{target} ({self._failure_reasons.get(target, default_reason)})"
+            for target in self.bootstrap.missing_targets
         ]
         if not missing:
             return "the nodes agree which of them founds the cluster"
@@ -204,6 +210,7 @@ class Joiner:
 
     @property
     def _remedy(self) -> str:
+        """A hint for the operator about excluding dead targets; empty if that is not possible."""
         dead = " ".join(self.bootstrap.excludable_targets)
         return dead and (
             f"start {dead}, which may hold the data. Only if the cluster is new and {dead} will never"
@@ -211,69 +218,76 @@ class Joiner:
         )
 
     def _begin_round(self) -> None:
+        """Clear the results of the last round, and start a new one immediately."""
         self._failure_reasons.clear()
         self.bootstrap.begin_round()
         self._timer.set_in(0)
 
     def _log_failure(self, reason: str) -> None:
-        is_push = reason != self._logged_reason
-        if not is_push and self._turn.now < self._next_log_at:
+        """Log why joining has failed. A repeated reason is logged with exponential backoff."""
+        is_new_reason = reason != self._logged_reason
+        if not is_new_reason and self._turn.now < self._next_log_at:
             return
-        silence_us = (
+        interval_us = (
             _LOG_INTERVAL_MIN_US
-            if is_push
+            if is_new_reason
             else min(self._log_interval_us * 2, _LOG_INTERVAL_MAX_US)
         )
-        self._logged_reason, self._log_interval_us = reason, silence_us
-        self._next_log_at = self._turn.now + silence_us
+        self._logged_reason, self._log_interval_us = reason, interval_us
+        self._next_log_at = self._turn.now + interval_us
         target = ",".join(self._failure_reasons)
-        # When all nodes are started together, the first attempts always fail.
+        # The first attempts always fail when all nodes start together, so do not warn yet.
         is_early = self._turn.now < self._warn_after
-        tell = self._turn.info if is_early else self._turn.warn
+        log = self._turn.info if is_early else self._turn.warn
         remedy = {"remedy": self._remedy} if self._remedy else {}
-        tell("cannot join yet, trying again", target=target, reason=reason, **remedy)
+        log("cannot join yet, trying again", target=target, reason=reason, **remedy)
 
-    def _handle_probe_result(self, seen: ProbeResult) -> None:
-        is_here = seen.node_id == self._identity.node_id
-        if seen.is_blank and self._current_target not in self._targets:
-            self._try_next_target(
-                "the leader that it names has no data"
-            )  # perhaps this node had led before
-        elif seen.is_blank and (len(self._targets) > 1 or is_here):
-            self._handle_blank_node(seen, is_here=is_here)
-        elif seen.cluster_id == NO_CLUSTER:
+    def _handle_probe_result(self, result: ProbeResult) -> None:
+        """Send JOIN if the probed node belongs to a cluster; otherwise move to the next target."""
+        is_self = result.node_id == self._identity.node_id
+        if result.is_blank and self._current_target not in self._targets:
+            # This node may itself have been that leader.
+            self._try_next_target("the leader that it names has no data")
+        elif result.is_blank and (len(self._targets) > 1 or is_self):
+            self._handle_blank_node(result, is_here=is_self)
+        elif result.cluster_id == NO_CLUSTER:
             self._try_next_target("it belongs to no cluster yet")
-        elif seen.cluster_id == self._identity.cluster_id:
+        elif result.cluster_id == self._identity.cluster_id:
             self._send_join()
         else:
-            inquiry = self._probe
+            probe = self._probe
             self._persist_cluster_id(
-                seen.cluster_id, lambda: None if inquiry.is_closed else self._send_join()
+                result.cluster_id, lambda: None if probe.is_closed else self._send_join()
             )
 
-    def _handle_blank_node(self, seen: ProbeResult, *, is_here: bool) -> None:
-        if seen.node_id is None:
+    def _handle_blank_node(self, result: ProbeResult, *, is_here: bool) -> None:
+        """Record a blank target for the bootstrap decision, and move to the next target.
+
+        `is_here` means that the target is this node itself.
+        """
+        if result.node_id is None:
             self._try_next_target("it is still starting")
             return
-        self.bootstrap.record_blank(self._current_target, seen)
+        self.bootstrap.record_blank(self._current_target, result)
         self._try_next_target("" if is_here else "it belongs to no cluster yet")
 
-    def _persist_cluster_id(self, cluster_id: ClusterId, then: Callable[[], None]) -> None:
-        """Make the cluster's id durable; then continue, unless this node is a member by then."""
+    def _persist_cluster_id(self, cluster_id: ClusterId, on_durable: Callable[[], None]) -> None:
+        """Make the cluster id durable, then call `on_durable` unless joining has ended by then."""
         steps = self._log.steps_for_cluster(cluster_id)
         end = self._log.end
 
-        def kept(_data: tuple[bytes, ...]) -> None:
+        def on_written(_data: tuple[bytes, ...]) -> None:
             self._log.synced(end)
             self._identity.cluster_id = cluster_id
             if not self._is_stopped:
-                then()
+                on_durable()
 
-        self._host.disk_queue.submit(steps, kept)
+        self._host.disk_queue.submit(steps, on_written)
 
     def _send_join(self) -> None:
+        """Send JOIN to the current target, unless this node's disk is full."""
         if not self._host.disk_space.has_space:
-            # A member whose disk is full never catches up, and the operator would not know why.
+            # A member with a full disk would never catch up, and the operator would not see why.
             self._try_next_target("the disk has no room: make some, or lower -diskreserve")
         else:
             address = str(self._identity.peer_address)
@@ -283,6 +297,7 @@ class Joiner:
             )
 
     def _on_error_reply(self, error: ErrorReply) -> None:
+        """Follow a redirect, retry after a transient error, or exit after a permanent one."""
         message, leader = error.message, errors.parse_leader_address(error)
         if (
             leader is not None

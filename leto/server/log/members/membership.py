@@ -1,12 +1,12 @@
-"""JOIN, LEAVE, and every other change of the configuration, at the leader.
+"""The leader's handling of JOIN, LEAVE and all other configuration changes.
 
-Responsible for checking the address, the name, and which node answers there, before a change is proposed. The handshake
-comes first, so a wrong address changes nothing. The core makes one change at a time (§4.1); while another change is
-under way, the request is repeated here.
+Before it adds a node, the leader checks the address and the name, and verifies with a handshake
+which node is there. A wrong address therefore changes nothing. The Raft core allows one change at a
+time (§4.1), so a request is retried here while another change is in progress.
 
 Invariants:
-    1. Nothing is proposed before the joiner has answered at its address.
-    2. Each request is answered once, within `_REQUEST_TIMEOUT_US`.
+    1. Nothing is proposed for a JOIN until the joining node has responded at its address.
+    2. Each request gets exactly one reply, within `_REQUEST_TIMEOUT_US`.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ if TYPE_CHECKING:
     from leto.server.log.raft_driver import RaftDriver
     from leto.wire import Hello
 
-_REQUEST_TIMEOUT_US: Final = 3_600_000  # less than the 4 s of a slot, whose error would say less
+_REQUEST_TIMEOUT_US: Final = 3_600_000  # before the general 4 s timeout, whose error is vaguer
 _RETRY_US: Final = 50_000
-_PROMOTION_WAIT_US: Final = 3_000_000  # how long JOIN waits for the joiner to become a voter
+_PROMOTION_WAIT_US: Final = 3_000_000  # how long JOIN waits for the new node to become a voter
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
 ChangeSteps: TypeAlias = Generator[ConfigurationChange | None, bool | None, Reply]
-"""Yields the changes that a request needs, one after the other, or None to wait for a moment; returns the reply.
+"""A generator that yields each change to propose, or None to wait briefly, and returns the reply.
 
-The generator is sent whether its change was committed. If not, another change was under way, and the configuration may
-be different now.
+It is sent True if its change was committed. Otherwise another change was in progress, and the
+configuration may now be different.
 """
 
 _TIMED_OUT: Final = ErrorReply("CLUSTERDOWN it took too long; nothing was changed")
@@ -63,22 +63,23 @@ _TRANSIENT_REFUSALS: Final = frozenset(
 
 @attrs.define(eq=False)
 class _ChangeRequest:
-    """A request without an answer."""
+    """A membership request that is waiting for its reply."""
 
     on_reply: ReplyCallback
     requested_at: Micros
     make_timeout_reply: Callable[[], Reply]
-    is_proposed: bool = False  # a change was proposed, and may still be committed
+    is_proposed: bool = False  # a change has been proposed, and may still be committed
     is_done: bool = False
 
     def finish(self, reply: Reply) -> None:
+        """Mark the request as done, and send its reply."""
         assert not self.is_done, "each request is answered once (invariant 2)"
         self.is_done = True
         self.on_reply(reply)
 
 
 class Membership:
-    """Makes the changes that operators and new nodes ask for."""
+    """The leader's executor of the configuration changes that operators and new nodes request."""
 
     def __init__(
         self,
@@ -95,27 +96,28 @@ class Membership:
         self._status: Status = raft_driver.status
         self._links = links
         self._identity = identity
-        # Whether an operator may remove a dividing member; given by `leto.server.sharding`.
+        # Returns whether a member may be removed during a split; set by `leto.server.sharding`.
         self.may_remove_splitting_member: Callable[[NodeId], bool] = lambda _node_id: False
 
     # --- JOIN --------------------------------------------------------------------
 
-    def join(self, address: str, name: str, seen_at: str, answer: ReplyCallback) -> None:
-        """Make the node that answers at `address` a member of that name.
+    def join(self, address: str, name: str, local_address: str, on_reply: ReplyCallback) -> None:
+        """Handle JOIN: verify the node at `address`, and add it to the cluster as `name`.
 
-        `seen_at`: this node's end of the connection that brought the JOIN, so an address that others can use.
+        `local_address` is this node's end of the connection that carried the JOIN. It reveals a
+        host at which others can reach this node.
         """
-        self._identity.learn_host(seen_at)
+        self._identity.learn_host(local_address)
         request = self._start_request(
-            answer, lambda: ErrorReply(f"{errors.CHANGE_UNKNOWN.message}: JOIN of {name}")
+            on_reply, lambda: ErrorReply(f"{errors.CHANGE_UNKNOWN.message}: JOIN of {name}")
         )
-        ours = self._identity
-        others = [
+        identity = self._identity
+        other_addresses = [
             member.address
             for member in self._status.configuration.members
-            if member.node_id != ours.node_id and member.address != address
+            if member.node_id != identity.node_id and member.address != address
         ]
-        rejection = check_peer_address(address, [*others, str(ours.peer_address)])
+        rejection = check_peer_address(address, [*other_addresses, str(identity.peer_address)])
         if rejection is not None:
             request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
             return
@@ -124,25 +126,29 @@ class Membership:
         )
 
     def _on_joiner_handshake(
-        self, request: _ChangeRequest, address: str, name: str, found: Hello | str
+        self, request: _ChangeRequest, address: str, name: str, result: Hello | str
     ) -> None:
+        """Start admitting a node if its `Hello` is acceptable; otherwise reject the JOIN.
+
+        `result` is the node's `Hello`, or an error message if the handshake failed.
+        """
         if request.is_done:
             return
-        if isinstance(found, str):
-            rejection = f"cannot reach {address}, which must be a node's -raftbind: {found}"
-        elif found.name != name:
-            rejection = f"the node at {address} is named '{found.name}', not '{name}'"
-        elif found.command_level < self._machine.command_level:
+        if isinstance(result, str):
+            rejection = f"cannot reach {address}, which must be a node's -raftbind: {result}"
+        elif result.name != name:
+            rejection = f"the node at {address} is named '{result.name}', not '{name}'"
+        elif result.command_level < self._machine.command_level:
             rejection = f"{name} would not know every command of the log: upgrade it first"
         else:
             role = MemberRole.JOINING
-            joiner = Member(node_id=found.node_id, name=name, address=address, role=role)
+            joiner = Member(node_id=result.node_id, name=name, address=address, role=role)
             self._advance(request, self._admit(joiner, request.requested_at))
             return
         request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
 
-    def _admit(self, joiner: Member, asked_at: Micros) -> ChangeSteps:
-        """Make the changes that the joiner needs, then wait until they are committed."""
+    def _admit(self, joiner: Member, requested_at: Micros) -> ChangeSteps:
+        """Yield the changes that add `joiner`, then wait for their commit and its promotion."""
         change = self._next_change_for(joiner)
         while change is not None:
             rejection = _check_joiner(self._status.configuration, joiner)
@@ -153,42 +159,52 @@ class Membership:
         while True:
             member = self._status.committed_configuration.member(joiner.node_id)
             if member is not None and member.address != joiner.address:
-                member = None  # another JOIN changes its address, and is not committed yet
+                member = None  # another JOIN is changing its address, and is not committed yet
             if member is None and not self._raft_driver.is_leading:
                 return errors.CHANGE_UNKNOWN
             if member is not None and (
-                member.role is MemberRole.VOTER or self._turn.now - asked_at >= _PROMOTION_WAIT_US
+                member.role is MemberRole.VOTER
+                or self._turn.now - requested_at >= _PROMOTION_WAIT_US
             ):
                 self._turn.info("node joined", peer=member.name, address=member.address)
                 return OK
             yield None
 
     def _next_change_for(self, joiner: Member) -> ConfigurationChange | None:
-        """The next change that the joiner needs; None if it is a member at its address."""
-        configuration, here = self._status.configuration, self._identity.peer_address
-        ours = configuration.member(self._identity.node_id)
-        # If so, this node gets a new address.
-        is_joiner = ours is not None and ours.node_id == joiner.node_id
-        if ours and not is_joiner and here.has_specific_host and ours.address != str(here):
-            return ChangeAddress(ours.node_id, str(here))
-        known = configuration.member(joiner.node_id)
-        if known is None:
+        """Return the next change needed to add `joiner`, or None if it is already in place.
+
+        The leader's own address is corrected first, so that the new member can dial it.
+        """
+        configuration, own_address = self._status.configuration, self._identity.peer_address
+        own_member = configuration.member(self._identity.node_id)
+        # A JOIN that names this node itself changes its address below.
+        is_self_join = own_member is not None and own_member.node_id == joiner.node_id
+        if (
+            own_member
+            and not is_self_join
+            and own_address.has_specific_host
+            and own_member.address != str(own_address)
+        ):
+            return ChangeAddress(own_member.node_id, str(own_address))
+        existing = configuration.member(joiner.node_id)
+        if existing is None:
             return AddMember(joiner)
-        is_there = known.address == joiner.address
-        return None if is_there else ChangeAddress(joiner.node_id, joiner.address)
+        has_same_address = existing.address == joiner.address
+        return None if has_same_address else ChangeAddress(joiner.node_id, joiner.address)
 
     # --- LEAVE -------------------------------------------------------------------
 
-    def leave(self, name: str, answer: ReplyCallback) -> None:
-        """End the membership of the node of that name."""
+    def leave(self, name: str, on_reply: ReplyCallback) -> None:
+        """Handle LEAVE: remove the member called `name` from the cluster."""
 
-        def too_late() -> Reply:
+        def timeout_reply() -> Reply:
             text = f"{errors.CHANGE_UNKNOWN.message}: LEAVE of {name} is not committed"
             return ErrorReply(text + self.describe_unlinked_members())
 
-        self._advance(self._start_request(answer, too_late), self._remove(name))
+        self._advance(self._start_request(on_reply, timeout_reply), self._remove(name))
 
     def _remove(self, name: str) -> ChangeSteps:
+        """Yield the removal of the named member until it is committed; keep the last voter."""
         while True:
             configuration = self._status.configuration
             member = configuration.named(name)
@@ -202,11 +218,11 @@ class Membership:
             elif self._status.committed_configuration.named(name) is None:
                 return _no_such_member(name)
             else:
-                # Another LEAVE has removed the member, and may still be rolled back.
+                # Another LEAVE has removed the member, but that may still be rolled back.
                 yield None
 
     def describe_unlinked_members(self) -> str:
-        """Name the members without a link, as the end of a sentence; empty if there are none."""
+        """Return a message suffix that lists the members without a link, or an empty string."""
         names = [
             member.name
             for member in self._status.configuration.members
@@ -217,54 +233,63 @@ class Membership:
     # --- other changes -----------------------------------------------------------
 
     def change_member(
-        self, name: str, change_of: Callable[[NodeId], ConfigurationChange], answer: ReplyCallback
+        self,
+        name: str,
+        make_change: Callable[[NodeId], ConfigurationChange],
+        on_reply: ReplyCallback,
     ) -> None:
-        """Change something about the member of that name."""
+        """Commit the change that `make_change` builds from the id of the member called `name`."""
 
-        def change() -> ChangeSteps:
+        def change_steps() -> ChangeSteps:
             while (member := self._status.configuration.named(name)) is not None:
-                if (yield change_of(member.node_id)):
+                if (yield make_change(member.node_id)):
                     return OK
             return _no_such_member(name)
 
-        self._advance(self._start_request(answer, lambda: errors.CHANGE_UNKNOWN), change())
+        self._advance(self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN), change_steps())
 
-    def change_lease(self, change: ChangeLease, answer: ReplyCallback) -> None:
-        """Set how long a voter that acknowledges the leader grants no vote (§6.4.1)."""
+    def change_lease(self, change: ChangeLease, on_reply: ReplyCallback) -> None:
+        """Set how long a voter withholds its vote after acknowledging a leader (§6.4.1)."""
         self._advance(
-            self._start_request(answer, lambda: errors.CHANGE_UNKNOWN),
+            self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN),
             _retry_until_committed(change),
         )
 
-    # --- all requests -------------------------------------------------------------------
+    # --- shared by all requests --------------------------------------------------
 
     def _start_request(
-        self, answer: ReplyCallback, too_late: Callable[[], Reply]
+        self, on_reply: ReplyCallback, make_timeout_reply: Callable[[], Reply]
     ) -> _ChangeRequest:
-        request = _ChangeRequest(answer, self._turn.now, too_late)
+        """Create a request, and start its timeout."""
+        request = _ChangeRequest(on_reply, self._turn.now, make_timeout_reply)
         self._timers.call_in(_REQUEST_TIMEOUT_US, lambda: self._on_timeout(request))
         return request
 
     def _on_timeout(self, request: _ChangeRequest) -> None:
+        """Fail an unfinished request. Its outcome is unknown if a change has been proposed."""
         if not request.is_done:
             request.finish(request.make_timeout_reply() if request.is_proposed else _TIMED_OUT)
 
     def _advance(
         self, request: _ChangeRequest, changes: ChangeSteps, *, is_committed: bool | None = None
     ) -> None:
-        """Propose the next change, or answer. `is_committed`: whether the last change was; None before the first."""
+        """Resume a request's generator: propose its next change, wait, or send its final reply.
+
+        `is_committed` says whether the previous change was committed, and is None on the first
+        call.
+        """
         if request.is_done:
             return
         try:
             change = changes.send(is_committed)
-        except StopIteration as end:
-            request.finish(end.value)
+        except StopIteration as stop:
+            request.finish(stop.value)
             return
 
-        def look_again() -> None:
+        def retry() -> None:
             self._advance(request, changes, is_committed=False)
 
-        def answered(outcome: Outcome) -> None:
+        def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Committed):
                 self._advance(request, changes, is_committed=True)
             elif request.is_done:
@@ -273,22 +298,24 @@ class Membership:
                 request.finish(request.make_timeout_reply())
             elif outcome.refusal in _TRANSIENT_REFUSALS:
                 request.is_proposed = False
-                self._timers.call_in(_RETRY_US, look_again)
+                self._timers.call_in(_RETRY_US, retry)
             else:
                 request.finish(self._refusal_reply(outcome))
 
         if change is None:
-            self._timers.call_in(_RETRY_US, look_again)
+            self._timers.call_in(_RETRY_US, retry)
         elif (rejection := self._check_no_split_pending(change)) is not None:
             request.finish(rejection)
         else:
             request.is_proposed = True
-            self._raft_driver.request_changes((change,), answered)
+            self._raft_driver.request_changes((change,), on_outcome)
 
     def _check_no_split_pending(self, change: ConfigurationChange) -> ErrorReply | None:
-        """The members stay as they are until all dividing members have moved to their new group."""
+        """Return an error if a shard split in progress forbids the change, otherwise None."""
         configuration = self._status.configuration
-        names = sorted([m.name for m in configuration.members if m.role is MemberRole.SPLITTING])
+        names = sorted(
+            [member.name for member in configuration.members if member.role is MemberRole.SPLITTING]
+        )
         if not names or (
             isinstance(change, RemoveMember) and self.may_remove_splitting_member(change.node_id)
         ):
@@ -298,6 +325,7 @@ class Membership:
         )
 
     def _refusal_reply(self, refused: Refused) -> Reply:
+        """Convert the Raft core's refusal of a change into an error reply."""
         if refused.refusal is Refusal.NOT_LEADER:
             leader = refused.leader
             return errors.not_leader(
@@ -307,8 +335,9 @@ class Membership:
 
 
 def _retry_until_committed(change: ConfigurationChange) -> ChangeSteps:
+    """Yield the same change until it is committed, then return OK."""
     while not (yield change):
-        pass  # another change was under way
+        pass  # another change was in progress
     return OK
 
 
@@ -317,7 +346,10 @@ def _no_such_member(name: str) -> ErrorReply:
 
 
 def check_peer_address(text: str, others: Iterable[str]) -> str | None:
-    """Why no node can be added at this address, or None."""
+    """Return the reason why `text` is not a valid address for a member, or None if it is.
+
+    `others` are the addresses of the other members. Loopback and other addresses must not be mixed.
+    """
     address = parse_address(text)
     if address is None or address.port == 0 or not address.has_specific_host:
         return f"'{text}' is not the host:port of a peer port (the joiner's -raftbind)"
@@ -335,6 +367,7 @@ def check_peer_address(text: str, others: Iterable[str]) -> str | None:
 
 
 def _check_joiner(configuration: Configuration, joiner: Member) -> str | None:
+    """Return an error message if another member has the joiner's name or address, else None."""
     for member in configuration.members:
         if member.node_id == joiner.node_id:
             continue

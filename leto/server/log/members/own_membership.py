@@ -1,11 +1,11 @@
-"""Whether this node is a member of its cluster.
+"""Tracking of this node's own membership in its cluster.
 
-Responsible for asking to be admitted while this node knows no configuration, and for ending the node after its removal.
+A node without a configuration starts a `Joiner`, and a node that has been removed exits.
 `leto.server.log.members.membership` changes the membership of other nodes.
 
 Invariants:
-    1. A node that was a member, and learns of its removal from its log or from a peer, ends. A node whose admission was lost
-       with a leader asks again.
+    1. A former member exits when it learns of its removal, from its log or from a peer. A node
+       whose admission was lost in a leader change joins again.
 """
 
 from collections.abc import Callable, Iterable
@@ -22,14 +22,14 @@ from leto.server.log.members.joiner import Joiner
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId, Hello
 
-_EXIT_DELAY_US: Final = 1_000_000  # a removed leader lets the others learn what it committed
+_EXIT_DELAY_US: Final = 1_000_000  # lets a removed leader tell the others what it has committed
 
 
 class OwnMembership:
-    """Whether this node is a member, and which other nodes are certainly not.
+    """The state of this node's membership, and queries about the membership of other nodes.
 
     Args:
-        begin_to_join: None if the node was started without -join.
+        start_joiner: Creates a `Joiner`; None if the node was started without -join.
     """
 
     def __init__(
@@ -53,41 +53,43 @@ class OwnMembership:
 
     @property
     def is_blank(self) -> bool:
-        """Whether this node knows no configuration."""
+        """True if this node has no Raft configuration yet."""
         return not self._status.configuration.members
 
     @property
     def is_alone(self) -> bool:
-        """Whether this node is the only member of its cluster."""
+        """True if this node is the only member of its cluster."""
         configuration = self._status.configuration
         return len(configuration.members) == 1 and self._is_member_of(configuration)
 
     @property
     def wait_reason(self) -> str:
-        """Why a blank node has not joined yet; empty if the node is a member."""
+        """The reason why this node has not joined yet; empty if it is a member."""
         return "" if self._joiner is None else self._joiner.wait_reason
 
     @property
     def excluded_targets(self) -> tuple[str, ...]:
-        """The nodes that an operator has named as dead, so that a blank node may found a cluster without them."""
+        """The -join addresses that the operator has declared dead with RAFT FOUND WITHOUT."""
         return () if self._joiner is None else self._joiner.bootstrap.excluded_targets
 
-    def bootstrap_without(self, named: Iterable[str], answer: Callable[[Reply], None]) -> None:
-        """RAFT FOUND WITHOUT: see `leto.server.log.members.bootstrap`."""
+    def bootstrap_without(
+        self, addresses: Iterable[str], on_reply: Callable[[Reply], None]
+    ) -> None:
+        """Pass RAFT FOUND WITHOUT to the joiner, or reject it if this node has already joined."""
         if self._joiner is None:
             text = "this node belongs to a cluster: only a node without data founds one"
-            answer(ErrorReply(f"ERR {text}; nothing was changed"))
+            on_reply(ErrorReply(f"ERR {text}; nothing was changed"))
         else:
-            self._joiner.bootstrap_without(named, answer)
+            self._joiner.bootstrap_without(addresses, on_reply)
 
     def is_of_other_cluster(self, cluster_id: ClusterId) -> bool:
-        """Whether that cluster exists and is neither this node's own nor another of its groups."""
+        """Return whether `cluster_id` names a cluster other than ours and its shards."""
         identity = self._identity
         known = {NO_CLUSTER, identity.cluster_id, *identity.known_shard_ids}
         return cluster_id not in known and not identity.has_unapplied_split
 
     def is_removed(self, node_id: NodeId) -> bool:
-        """Whether the other node is certainly not a member any more."""
+        """Return whether another node is certainly not a member, now or by a pending change."""
         status = self._status
         return (
             status.is_ready
@@ -96,52 +98,54 @@ class OwnMembership:
         )
 
     def on_configuration_change(self, configuration: Configuration) -> None:
-        """A new configuration is effective."""
-        ours = configuration.member(self._identity.node_id)
-        if ours is not None:
-            self._identity.learn_host(ours.address, is_certain=True)  # after a restart, too
+        """Finish or restart joining when a possibly uncommitted configuration takes effect."""
+        own_member = configuration.member(self._identity.node_id)
+        if own_member is not None:
+            self._identity.learn_host(own_member.address, is_certain=True)  # also after a restart
         if configuration.has_company:
             self._log.record_has_peers()
         self._finish_joining_if_member()
         if self._joiner is None and self._start_joiner and self.is_blank:
-            # The entry that had admitted this node may have been rolled back (§4.1).
+            # The entry that admitted this node may have been rolled back (§4.1).
             self._joiner = self._start_joiner()
 
     def on_configuration_committed(self, configuration: Configuration) -> None:
-        """A configuration has been committed and applied."""
+        """Schedule this node's exit if a committed configuration has removed it."""
         was_member, self._is_member = self._is_member, self._is_member_of(configuration)
         if self._is_member:
             self._finish_joining_if_member()
-            self._exit_timer.set(None)  # the node was removed, and is admitted again
+            self._exit_timer.set(None)  # cancel the exit if the node has been added again
         elif was_member:
             self._exit_timer.set_in(_EXIT_DELAY_US)
 
-    def on_removal_notice(self, by: Hello, text: str) -> None:
-        """A peer says that this node is not a member any more."""
+    def on_removal_notice(self, sender: Hello, text: str) -> None:
+        """Exit because a peer reports this node's removal, or rejoin if it was never a member."""
         was_member = self._is_member or self._status.was_admitted
         if self._exit_timer.deadline is None and not was_member:
-            # §4.1: an admission that was never committed may be rolled back, and then this node was never a member.
-            # If the farewell runs, this node has seen that its removal is committed, even if a snapshot has
-            # replaced that entry.
+            # §4.1: an uncommitted admission may be rolled back, and then this node was never a
+            # member. A running exit timer shows that this node has seen its removal committed, even
+            # if a snapshot has since replaced that entry.
             if self._joiner is None and self._start_joiner:
                 self._joiner = self._start_joiner()
             if self._joiner is not None:
                 return
-        self._exit_as_removed(f"{by.name} says: {text}")
+        self._exit_as_removed(f"{sender.name} says: {text}")
 
-    # --- inside ----------------------------------------------------------------------
+    # --- helpers ---------------------------------------------------------------------
 
     def _is_member_of(self, configuration: Configuration) -> bool:
         return configuration.member(self._identity.node_id) is not None
 
     def _finish_joining_if_member(self) -> None:
+        """Stop the joiner once the committed configuration includes this node."""
         if self._joiner is not None and self._is_member_of(self._status.committed_configuration):
             self._joiner.finish()
             self._joiner = None
 
-    def _exit_as_removed(self, what: str) -> None:
+    def _exit_as_removed(self, reason: str) -> None:
+        """Stop the node with a message that explains its removal and how to rejoin."""
         name = self._identity.settings.name
         self._host.stop(
             EXIT_NOT_A_MEMBER,
-            f"{what}; to come back, move its data directory away and start {name} with -join",
+            f"{reason}; to come back, move its data directory away and start {name} with -join",
         )

@@ -1,7 +1,7 @@
-"""Takes leadership over from a node of an earlier release that cannot take forwarded writes.
+"""Takeover of leadership from an old release that cannot accept forwarded writes.
 
-Responsible for asking such a leader, as an operator would, to hand over to this node. Clients' writes wait meanwhile. This
-happens while a cluster is upgraded from a release whose wire has version 1.0.
+During an upgrade from wire version 1.0, a follower with writes to forward sends `RAFT TRANSFER` to
+such a leader, as an operator would. The writes wait in the meantime.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _RETRY_US: Final = 500_000
 
 
 class Takeover:
-    """Sends `RAFT TRANSFER` to one leader at a time."""
+    """The sender of `RAFT TRANSFER` requests, with at most one in flight."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -28,12 +28,12 @@ class Takeover:
         self._not_before: Micros = 0
 
     def request_transfer(self, leader_address: str) -> None:
-        """Ask the leader at this client address, unless an inquiry is under way or has just ended."""
+        """Request leadership from the node at `leader_address`, unless an attempt is too recent."""
         if self._probe is None and self._host.turn.now >= self._not_before:
             self._probe = Probe(self._host, leader_address, self._on_response, self._finish)
 
     def _on_response(self, reply: Reply) -> None:
-        """The leader has answered `INFO raft`, or whether it hands over."""
+        """Send `RAFT TRANSFER` if the reply is to `INFO raft`; otherwise finish the attempt."""
         assert self._probe is not None, "it was asked"
         if parse_probe_result(reply) is not None:
             self._probe.send_request(b"RAFT", b"TRANSFER", self._host.settings.name.encode())
@@ -42,6 +42,7 @@ class Takeover:
             self._finish("" if reply == OK else str(reply))
 
     def _finish(self, reason: str) -> None:
+        """End the attempt and delay the next one. Log `reason` as a warning unless it is empty."""
         self._probe = None
         self._not_before = self._host.turn.now + _RETRY_US
         if reason:
