@@ -1,15 +1,16 @@
-"""A whole Leto node, sans-IO: `Server` takes facts and gives orders.
+"""A complete Leto node without I/O: `Server` consumes facts (events) and returns orders (actions).
 
-A node has three layers, and each knows only those below it:
+A node has three layers. Each layer depends only on the layers below it:
 
-- the doors, through which others use the log: `clients` (their connections), `admin` (questions and orders
-  for the node itself), `keys` (requests for keys and values), `sharding` (the other groups of a cluster that has
-  divided), `program` (the program around the node)
-- `log`: one replicated log, from a request to its result
-- `host`: time, connections, the disk, and links to other nodes
+- The frontends, which serve requests: `clients` (client connections), `admin` (commands for the
+  node itself), `keys` (key-value commands), `sharding` (the other shards of the cluster) and
+  `program` (the API for a program that embeds the node).
+- `log`: one replicated log, which takes a request from its arrival to its reply.
+- `host`: timers, connections, the disk, and links to other nodes.
 
-`server` chooses the doors, `server_loop` joins all three layers, and `world` is the boundary to everything outside.
-`settings` are the operator's decisions, of which some are `runtime_config`; `addresses` parses hosts and ports.
+`server` selects the frontends, `server_loop` connects the three layers, and `world` defines the
+interface to the I/O layer. `settings` holds the startup configuration, `runtime_config` holds the
+part that CONFIG SET can change, and `addresses` parses hosts and ports.
 """
 
 from leto.server.server import Server

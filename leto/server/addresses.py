@@ -1,6 +1,6 @@
-"""Addresses: `host:port`, `:port`, `[::1]:port`, and other forms that people write.
+"""Parsing of network addresses such as `host:port`, `:port` and `[::1]:port`.
 
-Responsible for parsing them, and for recognising hosts that mean "this machine only". No name is looked up here.
+This module also recognises wildcard and loopback hosts. It never does a DNS lookup.
 """
 
 from functools import lru_cache
@@ -9,12 +9,12 @@ from ipaddress import AddressValueError, IPv6Address, ip_address
 import attrs
 
 PORT_MAX = 65_535
-HOST_LENGTH_MAX = 253  # of a name in the DNS
+HOST_LENGTH_MAX = 253  # the maximum length of a DNS name
 
 
 @attrs.frozen
 class Address:
-    """A host and a port; an empty host means every interface."""
+    """A host and a port. An empty host means all interfaces."""
 
     host: str
     port: int
@@ -24,12 +24,12 @@ class Address:
 
     @property
     def has_specific_host(self) -> bool:
-        """Whether another machine could dial this address."""
+        """True if the host is not a wildcard, so that another node could dial the address."""
         return self.host not in {"", "*", "0.0.0.0", "::"}  # noqa: S104 - nothing is bound here
 
     @property
     def is_hostname(self) -> bool:
-        """Whether the host is a name, which is looked up at each dial."""
+        """True if the host is a name, resolved on each dial, and not an IP address."""
         try:
             ip_address(self.host.partition("%")[0])
         except ValueError:
@@ -38,20 +38,20 @@ class Address:
 
     @property
     def is_loopback(self) -> bool:
-        """Whether the address means the machine that dials it."""
+        """True if the host is a loopback address or `localhost`."""
         return self.host in {"localhost", "::1"} or self.host.startswith("127.")
 
 
-@lru_cache(maxsize=1024)  # the leader's is asked for with every command that is forwarded
+@lru_cache(maxsize=1024)  # the leader's address is parsed for every forwarded command
 def parse_address(text: str) -> Address | None:
-    """Parse an address; None if `text` is not one."""
+    """Parse `host:port`, `:port` or `[ipv6]:port`; return None if `text` is invalid."""
     host, colon, port = text.rpartition(":")
     if not colon or not port.isascii() or not port.isdigit() or len(port) > len(str(PORT_MAX)):
         return None
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        return None  # an IPv6 address needs its brackets, or its last group is the port
+        return None  # without brackets, the end of an IPv6 address could be mistaken for a port
     if (
         int(port) > PORT_MAX
         or len(host) > HOST_LENGTH_MAX
@@ -62,9 +62,9 @@ def parse_address(text: str) -> Address | None:
 
 
 def parse_partial_address(text: str, default_port: int) -> Address | None:
-    """Parse an address as people write it, without the host or the port.
+    """Parse an address whose host or port may be omitted; return None if it is invalid.
 
-    An IPv6 address needs brackets only if a port follows.
+    An IPv6 address needs brackets only if a port follows it.
     """
     if text.isascii() and text.isdigit():
         return parse_address(f":{text}")

@@ -1,7 +1,7 @@
-"""The settings that CONFIG SET can change while a node runs.
+"""The settings that CONFIG SET can change while a node is running.
 
-Responsible for holding the values. `leto.server.admin.parameters` translates them into Redis's words, and each part of the node looks
-its values up here. After a restart, they begin with the node's settings.
+This module only stores the values. `leto.server.admin.parameters` maps them to Redis's parameter
+names, and the other components read them from here. A restart resets them to the node's `Settings`.
 """
 
 import attrs
@@ -12,24 +12,24 @@ from leto.server.world import KEEPALIVE_S
 
 @attrs.define(kw_only=True)
 class RuntimeConfig:
-    """The current values."""
+    """The current values of the runtime settings. The comments give Redis's parameter names."""
 
     clients_max: int  # maxclients
-    idle_client_s: int  # timeout; 0: idle clients stay
-    client_memory_max_bytes: int  # maxmemory-clients; 0: no limit
-    memory_max_bytes: int  # maxmemory, of keys and values; 0: no limit
-    derives_memory_max: bool = False  # `memory_room` writes the limit until CONFIG SET does
+    idle_client_s: int  # timeout; 0 never closes idle clients
+    client_memory_max_bytes: int  # maxmemory-clients; 0 means no limit
+    memory_max_bytes: int  # maxmemory, for keys and values; 0 means no limit
+    derives_memory_max: bool = False  # compute maxmemory automatically until CONFIG SET sets it
     keepalive_s: int = KEEPALIVE_S  # tcp-keepalive
-    tuning: dict[bytes, bytes] = attrs.field(factory=dict)  # parameters that only tune Redis
-    keyspace_events: str = ""  # notify-keyspace-events, as CONFIG GET writes it
-    latency_ms: int = 0  # latency-monitor-threshold; 0: latencies are not looked at
-    slow_us: int = -1  # slowlog-log-slower-than; -1: no slow commands are looked for
+    tuning: dict[bytes, bytes] = attrs.field(factory=dict)  # parameters that only matter to Redis
+    keyspace_events: str = ""  # notify-keyspace-events, in the format of CONFIG GET
+    latency_ms: int = 0  # latency-monitor-threshold; 0 disables the monitor
+    slow_us: int = -1  # slowlog-log-slower-than; -1 disables the slow log
     slow_commands_max: int = 128  # slowlog-max-len
-    tracked_keys_max: int = 1_000_000  # tracking-table-max-keys; 0: no limit
+    tracked_keys_max: int = 1_000_000  # tracking-table-max-keys; 0 means no limit
 
     @classmethod
     def from_limits(cls, limits: Limits) -> "RuntimeConfig":
-        """Begin with the operator's settings."""
+        """Create the initial runtime settings from the limits given at startup."""
         return cls(
             clients_max=min(limits.clients_max, limits.clients_possible),
             idle_client_s=limits.idle_client_s,

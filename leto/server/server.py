@@ -1,6 +1,7 @@
-"""`Server`: a whole Leto node.
+"""The `Server` class, which assembles a complete Leto node.
 
-Responsible for choosing the doors of the node, which depend on the state machine. `leto.server.server_loop` does the work in a call.
+The state machine determines which frontend the node gets. `leto.server.server_loop` implements the
+event processing.
 """
 
 from collections.abc import Callable
@@ -11,7 +12,7 @@ from leto.raft.entries import Entry
 from leto.raft.types import Micros, Rng
 from leto.server.admin.frontend import AdminFrontend
 from leto.server.host.host import Host
-from leto.server.keys import declarations  # noqa: F401 - completes the table of commands
+from leto.server.keys import declarations  # noqa: F401 - importing it registers the commands
 from leto.server.log.applier import ReplyObserver
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.machine import LoggedMachine
@@ -23,17 +24,22 @@ from leto.server.world import ProcessUsage
 
 
 class Server(ServerLoop):
-    """One node of a cluster: takes facts, such as bytes of clients, and returns orders.
+    """One node of a cluster, without I/O.
+
+    Pass facts, such as bytes received from clients, to `handle` or `handle_all`, and perform the
+    orders that they return. `leto.server.world` defines both.
 
     Args:
-        settings: the operator's decisions.
-        rng: a seeded generator: for the node's id, election timeouts and retries.
-        observer: called with the entries of each `Apply`, when they have been applied.
-        machine: the new, empty state machine; by default, keys and values. For a program's own state machine, pass an
-            `ObjectMachine`, and give the commands to `program`.
-        process_use: tells INFO about the process, if the server has one.
-        clock: the world's clock, with which INFO counts the work within a turn, and which stops a slow script.
-        show_answer: called with each request of the log and the machine's reply.
+        settings: The node's configuration.
+        rng: A seeded random number generator, for the node id, election timeouts and retries.
+        observer: Called with the entries of each `Apply` action after they have been applied.
+        machine: A new, empty state machine. The default is the key-value store. To replicate a
+            program's own state machine, pass an `ObjectMachine` and submit commands through
+            `program`.
+        process_use: Returns the memory and CPU usage of the process, for INFO.
+        clock: Returns the current monotonic time. It is used to measure work within a turn for
+            INFO, and to stop slow scripts.
+        show_answer: Called with each applied request and the state machine's reply to it.
     """
 
     def __init__(
@@ -50,18 +56,23 @@ class Server(ServerLoop):
         if machine is None:
             turn_us = None if clock is None else lambda: clock() - host.turn.now
             machine = KeyValueMachine(sandbox=Sandbox(turn_us))
-        door: AdminFrontend
+        frontend: AdminFrontend
         if isinstance(machine, ProgramMachine):
-            # A program has no other way to the leader than its own node.
+            # An embedding program can reach the leader only through its own node.
             log = ReplicatedLog.create(host, machine, forwards=True, on_reply=show_answer)
-            door = AdminFrontend.for_embedded_node(host, log, process_use, clock)
-            outcomes = machine.result_checksum
+            frontend = AdminFrontend.for_embedded_node(host, log, process_use, clock)
+            result_checksum = machine.result_checksum
         else:
-            # A program that embeds a node does not need the memory of this door's modules.
+            # Imported lazily, so that an embedded node does not load the key-value modules.
             from leto.server.keys.frontend import KeyValueFrontend  # noqa: PLC0415
 
             assert isinstance(machine, KeyValueMachine), "there are no other machines"
             forwards = settings.writes is WriteMode.FORWARD
             log = ReplicatedLog.create(host, machine, forwards=forwards, on_reply=show_answer)
-            door, outcomes = KeyValueFrontend(host, log, machine, process_use, clock), None
-        super().__init__(host, log, door, Program(host, log, door, outcomes), observer)
+            frontend, result_checksum = (
+                KeyValueFrontend(host, log, machine, process_use, clock),
+                None,
+            )
+        super().__init__(
+            host, log, frontend, Program(host, log, frontend, result_checksum), observer
+        )

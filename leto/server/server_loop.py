@@ -1,15 +1,16 @@
-"""One call of a node: facts in, orders out.
+"""The main loop of a node: it turns facts (I/O events) into orders (I/O actions).
 
-Responsible for the order of the work in a call, and for the end of the node:
+Each call of `handle_all` is one *turn*, which has four phases:
+    1. Dispatch each fact to the component that it concerns, such as a connection or the disk queue.
+    2. Run the timers that have expired.
+    3. Run the log and the frontends until both are idle.
+    4. Return the orders: one per link and per client with all of its output, then the disk jobs.
 
-    1. Each fact goes to the part that it concerns: a connection, the disk lane, the boot.
-    2. The timers whose time has come are run.
-    3. The log and the doors work until neither has more to do.
-    4. The orders leave: one for each link and each client, with all its bytes, and then those for the disk.
+This module also implements graceful shutdown.
 
-A write passes through these modules: `clients.connections` (bytes to requests), `keys.routing`, `log.batches`, `log.proposer`, here
-or at the leader (one log entry), `log.replica` (the core), `log.applier` (the state machine), `log.slots` (the reply),
-`clients.connections` (the reply's bytes).
+A write passes through `clients.connections` (parsing), `keys.routing`, `log.batches`,
+`log.proposer` on the leader (one log entry), `log.raft_driver` (the Raft core), `log.applier` (the
+state machine), `log.pending` (the reply) and `clients.connections` again (output).
 """
 
 from __future__ import annotations
@@ -58,19 +59,21 @@ if TYPE_CHECKING:
 
 
 class ServerLoop(LogListener):
-    """A host, a log, and the doors to the log.
+    """The event loop that connects a node's host, replicated log and frontends.
 
     Args:
-        door: for clients and operators.
-        program: for the program in which the node runs.
-        observer: called with the entries of each `Apply`, when they have been applied.
+        host: The node's timers, connections and disk.
+        log: The replicated log.
+        frontend: Serves clients and operators.
+        program: Serves the program that embeds the node.
+        observer: Called with the entries of each `Apply` action after they have been applied.
     """
 
     def __init__(
         self,
         host: Host,
         log: ReplicatedLog,
-        door: AdminFrontend,
+        frontend: AdminFrontend,
         program: Program,
         observer: Callable[[tuple[Entry, ...]], None] | None,
     ) -> None:
@@ -79,63 +82,83 @@ class ServerLoop(LogListener):
         self._turn = host.turn
         self._timers = host.timers
         self._log = log
-        self._frontend = door
+        self._frontend = frontend
         self._program = program
         self._observer = observer
         self._links = Links(host)
-        self._member: LocalMember | None = None  # once the node has booted
+        self._member: LocalMember | None = None  # None until the node has booted
         self._stop_timer = Timer(host.timers, lambda: self.terminate(0, ""))
         self._has_stopped = False
 
     @property
     def status(self) -> ServerStatus:
-        """A view of the node."""
+        """A read-only view of the node's state."""
         return self._frontend.status
 
     @property
     def program(self) -> Program:
-        """Takes the requests of the program in which the node runs."""
+        """The interface through which an embedding program submits its requests."""
         return self._program
 
     @property
     def deadline(self) -> Micros | None:
-        """Call `handle(ClockTicked(), ...)` no later than this; None if there is no need."""
+        """The latest time at which to call `handle(ClockTicked(), ...)`; None if not needed."""
         if self._has_stopped:
             return None
-        member, by_timers = self._member, self._timers.deadline
-        by_core = member.raft_driver.deadline if member is not None else None
-        if by_timers is None or by_core is None:
-            return by_core if by_timers is None else by_timers
-        return min(by_timers, by_core)
+        member, timer_deadline = self._member, self._timers.deadline
+        raft_deadline = member.raft_driver.deadline if member is not None else None
+        if timer_deadline is None or raft_deadline is None:
+            return raft_deadline if timer_deadline is None else timer_deadline
+        return min(timer_deadline, raft_deadline)
 
     def handle(self, fact: Fact, now: Micros, unix_ms: int) -> Sequence[Order]:
-        """Take in one fact; return orders, which the world may perform at once, in order."""
+        """Process one fact.
+
+        Args:
+            fact: The event that has happened.
+            now: The monotonic time in microseconds.
+            unix_ms: The wall-clock time in milliseconds.
+
+        Returns:
+            The orders to perform. They can all be started immediately, in order.
+        """
         return self.handle_all((fact,), now, unix_ms)
 
     def handle_all(self, facts: Iterable[Fact], now: Micros, unix_ms: int) -> Sequence[Order]:
-        """Take in all facts since the last call, in their order.
+        """Process all facts since the last call in one turn.
 
-        Many facts cost little more than one: the node proposes, confirms and answers the requests of many clients together.
+        This is much cheaper than one call per fact, because the node batches the proposals, read
+        barriers and replies of many clients.
+
+        Args:
+            facts: The events that have happened, oldest first.
+            now: The monotonic time in microseconds.
+            unix_ms: The wall-clock time in milliseconds.
+
+        Returns:
+            The orders to perform. They can all be started immediately, in order.
         """
         if self._has_stopped:
             return ()
         self._turn.begin(now, unix_ms)
-        due = self._timers.deadline
-        if due is not None and now - due > self.settings.limits.reply_within_us:
+        deadline = self._timers.deadline
+        if deadline is not None and now - deadline > self.settings.limits.reply_within_us:
             self._frontend.on_stall()
         for fact in facts:
-            if type(fact) is BytesReceived and not self._has_stopped:  # half of all facts
+            # Fast path: half of all facts.
+            if type(fact) is BytesReceived and not self._has_stopped:
                 self._host.connection_table.on_data(fact.connection, fact.data)
             else:
                 self._dispatch_fact(fact)
         self._run_until_idle()
         return self._turn.take_orders()
 
-    # --- 1. the facts ------------------------------------------------------------------
+    # --- dispatching facts -------------------------------------------------------------
 
     def _dispatch_fact(self, fact: Fact) -> None:
+        """Pass a fact to the component that handles it."""
         if self._has_stopped:
-            return  # an earlier fact of this turn has ended the node
+            return  # an earlier fact in this turn has stopped the node
         connection_table = self._host.connection_table
         match fact:
             case DiskJobDone(job=job, data=data):
@@ -143,7 +166,7 @@ class ServerLoop(LogListener):
             case BytesReceived(connection=connection, data=data):
                 connection_table.on_data(connection, data)
             case ClockTicked():
-                pass  # every turn runs the timers
+                pass  # timers run in every turn anyway
             case OutputBacklog(connection=connection, unsent_bytes=unsent_bytes):
                 connection_table.on_backlog(connection, unsent_bytes)
             case ConnectionAccepted():
@@ -175,6 +198,7 @@ class ServerLoop(LogListener):
                 assert_never(fact)
 
     def _on_disk_failure(self, reason: str) -> None:
+        """Report a failed disk job to the Raft core, or exit if the node is still booting."""
         self._host.disk_queue.on_job_failed()
         if self._member is None:
             self.terminate(EXIT_FAILED, f"the data directory cannot be read or written: {reason}")
@@ -182,36 +206,43 @@ class ServerLoop(LogListener):
             self._member.on_disk_failure(reason)
 
     def _on_disk_measured(self, free_bytes: int) -> None:
-        member, room = self._member, self._host.disk_space
+        """Record the free disk space, and request a snapshot if one is wanted and Raft is idle."""
+        member, disk_space = self._member, self._host.disk_space
         if member is None:
-            room.update(free_bytes, 0)
+            disk_space.update(free_bytes, 0)
             return
         storage = member.storage
-        if room.update(free_bytes, storage.next_snapshot_bytes, storage.log.file_bytes):
+        if disk_space.update(free_bytes, storage.next_snapshot_bytes, storage.log.file_bytes):
             member.on_disk_space_change()
         raft = member.raft_driver.status
-        is_quiet = not storage.is_taking_snapshot and raft.last_applied == raft.last_log.index
+        is_idle = not storage.is_taking_snapshot and raft.last_applied == raft.last_log.index
         self._frontend.on_disk_measured()
-        if is_quiet and (
-            room.wants_snapshot(storage.freed_by_snapshot_bytes) or self._frontend.wants_snapshot()
+        if is_idle and (
+            disk_space.wants_snapshot(storage.freed_by_snapshot_bytes)
+            or self._frontend.wants_snapshot()
         ):
             member.raft_driver.request_snapshot(lambda _outcome: None)
 
-    def _on_boot_finished(self, found: tuple[Opened, NodeIdentity] | str) -> None:
-        if isinstance(found, str):
-            self.terminate(EXIT_BAD_DATA, found)
+    def _on_boot_finished(self, result: tuple[Opened, NodeIdentity] | str) -> None:
+        """Start serving with the recovered log, or exit if `result` is an error message."""
+        if isinstance(result, str):
+            self.terminate(EXIT_BAD_DATA, result)
             return
-        opened, identity = found
+        opened, identity = result
         member = LocalMember(self._host, self._log, self._links, opened, identity, self)
         self._member = self._frontend.status.member = member
         self._log.admission.on_boot(member.cluster_view)
-        nodes, clients = self._links.accept, self._frontend.clients.accept
-        accept = shared_port_acceptor(nodes, clients) if self._host.settings.has_one_port else nodes
+        accept_node, accept_client = self._links.accept, self._frontend.clients.accept
+        accept = (
+            shared_port_acceptor(accept_node, accept_client)
+            if self._host.settings.has_one_port
+            else accept_node
+        )
         self._host.connection_table.listen(Port.PEER, accept)
         member.on_disk_space_change()
         self._frontend.on_boot(member, opened)
 
-    # --- calls of the log: see `Listener` --------------------------------------------------
+    # --- `LogListener` implementation --------------------------------------------------
 
     def on_applied(self, entries: tuple[Entry, ...]) -> None:
         self._frontend.on_applied()
@@ -229,9 +260,10 @@ class ServerLoop(LogListener):
     def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
         self._frontend.on_peer_message(sender, word)
 
-    # --- 2., 3. and 4. -----------------------------------------------------------------
+    # --- running timers and pending work -----------------------------------------------
 
     def _run_until_idle(self) -> None:
+        """Run the expired timers, then run the log and flush output until no work is left."""
         self._timers.run()
         member, links = self._member, self._links
         if member is not None and self._program.queued_work:
@@ -240,9 +272,10 @@ class ServerLoop(LogListener):
             if member is not None:
                 member.run()
                 if links.peers_with_readers:
-                    links.flush()  # before clients get answers: they may read at another node next
-            has_answered = self._frontend.flush_replies()
-            if not has_answered and (member is None or not member.raft_driver.events):
+                    # Flush to peers before replying: a client's next read may go to another node.
+                    links.flush()
+            has_replied = self._frontend.flush_replies()
+            if not has_replied and (member is None or not member.raft_driver.events):
                 break
         if links.outgoing and not self._has_stopped:
             links.flush()
@@ -250,11 +283,12 @@ class ServerLoop(LogListener):
         if self._stop_timer.deadline is not None and not self._has_stopped:
             self._stop_if_drained()
 
-    # --- the end -------------------------------------------------------------------------
+    # --- shutdown ----------------------------------------------------------------------
 
     def _begin_shutdown(self, reason: str) -> None:
+        """Start a graceful shutdown: reject new requests and transfer leadership."""
         if self._stop_timer.deadline is not None:
-            return  # a second request does not delay the end
+            return  # a repeated request must not extend the shutdown deadline
         self._turn.info("stopping", reason=reason)
         self._reject_all()
         self._stop_timer.set_in(self._host.settings.limits.stop_within_us)
@@ -262,19 +296,26 @@ class ServerLoop(LogListener):
             self._member.retire()
 
     def _reject_all(self) -> None:
-        """Refuse new requests, and those that have not left this node."""
+        """Reject all future requests, and the queued ones that have not been sent to the log."""
         self._log.admission.stop()
         self._frontend.reject_all(errors.STOPPING)
         self._log.batches.reject_unsent(errors.STOPPING)
 
     def _stop_if_drained(self) -> None:
-        """Stop once every request has been answered, and another node leads."""
-        is_owing = self._log.deadlines.has_pending or self._frontend.clients.has_partial_reply
-        if not (is_owing or (self._member is not None and self._member.is_retiring)):
+        """Finish a graceful shutdown if no reply or leadership transfer is pending."""
+        has_pending_replies = (
+            self._log.deadlines.has_pending or self._frontend.clients.has_partial_reply
+        )
+        if not (has_pending_replies or (self._member is not None and self._member.is_retiring)):
             self.terminate(0, "")
 
     def terminate(self, exit_code: int, message: str) -> None:
-        """Answer every open request, and end the node."""
+        """Fail all pending requests, close the links to peers, and emit the `Stop` order.
+
+        Args:
+            exit_code: The exit code of the process. If it is 0, the log is closed cleanly.
+            message: A message for the operator, or an empty string.
+        """
         if self._has_stopped:
             return
         self._has_stopped = True
@@ -290,16 +331,21 @@ class ServerLoop(LogListener):
 
     # Names from earlier releases.
     def applied(self, entries: tuple[Entry, ...]) -> None:
+        """Call `on_applied`; this is its name in earlier releases."""
         self.on_applied(entries)
 
     def restored(self) -> None:
+        """Call `on_restored`; this is its name in earlier releases."""
         self.on_restored()
 
     def role_changed(self) -> None:
+        """Call `on_role_change`; this is its name in earlier releases."""
         self.on_role_change()
 
     def received(self, sender: NodeId, word: FrontendMessage) -> None:
+        """Call `on_peer_message`; this is its name in earlier releases."""
         self.on_peer_message(sender, word)
 
     def end(self, exit_code: int, message: str) -> None:
+        """Call `terminate`; this is its name in earlier releases."""
         self.terminate(exit_code, message)

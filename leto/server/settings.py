@@ -1,6 +1,6 @@
-"""The operator's decisions about a node.
+"""The startup configuration of a node, and its validation.
 
-Responsible for checking them, with a clear error for each mistake. The adapters read them from a command line.
+The adapters build `Settings` from command-line flags, so the error messages name those flags.
 """
 
 from enum import Enum
@@ -19,61 +19,125 @@ CLIENT_PORT: Final = 5379
 PEER_PORT: Final = 15379
 
 DEFAULT_RAFT_CONFIG: Final = Config(commit_delay_us=10_000, log_memory_bytes=16 * MIB)
-"""A client that sends one write after the other needs less than `commit_delay_us` between them, so the entry of the next write
-tells the followers that the last one is committed."""
+"""The server's default Raft configuration.
+
+A client that writes sequentially sends its next write within `commit_delay_us`, so the commit index
+of one write reaches the followers with the entry of the next one.
+"""
 
 
 class InvalidSettings(LetoError, ValueError):
-    """A setting makes no sense; the message says which, and what would."""
+    """An error for an invalid setting. The message names the setting and says how to fix it."""
 
 
 class ReadMode(Enum):
-    """How current an answer is (§6.4)."""
+    """The consistency guarantee of reads (§6.4).
+
+    Attributes:
+        LINEARIZABLE: A quorum confirms the leader before a read is served (ReadIndex).
+        LEASE: The leader serves reads on a lease, without a round trip. This is linearizable if
+            clock drift is bounded (§6.4.1).
+        LOCAL: Reads use this node's state machine directly, and may be stale.
+    """
 
     LINEARIZABLE = "linearizable"
-    LEASE = "lease"  # linearizable too, if clocks run alike: the leader answers alone (§6.4.1)
-    LOCAL = "local"  # from this node's state machine, possibly stale: what the seed did
+    LEASE = "lease"
+    LOCAL = "local"
 
 
 class WriteMode(Enum):
-    """What a follower does with a client's write."""
+    """The way in which a follower handles a client's write.
 
-    REFUSE = "refuse"  # `not leader <address>`, as the seed does
-    MOVED = "moved"  # refuse it as a node of Redis Cluster does: its clients go where that says
-    READONLY = "readonly"  # refuse it as a replica does: Sentinel's clients then ask for the master
-    FORWARD = "forward"  # have the leader do it, and pass its answer on
+    Attributes:
+        REFUSE: Reply with the error `not leader <address>`.
+        MOVED: Reply with a MOVED redirect, which Redis Cluster clients follow.
+        READONLY: Reply with READONLY like a Redis replica, so that Sentinel clients look up the
+            master again.
+        FORWARD: Forward the write to the leader, and reply with its result.
+    """
+
+    REFUSE = "refuse"
+    MOVED = "moved"
+    READONLY = "readonly"
+    FORWARD = "forward"
 
 
 @attrs.frozen(kw_only=True)
 class Limits:
-    """How much a node holds, and how long it lets clients and peers wait."""
+    """The size limits and timeouts of a node.
 
-    reply_within_us: int = 4_000_000  # redis-py gives up at 5 s, and must hear from us before
-    leader_wait_us: int = 3_000_000  # what needs a leader is held so long while there is none
-    stop_within_us: int = 1_000_000  # for what is on its way when the operator stops the node
+    Attributes:
+        reply_within_us: The deadline for replying to a request. The default is below redis-py's
+            timeout of five seconds.
+        leader_wait_us: How long a request that needs a leader waits while there is none.
+        stop_within_us: How long a graceful shutdown waits for requests in flight.
+        clients_max: The maximum number of clients (Redis's maxclients).
+        clients_possible: The number of clients for which there are enough file descriptors.
+        idle_client_s: The idle time after which a client is disconnected (Redis's timeout); 0
+            disables this.
+        client_memory_max_bytes: The limit on the pending requests and unread replies of all clients
+            together (Redis's maxmemory-clients).
+        memory_max_bytes: The limit on keys and values (Redis's maxmemory); 0 means no limit.
+        derives_memory_max: If true, that limit is derived from the memory available to the process;
+            see `leto.server.keys.memory_limit`.
+        pipeline_commands_max: The number of pending commands at which the node stops reading from a
+            connection (backpressure).
+        pipeline_bytes_max: The size of pending commands at which it does so.
+        bulk_bytes_max: The maximum size of one argument (Redis's proto-max-bulk-len, which is 512
+            MiB there).
+        request_bytes_max: The maximum size of any command.
+        write_bytes_max: The maximum size of a write command. One such command and a full batch must
+            fit into one frame.
+        output_soft_bytes: The unsent output above which the node stops reading from a connection.
+        output_hard_bytes: The unsent output above which it closes the connection. The largest value
+            must fit.
+        batch_bytes_max: The size at which a batch of writes is full.
+        batch_commands_max: The number of commands at which a batch of writes is full.
+        writes_in_flight_max: The number of unfinished disk writes at which the leader delays the
+            next entry. A delayed batch grows, which lowers the cost per command.
+        time_entry_interval_us: The minimum interval between log entries that only advance time.
+        link_backlog_bytes_max: The unsent output to a peer above which entries and snapshot chunks
+            for that peer are dropped.
+        link_silence_max_us: How long a peer may be silent before its link is closed.
+        link_ping_interval_us: The interval between pings on a link.
+        dial_backoff_min_us: The initial delay before a peer is dialled again.
+        dial_backoff_max_us: The maximum delay before a peer is dialled again.
+        handshake_within_us: The timeout of the handshake on a link.
+        disk_reserve_bytes: The free disk space that clients' writes may not use. It should cover at
+            least one second of writing.
+        segment_bytes: The size at which the log starts a new segment file.
+        log_ahead_bytes: The amount of zeros that is preallocated beyond the end of the log.
+        log_piece_bytes: The size of each read of the log at startup.
+        snapshot_piece_bytes: The size of each read of a snapshot that is being restored.
+        snapshot_chunk_bytes: The size of each chunk of a snapshot that is being written.
+        snapshot_chunk_interval_us: The pause after each such chunk.
+        apply_bytes_per_call: The approximate size of the entries that are applied in one turn.
+    """
 
-    clients_max: int = 10_000  # Redis's maxclients
-    clients_possible: int = 10_000  # for so many there are descriptors
-    idle_client_s: int = 0  # Redis's timeout; 0: idle clients stay
+    reply_within_us: int = 4_000_000
+    leader_wait_us: int = 3_000_000
+    stop_within_us: int = 1_000_000
 
-    # Requests without an answer and replies unread of all clients: Redis's maxmemory-clients.
+    clients_max: int = 10_000
+    clients_possible: int = 10_000
+    idle_client_s: int = 0
+
     client_memory_max_bytes: int = 512 * MIB
-    memory_max_bytes: int = 0  # of keys and values: Redis's maxmemory; 0: no limit
-    # The limit follows from the process's memory: see `leto.server.keys.memory_limit`.
+    memory_max_bytes: int = 0
     derives_memory_max: bool = False
 
-    pipeline_commands_max: int = 1024  # unanswered, of one connection; then it is read no more
+    pipeline_commands_max: int = 1024
     pipeline_bytes_max: int = 8 * MIB
-    bulk_bytes_max: int = 64 * MIB  # Redis's proto-max-bulk-len: 512 MiB there
-    request_bytes_max: int = 64 * MIB  # one command, whether it writes or not
-    write_bytes_max: int = 32 * MIB  # one command; with a batch before it, it fits a frame
-    output_soft_bytes: int = 1 * MIB  # unsent output beyond which a connection is not read
-    output_hard_bytes: int = 768 * MIB  # beyond which it is closed: the largest value fits
+    bulk_bytes_max: int = 64 * MIB
+    request_bytes_max: int = 64 * MIB
+    write_bytes_max: int = 32 * MIB
+    output_soft_bytes: int = 1 * MIB
+    output_hard_bytes: int = 768 * MIB
 
     batch_bytes_max: int = 1 * MIB
     batch_commands_max: int = 4096
-    writes_in_flight_max: int = 1  # what waits makes the next batch larger, which costs less
-    time_entry_interval_us: int = 50_000  # at most 20 a second
+    writes_in_flight_max: int = 1
+    time_entry_interval_us: int = 50_000
 
     link_backlog_bytes_max: int = 32 * MIB
     link_silence_max_us: int = 5_000_000
@@ -82,16 +146,15 @@ class Limits:
     dial_backoff_max_us: int = 2_000_000
     handshake_within_us: int = 2_000_000
 
-    # What of the disk no client's write may take: a second of writing, at the least.
     disk_reserve_bytes: int = 64 * MIB
 
-    segment_bytes: int = SEGMENT_BYTES  # the log's file beyond which the next one begins
-    log_ahead_bytes: int = PREALLOCATE_BYTES  # of zeros, written before the log comes there
-    log_piece_bytes: int = LOG_READ_BYTES  # read at a time when the node starts
-    snapshot_piece_bytes: int = SNAPSHOT_READ_BYTES  # read at a time to be restored
+    segment_bytes: int = SEGMENT_BYTES
+    log_ahead_bytes: int = PREALLOCATE_BYTES
+    log_piece_bytes: int = LOG_READ_BYTES
+    snapshot_piece_bytes: int = SNAPSHOT_READ_BYTES
 
-    # A chunk is about 2 ms of the state machine's work. Clients pay for one in five
-    # milliseconds: a snapshot of a million keys takes some five seconds.
+    # Producing a chunk takes about 2 ms. With one chunk every 5 ms, a snapshot of a million keys
+    # takes about five seconds.
     snapshot_chunk_bytes: int = 128 * KIB
     snapshot_chunk_interval_us: int = 5_000
     apply_bytes_per_call: int = 64 * KIB
@@ -99,34 +162,56 @@ class Limits:
 
 @attrs.frozen(kw_only=True)
 class Settings:
-    """The settings of one node.
+    """The startup configuration of one node.
+
+    Attributes:
+        name: The node's name, which must be unique in its cluster.
+        listen: The address on which to accept clients.
+        peer_bind: The address on which to accept other nodes. If it equals `listen`, one port
+            serves both.
+        advertise: The `host` or `host:port` that other nodes should dial to reach the peer port.
+        announce: The host, or `host:port`, that is given to clients as this node's address.
+        master_name: The name by which Sentinel clients look up the leader.
+        join: The client addresses of the members to join, separated by commas.
+        reads: The consistency guarantee of reads.
+        writes: The way in which a follower handles writes.
+        secret: The shared secret with which the nodes of the cluster authenticate each other.
+        also_secrets: Further secrets to accept while the secret is being rotated.
+        secret_optional: If true, also accept nodes that have no secret.
+        protected_mode: If true, reject clients on other machines while no password is set.
+        requirepass: The password of the default user in a new cluster.
+        limits: The size limits and timeouts.
+        raft: The configuration of the Raft core.
+        version: The version that the node reports. A build may add its commit.
+        pass_over: The indexes of log entries to skip because no node can apply them.
+        program_version: The version of the embedding program, if it defines its own commands.
 
     Raises:
-        InvalidSettings: a setting makes no sense.
+        InvalidSettings: A setting is invalid.
     """
 
     name: str
     listen: str = ":5379"
-    peer_bind: str = ":15379"  # if it is `listen`, one port serves nodes and clients
-    advertise: str | None = None  # `host` or `host:port`, the port being the peer port
-    announce: str | None = None  # `host:port` or one of both, that clients are told
-    master_name: str = "mymaster"  # by which clients of Sentinel know the leader
-    join: str | None = None  # client addresses of members, with commas between them
+    peer_bind: str = ":15379"
+    advertise: str | None = None
+    announce: str | None = None
+    master_name: str = "mymaster"
+    join: str | None = None
     reads: ReadMode = ReadMode.LINEARIZABLE
     writes: WriteMode = WriteMode.REFUSE
-    secret: str = attrs.field(default="", repr=False)  # which all nodes of the cluster know
-    # Secrets that this node accepts too, while the operator changes the secret.
+    secret: str = attrs.field(default="", repr=False)
     also_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
-    secret_optional: bool = False  # believe nodes without it, too
-    protected_mode: bool = False  # refuse other machines' clients while there is no password
-    requirepass: str = attrs.field(default="", repr=False)  # of the default user, in a new cluster
+    secret_optional: bool = False
+    protected_mode: bool = False
+    requirepass: str = attrs.field(default="", repr=False)
     limits: Limits = attrs.field(factory=Limits)
     raft: Config = DEFAULT_RAFT_CONFIG
-    version: str = NUMBER  # that the node says it runs; a build knows its commit, too
-    pass_over: tuple[int, ...] = ()  # entries of the log that no node can apply, by index
-    program_version: int = 0  # of the program around the node, if that has commands of its own
+    version: str = NUMBER
+    pass_over: tuple[int, ...] = ()
+    program_version: int = 0
 
     def __attrs_post_init__(self) -> None:
+        """Raise `InvalidSettings` if a name or an address is invalid."""
         _check_name("-id", self.name, "give every node its own short name, such as -id id1")
         _check_name("-master-name", self.master_name, "give the one that clients ask for")
         _parse_flag_address("-listen", self.listen, CLIENT_PORT)
@@ -151,17 +236,17 @@ class Settings:
 
     @property
     def secrets(self) -> tuple[str, ...]:
-        """All that other nodes may prove, the one first that this node does."""
+        """All secrets that this node accepts from peers. It authenticates with the first one."""
         return (self.secret, *self.also_secrets) if self.secret else ()
 
     @property
     def listen_address(self) -> Address:
-        """Where clients connect."""
+        """The parsed address on which the node accepts clients."""
         return _parse_flag_address("-listen", self.listen, CLIENT_PORT)
 
     @property
     def join_addresses(self) -> tuple[str, ...]:
-        """Where to ask for the cluster: clients' addresses of nodes, perhaps this one among them."""
+        """The distinct client addresses in `join`, which may include this node's own."""
         addresses = (
             str(_parse_flag_address("-join", text, CLIENT_PORT))
             for text in _split_join_list(self.join)
@@ -170,36 +255,37 @@ class Settings:
 
     @property
     def peer_bind_address(self) -> Address:
-        """Where peers connect, as this machine sees it."""
+        """The parsed local address on which the node accepts peers."""
         return _parse_flag_address("-raftbind", self.peer_bind, PEER_PORT)
 
     @property
     def has_one_port(self) -> bool:
-        """Whether nodes and clients connect to the same port."""
+        """True if peers and clients share one port."""
         return self.listen_address == self.peer_bind_address
 
     @property
     def advertised(self) -> Address | None:
-        """The peer address that the operator wants others to use; None if not said."""
+        """The parsed `advertise` address for peers, or None if it is not set."""
         if self.advertise is None:
             return None
         return _parse_flag_address("-advertise", self.advertise, self.peer_bind_address.port)
 
     @property
     def announced(self) -> Address | None:
-        """The address that the operator wants clients to be told; None if not said."""
+        """The parsed `announce` address for clients, or None if it is not set."""
         if self.announce is None:
             return None
         return _parse_flag_address("-announce", self.announce, self.listen_address.port)
 
 
 def is_valid_name(text: str) -> bool:
-    """Whether texts and files can name a thing so."""
+    """Return whether `text` is a short name of printable ASCII characters without spaces."""
     is_short = 0 < len(text) <= NAME_LENGTH_MAX
     return is_short and text.isascii() and text.isprintable() and " " not in text
 
 
 def _check_name(flag: str, name: str, remedy: str) -> None:
+    """Raise `InvalidSettings`, with `remedy` as a hint, if the value of `flag` is not a name."""
     if not name:
         raise InvalidSettings(f"{flag} is missing: {remedy}")
     if not is_valid_name(name):
@@ -214,6 +300,7 @@ def _split_join_list(join: str | None) -> list[str]:
 
 
 def _parse_flag_address(flag: str, text: str, default_port: int) -> Address:
+    """Parse the address given for a command-line flag, or raise `InvalidSettings`."""
     address = parse_partial_address(text, default_port)
     if address is None:
         raise InvalidSettings(f"{flag} {text!r} is not host:port or :port")

@@ -1,23 +1,23 @@
-"""The boundary between a node and its world: facts and orders.
+"""The interface between a node and its I/O layer, which is called the *world*.
 
-A world (asyncio's sockets and files, or the simulator's) opens, reads, writes and closes connections and files, and tells the
-time. Everything above that is `leto.server`, in both worlds.
+The world is either asyncio or the simulator. It operates connections and files, and supplies the
+time. It reports I/O events to the node as *facts*, and the node requests I/O actions as *orders*.
+All other logic is in `leto.server`, and is the same in both worlds.
 
-The contract of a world:
-    1. `Server.handle_all` takes in what has happened since the last call, in order, and returns
-       orders; each may be performed at once, in order. `Server.handle` does so with one fact.
-    2. `now` is monotonic microseconds; `unix_ms` is the wall clock, for stamps only.
-    3. Bytes of one connection arrive in order, cut anywhere; a connection that
-       ends, ends with one `ConnectionClosed`, after which its id is never reused.
-       The world ignores orders for a connection that has ended, even before it has told so.
-    4. Disk jobs are performed in the order given, each job's steps in order, and
-       each job ends with one `DiskJobDone` or `DiskJobFailed`. After a failure the
-       world performs no later job. Only what a `SyncFile` or `SyncDirectory` step
-       covered is durable; anything else may be lost in part at a power cut. A step other than
-       these two that finds no room on the disk is not a failure: the world tells
-       `DiskSpaceMeasured(0)`, goes on with that step when there is room, and meanwhile
-       performs nothing.
-    5. File names are plain names inside the node's own directory.
+A world must keep this contract:
+    1. It passes the facts since the last call to `Server.handle_all`, in order, or a single fact to
+       `Server.handle`. The returned orders can all be started immediately, in order.
+    2. `now` is monotonic time in microseconds. `unix_ms` is the wall clock, which is used only for
+       timestamps.
+    3. The bytes of a connection arrive in order, and may be split anywhere. A connection ends with
+       exactly one `ConnectionClosed`, and its id is never reused. The world ignores orders for a
+       connection that has ended, even before it has reported that.
+    4. Disk jobs, and the steps of each job, are performed in order. Each job ends with one
+       `DiskJobDone` or `DiskJobFailed`, and no job is performed after a failure. Only data covered
+       by a `SyncFile` or `SyncDirectory` step is durable; other data may be partly lost in a power
+       failure. If any other step runs out of disk space, that is not a failure: the world reports
+       `DiskSpaceMeasured(0)`, suspends all disk work, and resumes that step when there is space.
+    5. File names have no directory part, and refer to the node's data directory.
 """
 
 from enum import Enum
@@ -29,10 +29,10 @@ from leto.raft.types import Micros
 from leto.wal import Step
 
 ConnectionId = NewType("ConnectionId", int)
-"""Given by the world to each connection, accepted or dialled; counts from 1."""
+"""The id that the world assigns to each accepted or dialled connection, counting from 1."""
 
 DialId = NewType("DialId", int)
-"""Given by the server to each attempt to open a connection."""
+"""The id that the server assigns to each attempt to open a connection."""
 
 KEEPALIVE_S: Final = 300  # Redis's tcp-keepalive
 
@@ -49,7 +49,7 @@ class Port(Enum):
 
 @attrs.frozen
 class FileFound:
-    """A file in the node's directory at start."""
+    """A file that was in the node's data directory at startup."""
 
     name: str
     size_bytes: int
@@ -57,19 +57,19 @@ class FileFound:
 
 @attrs.frozen
 class Started:
-    """The world is ready: this is what the node's directory holds, sorted by name."""
+    """The fact that the world is ready. `files` lists the data directory, sorted by name."""
 
     files: tuple[FileFound, ...]
 
 
 @attrs.frozen
 class ClockTicked:
-    """`Server.deadline` has come. Early or twice does no harm."""
+    """The fact that `Server.deadline` has been reached. An early or repeated tick is harmless."""
 
 
 @attrs.frozen
 class ConnectionAccepted:
-    """A client or a node connected to `port`. `local` and `remote` are `host:port`."""
+    """An incoming connection on `port`. `local` and `remote` have the format `host:port`."""
 
     connection: ConnectionId
     port: Port
@@ -79,7 +79,7 @@ class ConnectionAccepted:
 
 @attrs.frozen
 class ConnectionDialled:
-    """The dial succeeded."""
+    """The successful result of a `Dial` order."""
 
     dial: DialId
     connection: ConnectionId
@@ -89,7 +89,7 @@ class ConnectionDialled:
 
 @attrs.frozen
 class DialFailed:
-    """The dial failed; `refused` if the other side answered that no process listens."""
+    """The failure of a `Dial` order. `refused` is true if no process listens at the address."""
 
     dial: DialId
     reason: str
@@ -98,7 +98,7 @@ class DialFailed:
 
 @attrs.define
 class BytesReceived:
-    """The next bytes of a connection; never empty."""
+    """The next bytes received on a connection. `data` is never empty."""
 
     connection: ConnectionId
     data: bytes
@@ -106,9 +106,10 @@ class BytesReceived:
 
 @attrs.define
 class OutputBacklog:
-    """Of all that was transmitted so far, `unsent_bytes` have not left yet.
+    """A report of how many transmitted bytes are still in a connection's send buffer.
 
-    Told after a `Transmit` that could not leave at once, and when they have left (0).
+    The world reports this after a `Transmit` that could not be sent immediately, and again, with 0,
+    when the buffer has drained.
     """
 
     connection: ConnectionId
@@ -117,9 +118,9 @@ class OutputBacklog:
 
 @attrs.frozen
 class InputEnded:
-    """A client will send nothing more, but still reads. Only connections of clients have this fact.
+    """A half-close: the client will send nothing more, but is still reading.
 
-    Other connections are closed when the other side ends its output.
+    The world reports this only for clients. It closes other connections when their input ends.
     """
 
     connection: ConnectionId
@@ -127,7 +128,7 @@ class InputEnded:
 
 @attrs.frozen
 class ConnectionClosed:
-    """The connection has ended, from either side; `reason` is for the log."""
+    """The end of a connection, by either side. `reason` is a text for log messages."""
 
     connection: ConnectionId
     reason: str
@@ -135,7 +136,7 @@ class ConnectionClosed:
 
 @attrs.define
 class DiskJobDone:
-    """Every step of the job was performed; `data` are the results of its reads, in order."""
+    """The completion of a disk job. `data` holds the results of its read steps, in order."""
 
     job: int
     data: tuple[bytes, ...] = ()
@@ -143,7 +144,7 @@ class DiskJobDone:
 
 @attrs.frozen
 class DiskJobFailed:
-    """A step failed; nothing is known of the job's steps, and none is done any more."""
+    """The failure of a disk job. The effect of its steps is unknown, and no further step runs."""
 
     job: int
     reason: str
@@ -151,17 +152,18 @@ class DiskJobFailed:
 
 @attrs.frozen
 class StopRequested:
-    """The operator wants the node to stop: sync, say goodbye, then `Stop`."""
+    """A request for a graceful shutdown: the node syncs, notifies its peers, and emits `Stop`."""
 
     reason: str
 
 
 @attrs.frozen(kw_only=True)
 class FilesRead:
-    """The world has read the operator's files, at the start or again later.
+    """The contents of the secret and certificate files, read at startup or on a reload.
 
-    `secrets`: the cluster's secrets; this node proves the first. `certificate_ends_ms`: the Unix time from which on other nodes
-    refuse this node's certificate.
+    Attributes:
+        secrets: The cluster's secrets. This node authenticates with the first one.
+        certificate_ends_ms: The Unix time from which peers will reject this node's certificate.
     """
 
     secrets: tuple[str, ...] = attrs.field(repr=False)
@@ -170,10 +172,10 @@ class FilesRead:
 
 @attrs.frozen
 class DiskSpaceMeasured:
-    """How much the node may still write to its disk.
+    """A measurement of the disk space that is available to the node.
 
-    Told at the beginning, some four times a second and after every few MiB while the node
-    writes, and once a second while it does not. A world that cannot measure tells nothing.
+    The world reports this at startup, about four times a second and after every few MiB while the
+    node is writing, and once a second otherwise. A world that cannot measure never reports it.
     """
 
     free_bytes: int
@@ -181,15 +183,15 @@ class DiskSpaceMeasured:
 
 @attrs.frozen(kw_only=True)
 class ProcessUsage:
-    """The memory and processor time of the process. This is not a fact: INFO asks for it."""
+    """The memory and CPU usage of the process. This is not a fact: INFO fetches it on demand."""
 
     process_id: int
     resident_bytes: int
-    user_us: Micros  # of processor time
+    user_us: Micros  # CPU time of the whole process
     system_us: Micros
-    memory_max_bytes: int = 0  # the limit for the process; 0: not known
-    peak_bytes: int = 0  # the most resident bytes so far
-    own_user_us: Micros = 0  # of the node's thread
+    memory_max_bytes: int = 0  # the memory limit of the process; 0 if unknown
+    peak_bytes: int = 0  # the peak resident size
+    own_user_us: Micros = 0  # CPU time of the node's thread
     own_system_us: Micros = 0
 
 
@@ -216,7 +218,7 @@ Fact: TypeAlias = (
 
 @attrs.frozen
 class Dial:
-    """Open a connection to `address` (`host:port`)."""
+    """An order to open a connection to `address`, which has the format `host:port`."""
 
     dial: DialId
     address: str
@@ -224,33 +226,34 @@ class Dial:
 
 @attrs.define
 class Transmit:
-    """Send these bytes."""
+    """An order to send bytes on a connection."""
 
     connection: ConnectionId
     data: bytes
-    # `Close` follows: a client that has read these bytes is to find the connection ended.
+    # True if `Close` follows: a client that has read these bytes must find the connection closed.
     is_last: bool = False
 
 
 @attrs.frozen
 class PauseReading:
-    """Read no more from the connection until `ResumeReading`."""
+    """An order to stop reading from a connection until `ResumeReading` (backpressure)."""
 
     connection: ConnectionId
 
 
 @attrs.frozen
 class ResumeReading:
-    """Read again."""
+    """An order to resume reading from a connection after `PauseReading`."""
 
     connection: ConnectionId
 
 
 @attrs.frozen
 class Close:
-    """End the connection: after what was transmitted has left, or `abort`ing at once.
+    """An order to close a connection after its output has been sent, or immediately if `abort`.
 
-    A client that still sends is to find the last words, so its bytes are dropped for a while.
+    The world discards further input for a while (lingering close), so that a client that is still
+    sending can read the last reply.
     """
 
     connection: ConnectionId
@@ -259,9 +262,9 @@ class Close:
 
 @attrs.frozen
 class KeepAlive:
-    """Find out whether a silent client is still there, from so long a silence on; 0: never.
+    """An order to start TCP keepalive probes after `after_s` seconds of silence; 0 disables them.
 
-    It holds for the connections accepted from now on; `KEEPALIVE_S` until this is ordered.
+    The setting applies to connections that are accepted later. The default is `KEEPALIVE_S`.
     """
 
     after_s: int
@@ -269,14 +272,14 @@ class KeepAlive:
 
 @attrs.define
 class DiskJob:
-    """Perform these steps, in order, after every earlier job."""
+    """An order to perform disk operations in sequence, after all earlier jobs."""
 
     job: int
     steps: tuple[Step, ...]
 
 
 class LogLevel(Enum):
-    """How much a log line matters."""
+    """The severity of a log message."""
 
     DEBUG = "debug"
     INFO = "info"
@@ -286,7 +289,7 @@ class LogLevel(Enum):
 
 @attrs.frozen
 class LogLine:
-    """Tell the operator: one event, its fields, never a key's value."""
+    """An order to write a structured log message. It never contains the value of a key."""
 
     level: LogLevel
     event: str
@@ -295,7 +298,7 @@ class LogLine:
 
 @attrs.frozen
 class Stop:
-    """The node is done: end the process with this exit code and, unless empty, this line."""
+    """An order to exit the process with `exit_code`, and to print `message` if it is not empty."""
 
     exit_code: int
     message: str
