@@ -1,11 +1,15 @@
-"""RESP: what clients send and what they are answered.
+"""RESP, the Redis protocol: parsers and encoders for requests and replies.
 
-Sans-IO, incremental and bounded: bytes in, values out, and back. It knows no
-command's meaning. Reading order: `replies` (the values and their bytes),
-`requests` (the server's inner loop), `fast_path` and `length_headers` (nearly
-all of it), `inline` (what humans type),
-`reply_parser` (Leto as a client), `reply_splitter` (one that passes replies on),
-`stream`, `integers` and `doubles` (what they share).
+The parsers are sans-IO and incremental, and their memory use is bounded. Nothing here depends on
+the meaning of a command. Reading order:
+
+- `replies`: the reply types and their encoding.
+- `requests`: the request parser, which is the server's inner loop, and the request encoder.
+- `fast_path` and `length_headers`: the fast path that parses nearly all requests.
+- `inline`: inline commands, as typed into a raw connection.
+- `reply_parser`: the reply parser, for when Leto is the client.
+- `reply_splitter`: finds the boundaries between replies, for proxying.
+- `stream`, `integers` and `doubles`: buffering and number formats that the parsers share.
 """
 
 from leto.resp.doubles import format_double, parse_double

@@ -1,8 +1,8 @@
-"""Doubles as Redis reads and writes them.
+"""Parsing and formatting of doubles, compatible with Redis.
 
-Responsible for scores and their like in requests, and for how a double stands in a reply: an
-integer as one, anything else in the fewest digits that name it (as Redis does from 7.2 on).
-Hexadecimal numbers, which Redis takes too, are none here.
+Requests contain doubles as scores and similar arguments. In replies, an integral value is written
+as an integer, and any other value with the fewest digits that identify it, as in Redis 7.2 and
+later. Unlike Redis, Leto does not accept hexadecimal numbers.
 """
 
 import math
@@ -15,12 +15,15 @@ INFINITY: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 
 _ZERO: Final = re.compile(rb"[+-]?[0.]+(?:[eE].*)?")
 _FINITE_DIGITS: Final = 300
-_INTEGER_MAX: Final = 2.0**62  # from here on, integers are written like other numbers
+_INTEGER_MAX: Final = 2.0**62  # larger integers are formatted like any other double
 
 
 def parse_double(text: bytes) -> float | None:
-    """Read a number; None if it is none, or nearer to infinity or zero than doubles come."""
-    if text.isdigit() and len(text) <= _FINITE_DIGITS:  # as most scores are
+    """Parse a decimal number or an infinity. Return None if it is invalid or out of range.
+
+    A number is out of range if it would overflow to infinity or underflow to zero.
+    """
+    if text.isdigit() and len(text) <= _FINITE_DIGITS:  # fast path: most scores are integers
         return float(text)
     if not DECIMAL.fullmatch(text):
         return float(text) if INFINITY.fullmatch(text) else None
@@ -31,14 +34,15 @@ def parse_double(text: bytes) -> float | None:
 
 
 def format_double(number: float) -> bytes:
-    """Write a number, so that `parse_double` reads the same one."""
+    """Format a double as Redis does, so that `parse_double` returns the same value."""
     if not math.isfinite(number):
         return b"%a" % number
     if number.is_integer() and abs(number) <= _INTEGER_MAX:
         return b"%d" % number if number or math.copysign(1, number) > 0 else b"-0"
     shortest = Decimal(repr(number))
     exponent = shortest.adjusted()
-    last_digit = exponent + 1 - len(shortest.as_tuple().digits)  # the power of ten it counts
-    if -7 < last_digit < 8 or (last_digit < 0 and abs(exponent) < 4):  # noqa: PLR2004 - Redis's
+    # The power of ten of the last digit.
+    last_digit_exponent = exponent + 1 - len(shortest.as_tuple().digits)
+    if -7 < last_digit_exponent < 8 or (last_digit_exponent < 0 and abs(exponent) < 4):  # noqa: PLR2004 - Redis's thresholds for notation without an exponent
         return format(shortest, "f").encode()
     return f"{shortest.scaleb(-exponent)}e{exponent:+}".encode()

@@ -1,55 +1,59 @@
-"""Small plain requests, cut off the head of a buffer: nearly all that clients send.
+"""The fast path of the request parser, which handles nearly all requests that clients send.
 
-A request is plain if each argument is where its announced length says, and small by the bounds below.
-What is not plain is left where it is, and so is a request that the buffer cuts in two.
+It parses *plain* requests: complete, well-formed arrays of bulk strings that are within the limits
+in `leto.resp.length_headers` and have no CRLF inside an argument. It stops at the first other
+request, and leaves that to the slow path.
 
-How it is fast: a window of the buffer is split at every CRLF by one call, and the pieces checked against
-the lengths that announce them. If each piece has exactly its announced length, the CRLF after it is the
-real one, so the cut is exact. Compiled, it looks at each byte instead: `native/fast_path.py`.
+One call splits a window of the buffer at every CRLF, and each resulting line is compared with the
+length in the header before it. If the lengths match, the CRLF after an argument is its real
+terminator, so the result is exact. The compiled build scans byte by byte instead: see
+`native/fast_path.py`.
 """
 
 from leto.resp.length_headers import ARGUMENT_COUNT_BY_HEADER, BULK_LENGTH_BY_HEADER, WINDOW_BYTES
 
 
-def take_plain(buffer: bytes, at: int, room: int, into: list[tuple[bytes, ...]]) -> int:
-    """Take some of the plain requests that begin there, `room` at the most; none if there is none.
+def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, ...]]) -> int:
+    """Parse the plain requests that start at `offset`, and append them to `into`.
+
+    At most `limit` requests are parsed, and only from one window of the buffer.
 
     Returns:
-        Where what was not taken begins.
+        The offset of the first unparsed byte. This is `offset` if no plain request starts there.
     """
-    is_whole = at == 0 and len(buffer) <= WINDOW_BYTES
-    window = buffer if is_whole else buffer[at : at + WINDOW_BYTES]
-    pieces = window.split(b"\r\n")
-    last = len(pieces) - 1  # no CRLF behind this one
+    fits_in_window = offset == 0 and len(buffer) <= WINDOW_BYTES
+    window = buffer if fits_in_window else buffer[offset : offset + WINDOW_BYTES]
+    lines = window.split(b"\r\n")
+    last = len(lines) - 1  # the last line has no CRLF, so it is incomplete
     first = 0
-    announced, append = BULK_LENGTH_BY_HEADER.get, into.append
-    while first < last and room:
-        count = ARGUMENT_COUNT_BY_HEADER.get(pieces[first], last)
+    header_length, append = BULK_LENGTH_BY_HEADER.get, into.append
+    while first < last and limit:
+        count = ARGUMENT_COUNT_BY_HEADER.get(lines[first], last)
         after = first + 1 + 2 * count
         if after > last:
             break
-        if count == 3:  # noqa: PLR2004 - SET: worth its own arm, as GET is below
-            of_name, name, of_key, key, of_value, value = pieces[first + 1 : after]
+        if count == 3:  # noqa: PLR2004 - unrolled for SET, and below for GET
+            name_header, name, key_header, key, value_header, value = lines[first + 1 : after]
             if (
-                announced(of_name) != len(name)
-                or announced(of_key) != len(key)
-                or announced(of_value) != len(value)
+                header_length(name_header) != len(name)
+                or header_length(key_header) != len(key)
+                or header_length(value_header) != len(value)
             ):
                 break
             append((name, key, value))
         elif count == 2:  # noqa: PLR2004
-            of_name, name, of_key, key = pieces[first + 1 : after]
-            if announced(of_name) != len(name) or announced(of_key) != len(key):
+            name_header, name, key_header, key = lines[first + 1 : after]
+            if header_length(name_header) != len(name) or header_length(key_header) != len(key):
                 break
             append((name, key))
         else:
-            arguments = tuple(pieces[first + 2 : after : 2])
-            if list(map(announced, pieces[first + 1 : after : 2])) != list(map(len, arguments)):
+            arguments = tuple(lines[first + 2 : after : 2])
+            if list(map(header_length, lines[first + 1 : after : 2])) != list(map(len, arguments)):
                 break
             append(arguments)
         first = after
-        room -= 1
-    unread = len(pieces[last])
+        limit -= 1
+    unread_bytes = len(lines[last])
     if first < last:
-        unread += sum(map(len, pieces[first:last])) + 2 * (last - first)
-    return at + len(window) - unread
+        unread_bytes += sum(map(len, lines[first:last])) + 2 * (last - first)
+    return offset + len(window) - unread_bytes

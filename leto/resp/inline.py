@@ -1,18 +1,22 @@
-r"""Inline commands: a line of words, as a human types them into a raw connection.
+r"""Inline commands: requests that are typed as a line of text into a raw connection.
 
-Responsible for splitting one line into arguments by the rules of Redis
-(`sdssplitargs`): blanks separate; a quote may open anywhere in an argument and
-its closing quote ends the argument, so a blank or the end of the line follows;
-`"..."` knows the escapes `\n \r \t \b \a \xHH` and takes any other escaped byte
-as it stands; `'...'` knows only `\'`. Finding the line, and bounding its
-length, is the request parser's work.
+A line is split into arguments by the rules of `sdssplitargs` in Redis:
+
+- Whitespace separates arguments.
+- A quote may open anywhere in an argument. The closing quote ends the argument, so it must be
+  followed by whitespace or the end of the line.
+- `"..."` supports the escapes `\n \r \t \b \a \xHH`. Any other escaped byte stands for itself.
+- `'...'` supports only `\'`.
+
+The request parser finds the end of the line and limits its length.
 """
 
 import re
 from typing import Final
 
-# Blanks, then a run of plain bytes, then perhaps a quoted part with a blank or
-# the end behind it. The repetitions are possessive: no line makes it backtrack.
+# Matches whitespace, then unquoted bytes, then an optional quoted part that is followed by
+# whitespace or the end of the line. All repetitions are possessive, so no input causes
+# backtracking.
 _ARGUMENT: Final = re.compile(
     rb"""[ \t\n\v\f\r]*+
         ([^ \t\n\r"']*+)
@@ -26,26 +30,32 @@ _NAMED_ESCAPES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a
 
 
 def split_inline(line: bytes) -> tuple[bytes, ...] | None:
-    """Split a line into its arguments; None when its quotes do not balance."""
+    """Split a line into arguments. Return None if its quotes are unbalanced."""
     arguments: list[bytes] = []
-    at = 0
-    while (match := _ARGUMENT.match(line, at)) and match.start(1) < len(line):
-        at = match.end()
-        if line[at : at + 1] in {b'"', b"'"}:
+    offset = 0
+    while (match := _ARGUMENT.match(line, offset)) and match.start(1) < len(line):
+        offset = match.end()
+        if line[offset : offset + 1] in {b'"', b"'"}:
             return None
         arguments.append(_read_argument(match))
     return tuple(arguments)
 
 
 def _read_argument(match: re.Match[bytes]) -> bytes:
-    plain, double, single = match.groups()
-    if double is not None:
-        return bytes(plain) + _ESCAPE.sub(_read_escape, double)
-    if single is not None:
-        return bytes(plain) + single.replace(b"\\'", b"'")
-    return bytes(plain)
+    """Return the argument that `_ARGUMENT` matched, with quotes and escapes resolved."""
+    unquoted, double_quoted, single_quoted = match.groups()
+    if double_quoted is not None:
+        return bytes(unquoted) + _ESCAPE.sub(_read_escape, double_quoted)
+    if single_quoted is not None:
+        return bytes(unquoted) + single_quoted.replace(b"\\'", b"'")
+    return bytes(unquoted)
 
 
 def _read_escape(match: re.Match[bytes]) -> bytes:
-    code, named = match.groups()
-    return bytes.fromhex(code.decode()) if code is not None else _NAMED_ESCAPES.get(named, named)
+    """Return the byte that a hexadecimal or single-character escape stands for."""
+    hex_digits, character = match.groups()
+    return (
+        bytes.fromhex(hex_digits.decode())
+        if hex_digits is not None
+        else _NAMED_ESCAPES.get(character, character)
+    )

@@ -1,11 +1,12 @@
-"""The lines by which plain requests announce how much comes, and how little that is.
+"""The size limits of the parser's fast path, and lookup tables for headers like `*3` and `$5`.
 
-Looked up, a line tells its number faster than it is read; any other line is `parse_integer`'s.
+Looking up a header is faster than parsing it. Headers that are not in the tables are parsed with
+`parse_integer`.
 """
 
 from typing import Final
 
-WINDOW_BYTES: Final = 16 * 1024  # more than a plain request has
+WINDOW_BYTES: Final = 16 * 1024  # how much of the buffer the fast path examines at a time
 BULK_BYTES_MAX: Final = 1024
 ARGUMENTS_MAX: Final = 64
 

@@ -1,12 +1,11 @@
-"""Replies: the values a server answers with, and their bytes in RESP2 and RESP3.
+"""The reply types, and their encoding in RESP2 and RESP3.
 
-Responsible for the closed set of reply values and for writing them; reading
-them back is `reply_parser`'s work. Both protocols carry the same values: where
-RESP2 has no shape for one (maps, sets, doubles, verbatim text, the null), it gets the
-shape that Redis gives it there.
+`Reply` is a closed union. Both protocols carry the same values: types that RESP2 lacks (maps, sets,
+doubles, verbatim strings, null) are encoded as Redis encodes them in RESP2.
+`leto.resp.reply_parser` decodes replies.
 
-Invariant: a status or an error is one line. Whatever text goes in, no CR or LF
-comes out, so no client's data can forge a reply.
+Invariant: a simple string or an error is always a single line. CR and LF are replaced with spaces,
+so data from a client cannot forge a reply.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -32,10 +31,10 @@ def _to_single_line(text: str) -> str:
 
 @attrs.frozen
 class Simple:
-    """A status line."""
+    """A simple string, such as `+OK`."""
 
     text: str = attrs.field(converter=_to_single_line)
-    # Statuses are few and sent often: written once, when they are made.
+    # There are few distinct simple strings and they are sent often, so each is encoded only once.
     encoded: bytes = attrs.field(init=False, eq=False, repr=False)
 
     def __attrs_post_init__(self) -> None:
@@ -45,10 +44,10 @@ class Simple:
 
 @attrs.frozen
 class ErrorReply:
-    """An error line: its code, a space, and a text for humans.
+    """An error reply, whose message is an error code, a space and a description.
 
-    Bytes of a client that are no UTF-8 stand in it as surrogate escapes, and
-    leave as they came.
+    Client bytes that are not valid UTF-8 are kept as surrogate escapes, and are sent back
+    unchanged.
     """
 
     message: str = attrs.field(converter=_to_single_line)
@@ -56,56 +55,56 @@ class ErrorReply:
 
 @attrs.frozen
 class Verbatim:
-    """Text meant for a human's eyes (INFO); a bulk string in RESP2."""
+    """A verbatim string: text for people to read, as from INFO. A bulk string in RESP2."""
 
     text: bytes
-    form: bytes = b"txt"  # three letters
+    form: bytes = b"txt"  # the format, in three letters
 
 
 @attrs.frozen
 class BigNumber:
-    """An integer of any size, as its digits; a bulk string in RESP2."""
+    """An integer of any size, given as decimal digits. A bulk string in RESP2."""
 
     text: str = attrs.field(converter=_to_single_line)
 
 
 @attrs.frozen
 class MapReply:
-    """Pairs in order; in RESP2 a flat array, or an array of pairs."""
+    """An ordered map. In RESP2 it is a flat array, or an array of pairs if `is_nested` is set."""
 
     pairs: tuple[tuple["Reply", "Reply"], ...]
-    is_nested: bool = attrs.field(default=False, eq=False)  # in RESP2
+    is_nested: bool = attrs.field(default=False, eq=False)  # affects only RESP2
 
     @classmethod
     def of(cls, fields: Mapping[bytes, "Reply"]) -> "MapReply":
-        """Make a map whose keys are bulk strings."""
+        """Build a map reply from a mapping whose keys are bulk strings."""
         return cls(tuple(fields.items()))
 
 
 @attrs.frozen
 class PairsReply:
-    """Pairs in order, each an array of its own; in RESP2 one flat array."""
+    """An array of two-element arrays. In RESP2 it is one flat array."""
 
     pairs: tuple[tuple["Reply", "Reply"], ...]
 
 
 @attrs.frozen
 class SetReply:
-    """Members in the order they are sent; in RESP2 an array."""
+    """A set, whose members are sent in the given order. An array in RESP2."""
 
     members: tuple["Reply", ...]
 
 
 @attrs.frozen
 class Push:
-    """What no request has asked for; in RESP2 an array like any other."""
+    """A push message, which the server sends without a request. An array in RESP2."""
 
     members: tuple["Reply", ...]
 
 
 @attrs.frozen
 class NullArray:
-    """No array where there could be one; in RESP3 the null like any other."""
+    """The null array of RESP2 (`*-1`). In RESP3 it is the ordinary null."""
 
 
 @attrs.frozen
@@ -113,7 +112,7 @@ class Double:
     """A floating-point number; a bulk string in RESP2."""
 
     number: float
-    text: bytes | None = attrs.field(default=None, eq=False)  # None: in the fewest digits
+    text: bytes | None = attrs.field(default=None, eq=False)  # None: use `format_double`
 
 
 Reply: TypeAlias = (
@@ -132,13 +131,14 @@ Reply: TypeAlias = (
     | Push
     | None
 )
-"""A bulk string is `bytes`, an array a `tuple`, the null `None`."""
+"""Any reply. A bulk string is `bytes`, an array is a `tuple`, and null is `None`."""
 
 _Atom: TypeAlias = Simple | ErrorReply | Double | BigNumber | Verbatim | NullArray
 _Aggregate: TypeAlias = tuple["Reply", ...] | MapReply | PairsReply | SetReply | Push
 
 _FEW_MEMBERS: Final = 16
-_SCALAR_TYPES: Final = (bytes, Simple, int)  # once: a union would be made anew for each reply
+# A constant, because a union would be rebuilt for each reply.
+_SCALAR_TYPES: Final = (bytes, Simple, int)
 
 OK: Final = Simple("OK")
 PONG: Final = Simple("PONG")
@@ -146,8 +146,8 @@ NULL_ARRAY: Final = NullArray()
 
 
 def encode_reply(reply: Reply, protocol: Protocol) -> bytes:
-    """Write one reply."""
-    if isinstance(reply, Simple):  # the frequent ones first: isinstance is faster than match
+    """Encode one reply in the given protocol version."""
+    if isinstance(reply, Simple):  # frequent types first: isinstance is faster than match
         return reply.encoded
     if isinstance(reply, bytes):
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
@@ -158,17 +158,17 @@ def encode_reply(reply: Reply, protocol: Protocol) -> bytes:
     match reply:
         case ErrorReply(message=message):
             return b"-%b\r\n" % message.encode("utf-8", "surrogateescape")
-        case Verbatim(text=text, form=form):
+        case Verbatim(text=text, form=text_format):
             if protocol == RESP2:
                 return b"$%d\r\n%b\r\n" % (len(text), text)
-            return b"=%d\r\n%b:%b\r\n" % (len(text) + 4, form, text)
+            return b"=%d\r\n%b:%b\r\n" % (len(text) + 4, text_format, text)
         case BigNumber(text=digits):
             text = digits.encode("utf-8", "surrogateescape")
             return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == RESP2 else b"(%b\r\n" % text
         case NullArray():
             return b"*-1\r\n" if protocol == RESP2 else b"_\r\n"
-        case Double(number=number, text=written):
-            text = written or format_double(number)
+        case Double(number=number, text=digits_text):
+            text = digits_text or format_double(number)
             return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == RESP2 else b",%b\r\n" % text
         case _:
             header, members = _header_and_members(reply, protocol)
@@ -176,7 +176,7 @@ def encode_reply(reply: Reply, protocol: Protocol) -> bytes:
 
 
 def reply_size_bytes(reply: Reply) -> int:
-    """About how many bytes the reply takes: those of its strings."""
+    """Estimate the size of a reply as the total length of its bulk strings."""
     if isinstance(reply, bytes):
         return len(reply)
     if isinstance(reply, tuple):
@@ -187,7 +187,10 @@ def reply_size_bytes(reply: Reply) -> int:
 
 
 def is_large_reply(reply: Reply) -> bool:
-    """Tell if it has more members or bytes than one step writes; of a few, one alone may have them."""
+    """Return whether a reply has too many members or bytes to be encoded in one step.
+
+    Only short arrays are searched for nested aggregates with too many members.
+    """
     if isinstance(reply, _SCALAR_TYPES):
         return isinstance(reply, bytes) and len(reply) > LONG_BYTES
     members: tuple[object, ...]
@@ -198,15 +201,18 @@ def is_large_reply(reply: Reply) -> bool:
             members = reply
         case MapReply(pairs=pairs) | PairsReply(pairs=pairs):
             members = pairs
-        case SetReply(members=found):
-            members = found
+        case SetReply(members=set_members):
+            members = set_members
         case _:
             return False
     return len(members) > ELEMENTS_AT_ONCE or reply_size_bytes(reply) > LONG_BYTES
 
 
 def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:
-    """Write one reply, however long: a piece in each step. Long strings are pieces, and not copied."""
+    """Encode a reply of any size incrementally, yielding one chunk of bytes for each step.
+
+    A long string is yielded as its own chunk, without being copied.
+    """
     if not is_large_reply(reply):
         yield encode_reply(reply, protocol)
         return
@@ -216,35 +222,38 @@ def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:
     assert not isinstance(reply, int | _Atom | None), "these are short"
     header, members = _header_and_members(reply, protocol)
     yield header
-    rest = iter(members)
-    while some := list(islice(rest, ELEMENTS_AT_ONCE)):
-        is_one_step = len(some) > _FEW_MEMBERS and reply_size_bytes(tuple(some)) <= LONG_BYTES
-        for group in (some,) if is_one_step else _batch_members(some):
-            if len(group) == 1:
-                yield from encode_in_steps(group[0], protocol)
+    remaining = iter(members)
+    while next_members := list(islice(remaining, ELEMENTS_AT_ONCE)):
+        fits_in_one_step = (
+            len(next_members) > _FEW_MEMBERS and reply_size_bytes(tuple(next_members)) <= LONG_BYTES
+        )
+        for batch in (next_members,) if fits_in_one_step else _batch_members(next_members):
+            if len(batch) == 1:
+                yield from encode_in_steps(batch[0], protocol)
             else:
-                yield b"".join([encode_reply(member, protocol) for member in group])
+                yield b"".join([encode_reply(member, protocol) for member in batch])
 
 
 def _batch_members(members: list[Reply]) -> Iterator[list[Reply]]:
-    """Cut members so that each group is short, or one long member."""
-    group: list[Reply] = []
-    room_bytes = LONG_BYTES  # left in the group
+    """Split members into batches that each fit in one step. A large member gets its own batch."""
+    batch: list[Reply] = []
+    bytes_left = LONG_BYTES
     for member in members:
-        size_bytes, stands_alone = reply_size_bytes(member), is_large_reply(member)
-        if group and (size_bytes > room_bytes or stands_alone):
-            yield group
-            group, room_bytes = [], LONG_BYTES
-        group.append(member)
-        room_bytes = -1 if stands_alone else room_bytes - size_bytes
-    yield group
+        size_bytes, is_large = reply_size_bytes(member), is_large_reply(member)
+        if batch and (size_bytes > bytes_left or is_large):
+            yield batch
+            batch, bytes_left = [], LONG_BYTES
+        batch.append(member)
+        bytes_left = -1 if is_large else bytes_left - size_bytes
+    yield batch
 
 
 class IncrementalAggregate(Incremental[Reply]):
-    """A long aggregate in `parts`, which are made when they are written.
+    """A large aggregate reply whose members are produced lazily, while it is encoded.
 
-    All members at once would take much memory, and a while to be freed. Either the parts are taken
-    or the steps, which make one reply of them.
+    Building all members at once would use a lot of memory, and freeing them would block the server.
+    Consume either `parts`, which yields smaller aggregates for `encode_parts`, or `steps`, which
+    builds the complete reply, but not both.
     """
 
     __slots__ = ("parts",)
@@ -255,21 +264,25 @@ class IncrementalAggregate(Incremental[Reply]):
 
 
 def encode_parts(parts: Iterable[Reply], protocol: Protocol) -> Steps[list[bytes]]:
-    """Write aggregates of one kind as a single one, in pieces."""
-    written = [b""]
-    mark, count = b"*", 0
+    """Encode several aggregates of the same type as one aggregate, one part in each step.
+
+    Returns:
+        The encoded chunks. The first is the header with the total number of members.
+    """
+    chunks = [b""]
+    type_marker, count = b"*", 0
     for part in parts:
         assert not isinstance(part, bytes | int | _Atom | None), "it has members"
         header, members = _header_and_members(part, protocol)
-        mark, count = header[:1], count + int(header[1:])
-        written.append(b"".join([encode_reply(member, protocol) for member in members]))
+        type_marker, count = header[:1], count + int(header[1:])
+        chunks.append(b"".join([encode_reply(member, protocol) for member in members]))
         yield
-    written[0] = b"%b%d\r\n" % (mark, count)
-    return written
+    chunks[0] = b"%b%d\r\n" % (type_marker, count)
+    return chunks
 
 
 def _header_and_members(reply: _Aggregate, protocol: Protocol) -> tuple[bytes, Iterable[Reply]]:
-    """Return what stands before the members, and these."""
+    """Return the encoded header of an aggregate, and the values that must follow the header."""
     match reply:
         case tuple():
             return b"*%d\r\n" % len(reply), reply

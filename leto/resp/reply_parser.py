@@ -1,13 +1,12 @@
-"""Reading replies: what a node hears when it is the client.
+"""An incremental parser for RESP2 and RESP3 replies, for when Leto is the client.
 
-Responsible for cutting a stream of bytes back into the values of `replies`, in
-RESP2 and RESP3, for a joining node and for simulated clients. It reads what
-Leto sends; a type that Leto never sends is a violation like any other.
+It turns a byte stream into the values of `leto.resp.replies`, for example for a joining node or a
+simulated client. It supports only the types that Leto sends; any other type is a protocol error.
 
 Invariants:
-1. The replies depend on the bytes alone, not on how the stream was cut.
-2. No input raises: the first violation sets `error`.
-3. Memory is bounded by `ReplyLimits`; aggregates are read without recursion.
+    1. The replies depend only on the bytes, not on how the stream was split into chunks.
+    2. No input raises an exception. The first protocol error sets `error`.
+    3. `ReplyLimits` bounds the memory use. Aggregates are parsed without recursion.
 """
 
 import math
@@ -37,13 +36,13 @@ _FORMAT_BYTES: Final = len(b"txt:")
 
 @attrs.frozen(kw_only=True)
 class ReplyLimits:
-    """How much one server may make us hold."""
+    """Limits on the size of the replies that are accepted from one server."""
 
     line_bytes_max: int = LINE_BYTES_MAX
     bulk_bytes_max: int = 512 * 1024 * 1024
-    members_max: int = 16 * 1024 * 1024  # of one reply, all its aggregates together
-    nesting_max: int = 128  # scripts may answer a hundred tables inside each other
-    reply_bytes_max: int = 1024 * 1024 * 1024  # all bulks of one reply
+    members_max: int = 16 * 1024 * 1024  # the total over all aggregates in one reply
+    nesting_max: int = 128  # a script may return tables nested 100 deep
+    reply_bytes_max: int = 1024 * 1024 * 1024  # the total over all bulk strings in one reply
 
 
 DEFAULT_LIMITS: Final = ReplyLimits()
@@ -58,6 +57,7 @@ class _PartialAggregate:
     members: list[Reply] = attrs.field(factory=list[Reply])
 
     def to_reply(self) -> Reply:
+        """Build the map, push, set or array from the collected members."""
         if self.type_marker == b"%":
             return MapReply(tuple(zip(self.members[::2], self.members[1::2], strict=True)))
         members = tuple(self.members)
@@ -67,15 +67,15 @@ class _PartialAggregate:
 
 
 class ReplyParser(StreamParser):
-    """Cuts what one server sends into replies.
+    """An incremental parser for the replies from one server.
 
-    Feed it bytes, then take replies until fewer come than were asked for, then
-    look at `error`.
+    Call `feed` with the received bytes. Then call `take` until it returns fewer replies than its
+    limit, and check `error`.
 
     Args:
-        limits: how much the server may send.
-        keeps_digits: whether each `Double` keeps its text, so that it is encoded again exactly as
-            it came. Then numbers beyond the range of a double are accepted, too.
+        limits: The size limits for replies.
+        keeps_digits: Whether each `Double` keeps its original text, so that it is encoded again
+            exactly as it was received. Numbers beyond the range of a double are then accepted too.
     """
 
     def __init__(self, limits: ReplyLimits = DEFAULT_LIMITS, *, keeps_digits: bool = False) -> None:
@@ -83,19 +83,20 @@ class ReplyParser(StreamParser):
         self._limits = limits
         self._keeps_digits = keeps_digits
         self._replies: list[Reply] = []
-        # The reply that the buffer has cut in two: what is known of it.
+        # The state of the reply that is only partly parsed.
         self._open_aggregates: list[_PartialAggregate] = []  # outermost first
-        self._pending_bulk: tuple[bytes, int] | None = None  # mark and length of the bulk to come
+        # The type marker and length from a bulk string's header, until its data arrives.
+        self._pending_bulk: tuple[bytes, int] | None = None
         self._member_count = 0
         self._reply_bytes = 0
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes held that no reply has carried away yet."""
+        """The number of received bytes that have not been returned in a reply yet."""
         return self._unread_bytes + self._reply_bytes
 
     def take(self, limit: int) -> list[Reply]:
-        """Return the next replies that are complete, in order, at most `limit`."""
+        """Parse and return up to `limit` complete replies, in order."""
         if self._join_fed_chunks():
             while len(self._replies) < limit and self._offset < len(self._buffer):
                 if not self._parse_value():
@@ -104,21 +105,22 @@ class ReplyParser(StreamParser):
         return replies
 
     def _parse_value(self) -> bool:
-        """Consume one value or the opening of an aggregate; False if it has to wait."""
+        """Parse one value or header. Return False on an error, or if more bytes are needed."""
         if self._pending_bulk is not None:
             return self._parse_bulk(*self._pending_bulk)
         line = self._read_line("too big line")
         if line is None:
             return False
-        mark, text = line[:1], line[1:]
-        if mark in _BULKS:
-            return self._parse_bulk_header(mark, text)
-        if mark in _AGGREGATES:
-            return self._parse_aggregate_header(mark, text)
-        return self._parse_scalar(mark, text)
+        type_marker, text = line[:1], line[1:]
+        if type_marker in _BULKS:
+            return self._parse_bulk_header(type_marker, text)
+        if type_marker in _AGGREGATES:
+            return self._parse_aggregate_header(type_marker, text)
+        return self._parse_scalar(type_marker, text)
 
-    def _parse_scalar(self, mark: bytes, text: bytes) -> bool:
-        match mark:
+    def _parse_scalar(self, type_marker: bytes, text: bytes) -> bool:
+        """Parse a value that consists of a single line. Return False if it is invalid."""
+        match type_marker:
             case b"+":
                 return self._add_value(Simple(text.decode("utf-8", "surrogateescape")))
             case b"-":
@@ -134,9 +136,10 @@ class ReplyParser(StreamParser):
             case b"_" if not text:
                 return self._add_value(None)
             case _:
-                return self._fail(f"unexpected reply type {mark!r}")
+                return self._fail(f"unexpected reply type {type_marker!r}")
 
     def _parse_double(self, text: bytes) -> Double | None:
+        """Parse the text of a RESP3 double. Return None if it is invalid."""
         number = math.nan if text.endswith(b"nan") else parse_double(text)
         if not self._keeps_digits:
             return None if number is None else Double(number)
@@ -144,47 +147,54 @@ class ReplyParser(StreamParser):
             number = float(text)
         return None if number is None else Double(number, text)
 
-    def _parse_bulk_header(self, mark: bytes, text: bytes) -> bool:
+    def _parse_bulk_header(self, type_marker: bytes, text: bytes) -> bool:
+        """Parse the length of a bulk or verbatim string. Return False if it is invalid."""
         length = parse_integer(text)
-        if length == -1 and mark == b"$":
+        if length == -1 and type_marker == b"$":
             return self._add_value(None)
-        smallest = _FORMAT_BYTES if mark == b"=" else 0
-        if length is None or not smallest <= length <= self._limits.bulk_bytes_max:
+        length_min = _FORMAT_BYTES if type_marker == b"=" else 0
+        if length is None or not length_min <= length <= self._limits.bulk_bytes_max:
             return self._fail("invalid bulk length")
         if self._reply_bytes + length > self._limits.reply_bytes_max:
             return self._fail("too big reply")
-        self._pending_bulk = mark, length
+        self._pending_bulk = type_marker, length
         return True
 
-    def _parse_bulk(self, mark: bytes, length: int) -> bool:
+    def _parse_bulk(self, type_marker: bytes, length: int) -> bool:
+        """Parse the data of a bulk or verbatim string. Return False if more bytes are needed."""
         data = self._read_bytes(length)
         if data is None:
             return False
         self._pending_bulk = None
         self._reply_bytes += length
-        is_text = mark == b"="
-        return self._add_value(Verbatim(data[_FORMAT_BYTES:], data[:3]) if is_text else data)
+        is_verbatim = type_marker == b"="
+        return self._add_value(Verbatim(data[_FORMAT_BYTES:], data[:3]) if is_verbatim else data)
 
-    def _parse_aggregate_header(self, mark: bytes, text: bytes) -> bool:
+    def _parse_aggregate_header(self, type_marker: bytes, text: bytes) -> bool:
+        """Parse an aggregate's length and open the aggregate. Return False if it is invalid."""
         count = parse_integer(text)
-        if count == -1 and mark == b"*":
+        if count == -1 and type_marker == b"*":
             return self._add_value(None)
         if count is None or count < 0:
             return self._fail("invalid aggregate length")
-        members = count * 2 if mark == b"%" else count
-        self._member_count += members
+        member_count = count * 2 if type_marker == b"%" else count
+        self._member_count += member_count
         if self._member_count > self._limits.members_max:
             return self._fail("too many members")
         if len(self._open_aggregates) == self._limits.nesting_max:
             return self._fail("too deep nesting")
-        aggregate = _PartialAggregate(mark, members)
-        if not members:
+        aggregate = _PartialAggregate(type_marker, member_count)
+        if not member_count:
             return self._add_value(aggregate.to_reply())
         self._open_aggregates.append(aggregate)
         return True
 
     def _add_value(self, value: Reply) -> bool:
-        """Put a value where it belongs, and close every aggregate that it completes."""
+        """Add a value to the innermost open aggregate, and close the aggregates that it completes.
+
+        A complete top-level value becomes the next reply. Always return True, so that the parsing
+        methods can return the result.
+        """
         while self._open_aggregates:
             innermost = self._open_aggregates[-1]
             innermost.members.append(value)
@@ -198,6 +208,7 @@ class ReplyParser(StreamParser):
         return True
 
     def _fail(self, reason: str) -> bool:
+        """Drop the partly parsed reply, record a protocol error, and return False."""
         self._open_aggregates.clear()
         self._pending_bulk, self._reply_bytes = None, 0
         return super()._fail(reason)

@@ -1,23 +1,21 @@
-r"""Requests: the bytes that a client sends, and back.
+"""The incremental request parser, and the request encoders.
 
-Responsible for cutting a stream of bytes into requests, each a non-empty tuple
-of arguments: RESP arrays of bulk strings, and inline commands. It accepts and
-refuses what Redis does, with Redis's texts, and like Redis passes over empty
-lines and empty arrays. What an argument means is not its business, but for this: a
-line of HTTP ends the stream, since a web page can make a browser send us one, with
-commands of its author's behind it.
+The parser turns a byte stream into requests, each a non-empty tuple of arguments. It reads RESP
+arrays of bulk strings and inline commands. It accepts and rejects the same input as Redis, with the
+same error messages, and also skips empty lines and empty arrays. It does not interpret arguments,
+with one exception: a line of HTTP ends the stream, because a web page can make a browser send an
+HTTP request whose body contains commands.
 
 Invariants:
-1. The requests depend on the bytes alone, not on how the stream was cut.
-2. No input raises. The first violation of the protocol sets `error`; the
-   requests before it are still delivered, nothing after it is read.
-3. Memory is bounded by `RequestLimits`, and the work of one `take` by its
-   limit and the bytes fed: no byte is scanned again for each piece that
-   arrives.
+    1. The requests depend only on the bytes, not on how the stream was split into chunks.
+    2. No input raises an exception. The first protocol error sets `error`. Earlier requests are
+       still returned, and nothing after the error is read.
+    3. `RequestLimits` bounds the memory use. The work of one `take` is bounded by its limit and the
+       bytes that were fed: bytes are not scanned again each time that a new chunk arrives.
 
-How it is fast: small plain requests, as clients send them, are cut off many at a time (`fast_path`).
-Whatever does not fit (long or odd arguments, CRLF inside one, inline commands, the request that the
-buffer cuts in two) takes the resumable path, which reads byte counts as Redis does.
+Small, well-formed requests are parsed many at a time by `leto.resp.fast_path`. Everything else
+(long or malformed arguments, arguments that contain CRLF, inline commands and incomplete requests)
+takes the resumable slow path, which follows the length headers as Redis does.
 """
 
 from collections.abc import Iterable, Sequence
@@ -42,37 +40,39 @@ from leto.steps import ELEMENTS_AT_ONCE, Steps
 Request: TypeAlias = tuple[bytes, ...]
 """A command's name and its arguments; never empty."""
 
-_UNAUTHENTICATED_ARGUMENTS_MAX: Final = 10  # Redis's, and the next
+_UNAUTHENTICATED_ARGUMENTS_MAX: Final = 10  # this limit and the next are the same as in Redis
 _UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16_384
 _ARRAY: Final = ord("*")
-_HTTP_KEYWORDS: Final = frozenset({b"POST", b"HOST:"})  # the first words, as for Redis
+# The first arguments that Redis also treats as HTTP.
+_HTTP_KEYWORDS: Final = frozenset({b"POST", b"HOST:"})
 _UNKNOWN: Final = -1
-_WINDOWED_ARGUMENTS_MIN: Final = (
-    100  # arguments: to split a window takes longer than to read fewer singly
-)
+# With fewer arguments, parsing them one by one is faster than splitting a window.
+_WINDOWED_ARGUMENTS_MIN: Final = 100
 
-_BULK_HEADER_TABLE_SIZE: Final = 256  # to look a line up is faster than to write it
+_BULK_HEADER_TABLE_SIZE: Final = 256  # looking up a header is faster than formatting it
 _BULK_HEADERS: Final = [b"$%d\r\n" % size for size in range(_BULK_HEADER_TABLE_SIZE)]
-_ENCODED_PER_STEP: Final = 5 * ELEMENTS_AT_ONCE  # they take less time than others
+# arguments; encoding is cheaper than most other work.
+_ENCODED_PER_STEP: Final = 5 * ELEMENTS_AT_ONCE
 
 
 @attrs.frozen(kw_only=True)
 class RequestLimits:
-    """How much one connection may make us hold; the defaults are Redis's.
+    """Limits on the size of one connection's requests. The defaults are the same as in Redis.
 
-    The lower bounds are what the parser's fast path takes without asking.
+    The limits cannot be set below the sizes that the fast path accepts, because it does not check
+    them.
     """
 
     arguments_max: int = attrs.field(
         default=2**31 - 1, validator=attrs.validators.ge(ARGUMENTS_MAX)
     )
-    # proto-max-bulk-len
+    # Redis's proto-max-bulk-len.
     bulk_bytes_max: int = attrs.field(
         default=512 * 1024 * 1024, validator=attrs.validators.ge(BULK_BYTES_MAX)
     )
-    # an inline command, or a line that announces a length
+    # The length of an inline command, or of a length header.
     inline_bytes_max: int = LINE_BYTES_MAX
-    # client-query-buffer-limit: all arguments of one request
+    # Redis's client-query-buffer-limit: the total size of one request's arguments.
     request_bytes_max: int = attrs.field(
         default=1024 * 1024 * 1024, validator=attrs.validators.ge(WINDOW_BYTES)
     )
@@ -82,71 +82,79 @@ DEFAULT_LIMITS: Final = RequestLimits()
 
 
 class RequestParser(StreamParser):
-    """Cuts what one client sends into requests.
+    """An incremental parser for the requests from one client.
 
-    Feed it bytes, then take requests until fewer come than were asked for, then
-    look at `error`: with it the client has left the protocol, and after the
-    answers to the requests already taken there is only to say so and to close.
+    Call `feed` with the received bytes. Then call `take` until it returns fewer requests than its
+    limit, and check `error`. If it is set, the client has violated the protocol: reply to the
+    requests that were already returned, send the error, and close the connection.
     """
 
     def __init__(self, limits: RequestLimits = DEFAULT_LIMITS) -> None:
         super().__init__(limits.inline_bytes_max)
-        self.is_unauthenticated = False  # who has yet to say a password: only that is to be held
+        self.is_unauthenticated = False  # if set, only requests about the size of AUTH are accepted
         self._limits = limits
-        # The bytes of all requests of the last `take`, if `encode_requests` would write the same.
+        # The raw bytes of all requests from the last `take`, if they are known to equal the output
+        # of `encode_requests`. Otherwise empty.
         self.last_raw_requests = b""
-        # The request that the buffer has cut in two: what is known of it.
+        # The state of the request that is only partly parsed.
         self._arguments: list[bytes] = []
         self._argument_bytes = 0
-        self._remaining_arguments = 0  # arguments; 0 is "between two requests"
+        self._remaining_arguments = 0  # 0 between two requests
         self._bulk_bytes = _UNKNOWN
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes held that no request has carried away yet."""
+        """The number of received bytes that have not been returned in a request yet."""
         if self._large_bulk is not None:
             return self._unread_bytes + self._argument_bytes
-        # `_unread_bytes` without the call: this is asked for every piece that comes.
+        # `_unread_bytes` is inlined here, because this runs for every chunk that arrives.
         return len(self._buffer) - self._offset + self._fed_bytes + self._argument_bytes
 
     def take(self, limit: int) -> list[Request]:
-        """Return the next requests that are complete, in order, at most `limit`."""
+        """Parse and return up to `limit` complete requests, in order."""
         requests: list[Request] = []
         self.last_raw_requests = b""
         if (self._fed or self._needed_bytes) and not self._join_fed_chunks():
             return requests
         if self._remaining_arguments and not self._parse_slow_path(requests):
             return requests
-        # A stranger may say less than the fast path takes.
-        buffer, began_at, are_plain = self._buffer, self._offset, not self.is_unauthenticated
+        # The fast path does not enforce the lower limits for unauthenticated clients.
+        buffer, start_offset, use_fast_path = (
+            self._buffer,
+            self._offset,
+            not self.is_unauthenticated,
+        )
         while len(requests) < limit and self._offset < len(buffer):
-            if are_plain:
-                at, self._offset = (
+            if use_fast_path:
+                previous_offset, self._offset = (
                     self._offset,
                     take_plain(buffer, self._offset, limit - len(requests), requests),
                 )
-                if self._offset > at:
+                if self._offset > previous_offset:
                     continue
-                # Not again in this call: to look at a window for each odd request
-                # would cost the square of the buffer.
-                are_plain = False
+                # Stay on the slow path for the rest of this call. Splitting a window again for each
+                # unusual request would take quadratic time.
+                use_fast_path = False
             if not self._parse_slow_path(requests):
                 break
-        if are_plain and began_at == 0 and self._offset == len(buffer):
+        if use_fast_path and start_offset == 0 and self._offset == len(buffer):
             self.last_raw_requests = buffer
         return requests
 
     def _parse_slow_path(self, requests: list[Request]) -> bool:
-        """Go on with one request of any shape; False if it needs bytes that are not here."""
+        """Start or resume parsing one request of any kind, and append it once it is complete.
+
+        Return False on a protocol error, or if more bytes are needed.
+        """
         if not self._remaining_arguments:
             if self._buffer[self._offset] != _ARRAY:
                 return self._parse_inline(requests)
             if not self._parse_array_header():
                 return False
-        may_be_plain = self._remaining_arguments > _WINDOWED_ARGUMENTS_MIN
+        try_window = self._remaining_arguments > _WINDOWED_ARGUMENTS_MIN
         while self._remaining_arguments:
-            if may_be_plain and self._bulk_bytes == _UNKNOWN:
-                may_be_plain = self._parse_small_bulks()
+            if try_window and self._bulk_bytes == _UNKNOWN:
+                try_window = self._parse_small_bulks()
                 continue
             if self._bulk_bytes == _UNKNOWN and not self._parse_bulk_header():
                 return False
@@ -159,6 +167,7 @@ class RequestParser(StreamParser):
         return True
 
     def _parse_inline(self, requests: list[Request]) -> bool:
+        """Parse and append an inline command. Return False if it is invalid or incomplete."""
         end = self._buffer.find(b"\n", self._offset)
         if self._is_line_too_big(end):
             return self._fail("too big inline request")
@@ -175,6 +184,7 @@ class RequestParser(StreamParser):
         return True
 
     def _parse_array_header(self) -> bool:
+        """Parse the `*count` line of a request. Return False if it is invalid or incomplete."""
         line = self._read_line("too big mbulk count string")
         if line is None:
             return False
@@ -189,6 +199,7 @@ class RequestParser(StreamParser):
         return True
 
     def _parse_bulk_header(self) -> bool:
+        """Parse the `$length` line of an argument. Return False if it is invalid or incomplete."""
         line = self._read_line("too big bulk count string")
         if line is None:
             return False
@@ -208,26 +219,32 @@ class RequestParser(StreamParser):
         return True
 
     def _parse_small_bulks(self) -> bool:
-        """Take in the small arguments of the next window; False if there may be none in the next."""
+        """Parse many small arguments at once, by splitting the next window at each CRLF.
+
+        Return False, and consume nothing, if the window has no complete argument, has one that
+        needs the slow path, or would exceed the size limit.
+        """
         window = self._buffer[self._offset : self._offset + WINDOW_BYTES]
-        pieces = window.split(b"\r\n")
-        count = min(self._remaining_arguments, (len(pieces) - 1) // 2)
-        arguments = pieces[1 : 2 * count : 2]
+        lines = window.split(b"\r\n")
+        count = min(self._remaining_arguments, (len(lines) - 1) // 2)
+        arguments = lines[1 : 2 * count : 2]
         lengths = list(map(len, arguments))
-        taken_bytes = sum(lengths)
+        argument_bytes = sum(lengths)
         if (
             not count
-            or list(map(BULK_LENGTH_BY_HEADER.get, pieces[: 2 * count : 2])) != lengths
-            or self._argument_bytes + taken_bytes > self._limits.request_bytes_max
+            or list(map(BULK_LENGTH_BY_HEADER.get, lines[: 2 * count : 2])) != lengths
+            or self._argument_bytes + argument_bytes > self._limits.request_bytes_max
         ):
             return False
         self._arguments += arguments
-        self._argument_bytes += taken_bytes
+        self._argument_bytes += argument_bytes
         self._remaining_arguments -= count
-        self._offset += sum(map(len, pieces[: 2 * count])) + 4 * count  # each has two CRLFs
+        # Two CRLFs for each argument.
+        self._offset += sum(map(len, lines[: 2 * count])) + 4 * count
         return True
 
     def _parse_bulk(self) -> bool:
+        """Parse the data of the current argument. Return False if more bytes are needed."""
         argument = self._read_bytes(self._bulk_bytes)
         if argument is None:
             return False
@@ -238,14 +255,15 @@ class RequestParser(StreamParser):
         return True
 
     def _fail(self, reason: str) -> bool:
+        """Drop the partly parsed request, record a protocol error, and return False."""
         self._arguments.clear()
         self._argument_bytes = 0
         return super()._fail(reason)
 
 
 def encode_request(arguments: Sequence[bytes]) -> bytes:
-    """Write a request as the array of bulk strings that every parser of RESP reads."""
-    if len(arguments) == 3:  # noqa: PLR2004 - SET: one format call is twice as fast
+    """Encode a request as a RESP array of bulk strings."""
+    if len(arguments) == 3:  # noqa: PLR2004 - for SET, a single format call is twice as fast
         name, key, value = arguments
         return b"*3\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (
             len(name),
@@ -261,13 +279,14 @@ def encode_request(arguments: Sequence[bytes]) -> bytes:
 def encode_request_in_steps(arguments: Sequence[bytes]) -> Steps[Rope]:
     """Encode a request with very many arguments in steps."""
     parts = [b"*%d\r\n" % len(arguments)]
-    for at in range(0, len(arguments), _ENCODED_PER_STEP):
-        parts += _encode_bulks_as_parts(arguments[at : at + _ENCODED_PER_STEP])
+    for start in range(0, len(arguments), _ENCODED_PER_STEP):
+        parts += _encode_bulks_as_parts(arguments[start : start + _ENCODED_PER_STEP])
         yield
     return Rope(parts)
 
 
 def _encode_bulks(arguments: Sequence[bytes]) -> bytes:
+    """Encode each argument as a bulk string, and concatenate the results."""
     parts: list[bytes] = []
     for argument in arguments:
         size = len(argument)
@@ -278,7 +297,7 @@ def _encode_bulks(arguments: Sequence[bytes]) -> bytes:
 
 
 def _encode_bulks_as_parts(arguments: Sequence[bytes]) -> list[bytes]:
-    """Encode arguments as parts; a long argument is a part of its own, and is not copied."""
+    """Encode arguments as bulk strings, in parts. A long argument is its own part, not a copy."""
     if max(map(len, arguments)) <= LONG_BYTES:
         return [_encode_bulks(arguments)]
     parts: list[bytes] = []
@@ -288,7 +307,7 @@ def _encode_bulks_as_parts(arguments: Sequence[bytes]) -> list[bytes]:
 
 
 def encode_requests(requests: Iterable[Sequence[bytes]]) -> bytes:
-    """Write a pipeline of requests."""
+    """Encode a pipeline of requests."""
     return b"".join([encode_request(arguments) for arguments in requests])
 
 
@@ -301,7 +320,7 @@ def _has_long_argument(requests: Sequence[Sequence[bytes]]) -> bool:
 
 
 def encode_long_requests(requests: Sequence[Sequence[bytes]]) -> Body:
-    """Write a pipeline of requests without copying long arguments."""
+    """Encode a pipeline of requests. If an argument is long, return a rope to avoid copying it."""
     if not _has_long_argument(requests):
         return encode_requests(requests)
     parts: list[bytes] = []

@@ -1,8 +1,7 @@
-"""What both parsers share: a buffer over a stream that arrives in pieces.
+"""The base class of the parsers: a buffer for a stream that arrives in chunks.
 
-Responsible for joining pieces without copying any byte more often than a
-constant, for cutting lines, and for the state "the peer left the protocol".
-What lines and byte counts mean is up to the parser on top.
+It joins chunks so that each byte is copied a bounded number of times, reads lines and fixed-length
+strings, and records the first protocol error. Subclasses interpret what it reads.
 """
 
 from typing import Final
@@ -11,26 +10,25 @@ from leto.ropes import LONG_BYTES, FixedSizeBuffer
 
 LINE_BYTES_MAX = 64 * 1024  # PROTO_INLINE_MAX_SIZE in Redis
 
-_CRLF_BYTES: Final = 2  # behind a string
+_CRLF_BYTES: Final = 2  # the terminator after a bulk string
 
 
 class StreamParser:
-    """Holds the unread bytes of one stream."""
+    """A buffer for the unparsed bytes of one stream, with primitives for reading them."""
 
     def __init__(self, line_bytes_max: int) -> None:
-        self.error: str | None = None  # the first violation; after it nothing is read
+        self.error: str | None = None  # the first protocol error; nothing is parsed after it
         self._line_bytes_max = line_bytes_max
-        self._fed: list[bytes] = []  # not yet joined to the buffer
+        self._fed: list[bytes] = []  # chunks that have not been joined to the buffer yet
         self._fed_bytes = 0
         self._buffer = b""
-        self._offset = 0  # everything before it in the buffer is consumed
-        self._needed_bytes = 0  # from `_offset`: with fewer, nothing more can be read
-        self._large_bulk: FixedSizeBuffer | None = (
-            None  # a string that stands before the rest of the buffer
-        )
+        self._offset = 0  # the position of the first unparsed byte in the buffer
+        self._needed_bytes = 0  # parsing cannot continue until there are this many unread bytes
+        # Collects a long bulk string, which precedes the bytes in the buffer.
+        self._large_bulk: FixedSizeBuffer | None = None
 
     def feed(self, data: bytes) -> None:
-        """Receive the next bytes of the stream; cheap, whatever their number."""
+        """Add received bytes to the stream, without parsing them or joining them to the buffer."""
         if self.error is not None:
             return
         if self._large_bulk is not None and self._large_bulk.missing_bytes:
@@ -45,18 +43,20 @@ class StreamParser:
 
     @property
     def _unread_bytes(self) -> int:
-        long_bytes = self._large_bulk.received_bytes if self._large_bulk is not None else 0
-        return long_bytes + len(self._buffer) - self._offset + self._fed_bytes
+        """The number of bytes that were fed and have not been consumed yet."""
+        large_bulk_bytes = self._large_bulk.received_bytes if self._large_bulk is not None else 0
+        return large_bulk_bytes + len(self._buffer) - self._offset + self._fed_bytes
 
     @property
     def is_inside_bulk(self) -> bool:
-        """Whether a long string has begun to come, and has not ended."""
+        """True while the parser is waiting for the rest of a bulk string."""
         return self._unread_bytes < self._needed_bytes
 
     def _join_fed_chunks(self) -> bool:
-        """Make one buffer of what was fed; False while it cannot complete anything.
+        """Join the chunks that were fed to the unparsed rest of the buffer.
 
-        Behind a violation the buffer is empty, and stays so.
+        Return False, and join nothing, if there are still too few bytes for parsing to continue.
+        After a protocol error the buffer stays empty.
         """
         if self._needed_bytes and self._unread_bytes < self._needed_bytes:
             return False
@@ -69,11 +69,15 @@ class StreamParser:
         self._needed_bytes = 0
         return True
 
-    def _read_line(self, too_big: str) -> bytes | None:
-        """Consume a line up to its CR and the byte after it, as Redis does."""
+    def _read_line(self, too_long_reason: str) -> bytes | None:
+        """Consume and return a line. Return None if it is incomplete or too long.
+
+        As in Redis, a line ends at CR, and the next byte is skipped without being checked. A line
+        that is too long is a protocol error, with `too_long_reason` as its message.
+        """
         end = self._buffer.find(b"\r", self._offset)
         if self._is_line_too_big(end):
-            self._fail(too_big)
+            self._fail(too_long_reason)
             return None
         if end < 0 or end + 2 > len(self._buffer):
             return None
@@ -82,7 +86,11 @@ class StreamParser:
         return line
 
     def _read_bytes(self, count: int) -> bytes | None:
-        """Consume `count` bytes and the two that close them, as Redis does, whatever those are."""
+        """Consume and return `count` bytes. Return None if they have not all arrived yet.
+
+        As in Redis, the two terminator bytes after them are skipped without being checked. An
+        incomplete long string gets a preallocated buffer, which `feed` fills.
+        """
         if self._large_bulk is not None:
             data, self._large_bulk = self._large_bulk.getvalue(), None
             self._offset += _CRLF_BYTES
@@ -102,11 +110,14 @@ class StreamParser:
         return data
 
     def _is_line_too_big(self, end: int) -> bool:
-        """Judge a line that ends at `end`, or has not ended yet if that is negative."""
+        """Return whether the current line, which ends at offset `end`, exceeds the length limit.
+
+        A negative `end` means that the line is incomplete and extends to the end of the buffer.
+        """
         return (end if end >= 0 else len(self._buffer)) - self._offset > self._line_bytes_max
 
     def _fail(self, reason: str) -> bool:
-        """Record a violation and let go of the stream; False, for the callers to return."""
+        """Record a protocol error and drop the buffer. Return False, for the caller to return."""
         self.error = f"Protocol error: {reason}"
         self._buffer, self._offset, self._large_bulk = b"", 0, None
         return False
