@@ -1,16 +1,25 @@
-"""The key-value store as a deterministic state machine on bytes keys.
+"""The key-value store: a deterministic state machine that executes Redis commands.
 
-It knows no log, no network and no clock. Reading order:
+It does not depend on the log, the network or a clock. Reading order:
 
-- `machine` (the whole), `state` (what it holds), `commands` (the table of commands, and what follows from it)
-- `types` (a module for each type of value, with its commands), `generic` (commands on any type)
-- `storage` (where the data is: keyspaces, databases, snapshots), `rdb` (Redis's files)
-- `requests` (what there is to a request beside its command), `lua` (scripts and functions),
-  `script_effects` (what the log holds in their place)
-- `sharding` (which group of nodes owns a key), `acl` (who may do what), `events` (what clients hear of keys), `errors`, `digests` (XXH3)
+- `machine`: the state machine, which executes requests.
+- `state`: its data, time and snapshots.
+- `commands`: the command table, and the metadata that is derived from it.
+- `types`: a module for each value type, with its commands.
+- `generic`: commands on keys of any type.
+- `storage`: keyspaces, databases and the snapshot format.
+- `rdb`: Redis's file format.
+- `requests`: envelopes, transactions, sessions and blocking commands.
+- `lua`: scripts and functions.
+- `script_effects`: replicates the effects of a script instead of the script.
+- `sharding`: which shard owns a key.
+- `acl`: users and their permissions.
+- `events`: keyspace notifications.
+- `errors`: error replies.
+- `digests`: XXH3 digests.
 """
 
-# ruff: noqa: F401 - a module that nothing else imports is imported here to declare its commands
+# ruff: noqa: F401 - some modules are imported only so that they declare their commands
 from leto.kv.commands.introspection import command_reply
 from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.table import (

@@ -1,13 +1,13 @@
-"""Users: who may do what, in the rules of Redis's ACL.
+"""Access control lists (ACL): users and their permissions, with Redis's rule syntax.
 
-Responsible for what a rule changes, for writing a user down as ACL LIST does, and for judging a
-command with its keys and channels. Users are replicated like keys: each is a text in a keyspace of
-its own, so snapshots have them, and every node judges alike.
+This module applies rules to users, formats users for ACL LIST and ACL GETUSER, and checks a
+request's command, keys and channels. Users are replicated like keys: each one is stored as text in
+an internal database. Snapshots therefore include them, and all nodes make the same decisions.
 
 Invariants:
-    1. A password is here as its SHA-256 alone. The node that a client has told one hashes it before
-       it goes anywhere (`hash_passwords_in_rules`).
-    2. A cluster whose users were never changed has one, `default`, who may do everything.
+    1. Only the SHA-256 hash of a password is stored. The node that receives a password hashes it
+       before the request goes anywhere else (`hash_passwords_in_rules`).
+    2. A cluster whose users were never changed has only `default`, which has all permissions.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _SPACE: Final = re.compile(rb"[\s\0]")
 
 _SYNTAX: Final = "Syntax error"
 _UNKNOWN_COMMAND: Final = "Unknown command or category name in ACL"
-_NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"  # noqa: S105 - a text
+_NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"  # noqa: S105 - an error message, not a password
 _INVALID_HASH: Final = (
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal"
     " characters"
@@ -58,14 +58,20 @@ BOOTSTRAP_USER: Final = b"FOUND"
 
 @attrs.frozen
 class Denial:
-    """What a user may not: a `command`, a `key`, a `channel` or an `option` of SORT, and which."""
+    """The reason why ACL rules deny a request.
+
+    Attributes:
+        reason: The kind of thing that is denied: `command`, `key`, `channel`, or `option` for an
+            option of SORT.
+        name: The name of that command, key, channel or option.
+    """
 
     reason: str
     name: bytes
 
     @property
     def error_in_script(self) -> ErrorReply:
-        """What a script gets that has tried it."""
+        """The error reply for a command that a script called."""
         if self.reason == "option":
             return self.error
         return ErrorReply(
@@ -73,48 +79,48 @@ class Denial:
         )
 
     def __str__(self) -> str:
-        does = "run" if self.reason == "command" else "access"
-        shown = self.name.decode("utf-8", "surrogateescape")
-        return f"This user has no permissions to {does} the '{shown}' {self.reason}"
+        verb = "run" if self.reason == "command" else "access"
+        name_text = self.name.decode("utf-8", "surrogateescape")
+        return f"This user has no permissions to {verb} the '{name_text}' {self.reason}"
 
     @property
     def error(self) -> ErrorReply:
-        """What a client is told whose command it was."""
-        if self.reason == "option":  # it may lead to any key
+        """The error reply for a command that a client sent."""
+        if self.reason == "option":  # a pattern in BY or GET could read any key
             option = self.name.decode()
             return ErrorReply(
                 f"ERR {option} option of SORT denied due to insufficient ACL permissions."
             )
         if self.reason == "command":
-            what = f"run the '{self.name.decode()}' command"
+            action = f"run the '{self.name.decode()}' command"
         else:
-            what = f"access one of the {self.reason}s used as arguments"
-        return ErrorReply(f"NOPERM this user has no permissions to {what}")
+            action = f"access one of the {self.reason}s used as arguments"
+        return ErrorReply(f"NOPERM this user has no permissions to {action}")
 
 
 class InvalidRule(ValueError):
-    """An ACL rule is not valid; the text is Redis's."""
+    """An invalid ACL rule. The message is the same as in Redis."""
 
 
 @attrs.frozen(kw_only=True)
 class Selector:
-    """Commands with the keys and channels that they may touch."""
+    """An ACL selector: a set of allowed commands, and the keys and channels that they may use."""
 
-    commands: tuple[bytes, ...] = (b"-@all",)  # of those that fit a command the last one counts
-    keys: tuple[tuple[bytes, str], ...] = ()  # patterns, each with `R`, `W` or `RW`
+    commands: tuple[bytes, ...] = (b"-@all",)  # the last matching rule wins
+    keys: tuple[tuple[bytes, str], ...] = ()  # glob patterns, each with `R`, `W` or `RW`
     channels: tuple[bytes, ...] = ()
     _allowed_cache: dict[str, bool] = attrs.field(factory=dict, init=False, eq=False, repr=False)
 
     @property
     def allows_all(self) -> bool:
-        """Whether nothing is refused."""
+        """True if the selector allows every command, key and channel."""
         return (self.commands, self.keys, self.channels) == _ALL_PERMISSIONS
 
     def with_rule(self, rule: bytes) -> Selector:
-        """Return the selector that results from one more rule.
+        """Return a copy of this selector with one more rule applied.
 
         Raises:
-            WrongRule: it is none.
+            InvalidRule: The rule is not valid.
         """
         rule = _RULE_ALIASES.get(rule.lower(), rule)
         if rule == b"resetkeys":
@@ -131,10 +137,10 @@ class Selector:
         raise InvalidRule(_SYNTAX)
 
     def check_command(self, command: Command, request: Request) -> Denial | None:
-        """Why a request is refused."""
-        asked = command.subcommand_of(request)
-        if "no_auth" not in command.flags and not self._allows_command(asked, request):
-            return Denial("command", asked.name.encode())
+        """Return the reason why this selector denies a request, or None if it allows it."""
+        subcommand = command.subcommand_of(request)
+        if "no_auth" not in command.flags and not self._allows_command(subcommand, request):
+            return Denial("command", subcommand.name.encode())
         if self.keys != _ALL_KEYS and not self._allows_all_keys_fast(command, request):
             for key, access in keys_with_access(command, request) or ():
                 if not self.allows_key(key, access):
@@ -148,96 +154,123 @@ class Selector:
         return None
 
     def _allows_all_keys_fast(self, command: Command, request: Request) -> bool:
-        """Whether that is clear without looking closely, as for most requests."""
+        """Return whether all of a request's keys match a read-write pattern.
+
+        This cheap test avoids evaluating key specifications for most requests. False only means
+        that the full check is needed.
+        """
         return "movablekeys" not in command.flags and all(
-            any(may == "RW" and _matches_glob(pattern, key) for pattern, may in self.keys)
+            any(
+                permissions == "RW" and _matches_glob(pattern, key)
+                for pattern, permissions in self.keys
+            )
             for key in command.keys_of(request)
         )
 
     def allows_key(self, key: bytes, access: str) -> bool:
-        """Whether a key may be touched so, in the words of `key_places`."""
-        words = access.split()
-        needed = {"R"} if "access" in words else set()
-        if not {"insert", "delete", "update"}.isdisjoint(words):
+        """Return whether a key may be used with these access flags, such as `RW access update`."""
+        access_flags = access.split()
+        needed = {"R"} if "access" in access_flags else set()
+        if not {"insert", "delete", "update"}.isdisjoint(access_flags):
             needed.add("W")
-        return any(needed <= set(may) and _matches_glob(pattern, key) for pattern, may in self.keys)
+        return any(
+            needed <= set(permissions) and _matches_glob(pattern, key)
+            for pattern, permissions in self.keys
+        )
 
     def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
-        """Whether a channel may be used; a pattern of channels must be allowed as it stands."""
+        """Return whether a channel, or a channel pattern of PSUBSCRIBE, is allowed.
+
+        As in Redis, a pattern is allowed only if a rule has the identical pattern, or `*`.
+        """
         if is_pattern:
             return channel in self.channels or b"*" in self.channels
         return any(_matches_glob(pattern, channel) for pattern in self.channels)
 
     def format_rules(self) -> tuple[bytes, bytes, bytes]:
-        """The commands, the keys and the channels as rules."""
-        keys = [(b"~" if may == "RW" else b"%%%b~" % may.encode()) + key for key, may in self.keys]
+        """Return the command rules, the key rules and the channel rules, each as one string."""
+        keys = [
+            (b"~" if permissions == "RW" else b"%%%b~" % permissions.encode()) + key
+            for key, permissions in self.keys
+        ]
         channels = [b"&" + channel for channel in self.channels]
         return b" ".join(self.commands), b" ".join(keys), b" ".join(channels)
 
     def __bytes__(self) -> bytes:
+        """Format the selector as in ACL LIST."""
         commands, keys, channels = self.format_rules()
         if self.channels != _ALL_CHANNELS:
             channels = b"resetchannels " + channels
         return b" ".join(part.strip() for part in (keys, channels, commands) if part)
 
     def _allows_command(self, command: Command, request: Request) -> bool:
+        """Return whether the command rules allow a request, regardless of its keys and channels."""
         name = command.name
         if name not in self._allowed_cache:
             self._allowed_cache[name] = _is_allowed(self.commands, command)
         if not self._allowed_cache[name] and len(request) > 1:
-            # Once rules could name a command's first argument, `+select|0`, and still do.
+            # Redis still supports the old rules that name a first argument, such as `+select|0`.
             return b"+%b|%b" % (name.encode(), request[1].lower()) in self.commands
         return self._allowed_cache[name]
 
 
 @attrs.frozen(kw_only=True)
 class User:
-    """A user, but for the name."""
+    """An ACL user's status, passwords and permissions. The name is stored separately."""
 
     is_enabled: bool = False
     needs_no_password: bool = False
-    passwords: tuple[bytes, ...] = ()  # their hashes
-    selectors: tuple[Selector, ...] = (Selector(),)  # the first has the user's own rules
+    passwords: tuple[bytes, ...] = ()  # SHA-256 hashes, in hexadecimal
+    selectors: tuple[Selector, ...] = (Selector(),)  # the first is the root selector
 
     @property
     def allows_all(self) -> bool:
-        """Whether no command is refused."""
+        """True if the user may run every command, on every key and channel."""
         return self.selectors[0].allows_all
 
     @property
     def allows_anonymous(self) -> bool:
-        """Whether anyone can be this user."""
+        """True if a client can authenticate as this user without a password."""
         return self.is_enabled and self.needs_no_password
 
-    def accepts_password_hash(self, proof: bytes | None) -> bool:
-        """Whether a client may be this user that has said the password of this hash, or none."""
-        return self.is_enabled and (self.needs_no_password or proof in self.passwords)
+    def accepts_password_hash(self, password_hash: bytes | None) -> bool:
+        """Return whether a client may authenticate as this user with this password hash.
+
+        The hash is None if the client gave no password.
+        """
+        return self.is_enabled and (self.needs_no_password or password_hash in self.passwords)
 
     def check_command(self, command: Command, request: Request) -> Denial | None:
-        """Why a request is refused: by every selector, in the words of the one that came closest."""
-        if command.name == "session" and (performed := session_inner_request(request)):
-            rejection = self.check(performed)
-            if rejection is not None:
-                return rejection
-        admission: list[Denial] = []
+        """Return the reason why the user may not run a request, or None if a selector allows it.
+
+        If all selectors deny it, the reason comes from the one whose checks got furthest. For
+        SESSION PERFORM, the inner command must be allowed too.
+        """
+        if command.name == "session" and (inner_request := session_inner_request(request)):
+            denial = self.check(inner_request)
+            if denial is not None:
+                return denial
+        denials: list[Denial] = []
         for selector in self.selectors:
-            rejection = selector.check_command(command, request)
-            if rejection is None:
+            denial = selector.check_command(command, request)
+            if denial is None:
                 return None
-            admission.append(rejection)
-        return max(admission, key=lambda denied: _DENIAL_PRIORITY.index(denied.reason))
+            denials.append(denial)
+        return max(denials, key=lambda candidate: _DENIAL_PRIORITY.index(candidate.reason))
 
     def check(self, request: Request) -> Denial | None:
-        """Why the user may not send a request; None if the user may, or if the request is not a command."""
+        """Look up a request's command and call `check_command`. Return None if it is invalid."""
         command = command_for(request)
         return self.check_command(command, request) if isinstance(command, Command) else None
 
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
-        """Whether the user may be subscribed to a channel, or to a pattern."""
-        return any(one.allows_channel(channel, is_pattern=is_pattern) for one in self.selectors)
+        """Return whether any selector allows a subscription to this channel or pattern."""
+        return any(
+            selector.allows_channel(channel, is_pattern=is_pattern) for selector in self.selectors
+        )
 
     def with_rules(self, rules: Sequence[bytes]) -> User | ErrorReply:
-        """Return the user that results from these rules, or the error about a wrong rule."""
+        """Return a copy of this user with these rules applied, or the error for an invalid rule."""
         merged = _merge_selector_rules(rules)
         if isinstance(merged, ErrorReply):
             return merged
@@ -245,22 +278,25 @@ class User:
         for rule in merged:
             try:
                 user = user._with_rule(rule)
-            except InvalidRule as wrong:
-                shown = rule.decode("utf-8", "surrogateescape")
-                return ErrorReply(f"ERR Error in ACL SETUSER modifier '{shown}': {wrong}")
+            except InvalidRule as error:
+                rule_text = rule.decode("utf-8", "surrogateescape")
+                return ErrorReply(f"ERR Error in ACL SETUSER modifier '{rule_text}': {error}")
         return user
 
     def __bytes__(self) -> bytes:
-        words = [b"on" if self.is_enabled else b"off"]
-        words += [b"nopass"] if self.needs_no_password else []
-        words += [b"#" + password for password in self.passwords]
-        words.append(bytes(self.selectors[0]))
-        words += [b"(%b)" % bytes(selector) for selector in self.selectors[1:]]
-        return b" ".join(words)
+        """Format the user as rules, for ACL LIST and for storage."""
+        rules = [b"on" if self.is_enabled else b"off"]
+        rules += [b"nopass"] if self.needs_no_password else []
+        rules += [b"#" + password for password in self.passwords]
+        rules.append(bytes(self.selectors[0]))
+        rules += [b"(%b)" % bytes(selector) for selector in self.selectors[1:]]
+        return b" ".join(rules)
 
     def describe(self) -> dict[bytes, Reply]:
-        """What ACL GETUSER tells."""
-        (commands, keys, channels), *others = [one.format_rules() for one in self.selectors]
+        """Return the fields of the reply to ACL GETUSER."""
+        (commands, keys, channels), *other_selectors = [
+            selector.format_rules() for selector in self.selectors
+        ]
         flags = [b"on" if self.is_enabled else b"off"]
         flags += [b"nopass"] if self.needs_no_password else []
         return {
@@ -271,11 +307,12 @@ class User:
             b"channels": channels,
             b"selectors": tuple(
                 MapReply.of({b"commands": parts[0], b"keys": parts[1], b"channels": parts[2]})
-                for parts in others
+                for parts in other_selectors
             ),
         }
 
     def _with_rule(self, rule: bytes) -> User:
+        """Return a copy of this user with one rule applied, or raise `InvalidRule`."""
         change = _USER_RULES.get(rule.lower())
         if change is not None:
             return change(self)
@@ -283,44 +320,46 @@ class User:
             return self._with_password(rule)
         if rule[:1] == b"(":
             selector = Selector()
-            for one in rule[1:-1].split():
-                selector = selector.with_rule(one)
+            for selector_rule in rule[1:-1].split():
+                selector = selector.with_rule(selector_rule)
             return attrs.evolve(self, selectors=(*self.selectors, selector))
-        own, *others = self.selectors
-        return attrs.evolve(self, selectors=(own.with_rule(rule), *others))
+        root, *others = self.selectors
+        return attrs.evolve(self, selectors=(root.with_rule(rule), *others))
 
     def _with_password(self, rule: bytes) -> User:
-        password = rule[1:]
-        if not _HASH.fullmatch(password):
+        """Return a copy of this user with a password hash added (`#hash`) or removed (`!hash`)."""
+        password_hash = rule[1:]
+        if not _HASH.fullmatch(password_hash):
             raise InvalidRule(_INVALID_HASH)
         if rule[:1] == b"#":
-            kept = tuple(dict.fromkeys([*self.passwords, password]))
-            return attrs.evolve(self, passwords=kept, needs_no_password=False)
-        if password not in self.passwords:
+            hashes = tuple(dict.fromkeys([*self.passwords, password_hash]))
+            return attrs.evolve(self, passwords=hashes, needs_no_password=False)
+        if password_hash not in self.passwords:
             raise InvalidRule(_NO_SUCH_PASSWORD)
-        kept = tuple(one for one in self.passwords if one != password)
-        return attrs.evolve(self, passwords=kept)
+        hashes = tuple(other for other in self.passwords if other != password_hash)
+        return attrs.evolve(self, passwords=hashes)
 
 
 def check_name(name: bytes) -> ErrorReply | None:
-    """Return why a user cannot have this name, or None."""
+    """Return an error if this is not a valid user name, or None."""
     return _INVALID_USERNAME if _SPACE.search(name) else None
 
 
 def hash_password(password: bytes) -> bytes:
-    """What is kept of a password."""
+    """Return the SHA-256 hash of a password, in hexadecimal."""
     return sha256(password).hexdigest().encode()
 
 
 def hash_passwords_in_rules(rules: Iterable[bytes]) -> tuple[bytes, ...]:
     """Replace each password in these rules with its hash."""
-    kinds = {b">": b"#", b"<": b"!"}
+    hashed_prefixes = {b">": b"#", b"<": b"!"}
     return tuple(
-        kinds[rule[:1]] + hash_password(rule[1:]) if rule[:1] in kinds else rule for rule in rules
+        hashed_prefixes[rule[:1]] + hash_password(rule[1:]) if rule[:1] in hashed_prefixes else rule
+        for rule in rules
     )
 
 
-# Commands of Redis's that Leto lacks: clients name them in rules all the same.
+# Redis commands that Leto does not have. Clients still name them in rules.
 _UNSUPPORTED_COMMANDS: Final = (
     "debug failover migrate pfdebug pfselftest restore-asking shutdown module|load"
     " module|loadex module|unload cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|delslots"
@@ -328,31 +367,32 @@ _UNSUPPORTED_COMMANDS: Final = (
     " cluster|links cluster|meet cluster|replicate cluster|reset"
     " cluster|saveconfig cluster|set-config-epoch cluster|setslot"
 )
-# Those that nodes of a lower command level lack, and would not find in their log.
+# Commands that nodes below command level 4 do not have. Such nodes would reject a rule in the log
+# that names one.
 _UNSUPPORTED_BELOW_LEVEL_4: Final = (
     " cluster|getkeysinslot cluster|replicas cluster|slaves memory|doctor raft|found script|debug"
     " sentinel|myid sentinel|slaves"
 )
-_REDIS_VERSION_BELOW_LEVEL_4: Final = (7, 2)  # commands up to that version of Redis
+_REDIS_VERSION_BELOW_LEVEL_4: Final = (7, 2)  # nodes below level 4 have no newer commands
 
 
 def drop_unsupported_rules(rules: Iterable[bytes], command_level: int) -> tuple[bytes, ...]:
-    """Leave out the rules about commands that some node of the cluster lacks."""
+    """Return the rules without those that name a command which some node may not have."""
     names = (
         _UNSUPPORTED_COMMANDS
         if command_level >= NEWEST_OPTIONS_LEVEL
         else _UNSUPPORTED_COMMANDS + _UNSUPPORTED_BELOW_LEVEL_4
     )
-    lacking = [f"{sign}{name}".encode() for name in names.split() for sign in "+-"]
-    return tuple([rule for rule in rules if rule.lower() not in lacking])
+    unsupported_rules = [f"{sign}{name}".encode() for name in names.split() for sign in "+-"]
+    return tuple([rule for rule in rules if rule.lower() not in unsupported_rules])
 
 
 def level_of_rules(rules: Iterable[bytes]) -> int:
-    """The command level of the nodes that know every command which the rules name."""
+    """Return the lowest command level at which nodes know every command that the rules name."""
     for rule in rules:
-        word = rule.strip(b"()")
-        container, _, subcommand = word[1:].partition(b"|")
-        command = find_command(container) if word[:1] in {b"+", b"-"} else None
+        bare_rule = rule.strip(b"()")
+        container, _, subcommand = bare_rule[1:].partition(b"|")
+        command = find_command(container) if bare_rule[:1] in {b"+", b"-"} else None
         if command and subcommand:
             command = command.subcommand_of((container, subcommand))
         if command and tuple(map(int, command.since.split(".")[:2])) > _REDIS_VERSION_BELOW_LEVEL_4:
@@ -361,13 +401,14 @@ def level_of_rules(rules: Iterable[bytes]) -> int:
 
 
 class Users:
-    """The users of a machine, in one of its keyspaces."""
+    """The table of ACL users, which is stored in one of the machine's internal databases."""
 
     def __init__(self, databases: Databases) -> None:
         self._databases = databases
-        self._fingerprint: int | None = None  # unless they have changed since it was asked for
+        self._fingerprint: int | None = None  # cached until the users change
 
     def __getitem__(self, name: bytes) -> User | None:
+        """Return the user with this name, or None if there is none."""
         users = self._databases.get_if_used(USERS_DB)
         text = users.get(name) if users is not None else None
         if isinstance(text, bytes):
@@ -375,7 +416,7 @@ class Users:
         return UNRESTRICTED_USER if name == DEFAULT_USER else None
 
     def __iter__(self) -> Iterator[tuple[bytes, User]]:
-        """List them by name."""
+        """Iterate over the names and users, sorted by name."""
         for name in sorted({DEFAULT_USER, *(self._databases.get_if_used(USERS_DB) or ())}):
             user = self[name]
             assert user is not None, "it was just listed"
@@ -383,14 +424,14 @@ class Users:
 
     @property
     def fingerprint(self) -> int:
-        """A hash of all users, which is equal on nodes that have equal users."""
+        """A hash of all users. It is equal on nodes that have the same users."""
         if self._fingerprint is None:
             text = b"\n".join([b"%b %b" % (name, bytes(user)) for name, user in self])
             self._fingerprint = int.from_bytes(blake2b(text, digest_size=8).digest(), "big")
         return self._fingerprint
 
     def copy(self) -> Users:
-        """A copy whose changes leave these users as they are."""
+        """Return an independent copy of the table."""
         copy = Users(Databases())
         users = self._databases.get_if_used(USERS_DB) or ()
         for name in users:
@@ -398,19 +439,21 @@ class Users:
         return copy
 
     def on_restored(self) -> None:
-        """A snapshot has replaced the users: forget their fingerprint."""
+        """Drop the cached fingerprint, because a snapshot has replaced the users."""
         self._fingerprint = None
 
     @property
     def are_default(self) -> bool:
-        """Whether they were never changed."""
+        """True if no user is stored, so that only the unrestricted default user exists."""
         users = self._databases.get_if_used(USERS_DB)
         return users is None or not users.key_count
 
     def change(self, request: Request) -> Reply:
-        """SETUSER name rule ... | DELUSER name ...; the rules have no passwords.
+        """Apply a change from the log, and return its reply.
 
-        FOUND name rule ... is SETUSER, but does nothing once there are users.
+        The request is `SETUSER name rule ...`, `DELUSER name ...` or `FOUND name rule ...`. `FOUND`
+        is for bootstrap: it works like `SETUSER`, but does nothing if any user is already stored.
+        Passwords in the rules are already hashed.
         """
         self._fingerprint = None
         subcommand, name, *rules = request
@@ -418,16 +461,19 @@ class Users:
             return OK
         users = self._databases[USERS_DB]
         if subcommand == b"DELUSER":
-            return sum([users.pop(one) is not None for one in dict.fromkeys(request[1:])])
-        changed = (self[name] or User()).with_rules(rules)
-        if isinstance(changed, ErrorReply):
-            return changed
-        users.put(name, bytes(changed))
+            return sum(
+                [users.pop(user_name) is not None for user_name in dict.fromkeys(request[1:])]
+            )
+        updated_user = (self[name] or User()).with_rules(rules)
+        if isinstance(updated_user, ErrorReply):
+            return updated_user
+        users.put(name, bytes(updated_user))
         return OK
 
 
 @lru_cache(maxsize=1024)
 def _parse_user(text: bytes) -> User:
+    """Rebuild a user from its stored rules."""
     user = User().with_rules(text.split(b" "))
     assert isinstance(user, User), "it was written by a user"
     return user
@@ -437,41 +483,51 @@ def _parse_user(text: bytes) -> User:
 
 
 def _merge_selector_rules(rules: Sequence[bytes]) -> list[bytes] | ErrorReply:
-    """Join the words of each selector, `(` to `)`, to one rule."""
+    """Join the arguments of each selector, from `(` to `)`, into a single rule.
+
+    Return an error reply if a parenthesis is not closed.
+    """
     merged: list[bytes] = []
-    opened = b""
+    selector_start = b""
     for rule in rules:
-        if opened:
+        if selector_start:
             merged[-1] += b" " + rule
         else:
             merged.append(rule)
-            opened = rule if rule[:1] == b"(" else b""
-        if opened and rule[-1:] == b")":
-            opened = b""
-    if opened:
-        shown = opened.decode("utf-8", "surrogateescape")
-        return ErrorReply(f"ERR Unmatched parenthesis in acl selector starting at '{shown}'.")
+            selector_start = rule if rule[:1] == b"(" else b""
+        if selector_start and rule[-1:] == b")":
+            selector_start = b""
+    if selector_start:
+        start_text = selector_start.decode("utf-8", "surrogateescape")
+        return ErrorReply(f"ERR Unmatched parenthesis in acl selector starting at '{start_text}'.")
     return merged
 
 
 def _with_key(keys: tuple[tuple[bytes, str], ...], rule: bytes) -> tuple[tuple[bytes, str], ...]:
+    """Return the key patterns with a `~pattern` or `%RW~pattern` rule applied.
+
+    A repeated pattern gets the union of its permissions. An invalid rule raises `InvalidRule`.
+    """
     if rule == b"~*":
         return _ALL_KEYS
     if keys == _ALL_KEYS:
         raise InvalidRule(_PATTERN_AFTER_WILDCARD.format("keys", "patterns"))
-    found = _PATTERN.fullmatch(rule)
-    if found is None or _SPACE.search(rule):
+    match = _PATTERN.fullmatch(rule)
+    if match is None or _SPACE.search(rule):
         raise InvalidRule(_SYNTAX)
-    letters, pattern = found.groups()
-    known = dict(keys)
-    may = "".join(sorted({*known.get(pattern, ""), *(letters or b"RW").decode().upper()}))
-    if pattern not in known:
-        return (*keys, (pattern, may))
-    known[pattern] = may
-    return tuple(known.items())
+    letters, pattern = match.groups()
+    permissions_by_pattern = dict(keys)
+    permissions = "".join(
+        sorted({*permissions_by_pattern.get(pattern, ""), *(letters or b"RW").decode().upper()})
+    )
+    if pattern not in permissions_by_pattern:
+        return (*keys, (pattern, permissions))
+    permissions_by_pattern[pattern] = permissions
+    return tuple(permissions_by_pattern.items())
 
 
 def _with_channel(channels: tuple[bytes, ...], pattern: bytes) -> tuple[bytes, ...]:
+    """Return the channel patterns with one more added, or raise `InvalidRule`."""
     if pattern == b"*":
         return _ALL_CHANNELS
     if channels == _ALL_CHANNELS:
@@ -482,7 +538,11 @@ def _with_channel(channels: tuple[bytes, ...], pattern: bytes) -> tuple[bytes, .
 
 
 def _with_command(rules: tuple[bytes, ...], rule: bytes) -> tuple[bytes, ...]:
-    """Add a rule; what it makes void is dropped."""
+    """Return the command rules with a `+` or `-` rule appended, or raise `InvalidRule`.
+
+    Earlier rules for the same name or its subcommands are dropped, because the new rule overrides
+    them.
+    """
     name = rule[1:].decode("utf-8", "replace")
     if name == "@all":
         return (rule,)
@@ -500,33 +560,46 @@ def _with_command(rules: tuple[bytes, ...], rule: bytes) -> tuple[bytes, ...]:
             is_known = is_known and rule[:1] == b"+"
     if not is_known:
         raise InvalidRule(_UNKNOWN_COMMAND)
-    first, *others = rules
+    base_rule, *others = rules
     kept = [
-        one for one in others if one[1:] != rule[1:] and not one[1:].startswith(rule[1:] + b"|")
+        other
+        for other in others
+        if other[1:] != rule[1:] and not other[1:].startswith(rule[1:] + b"|")
     ]
-    return (first, *kept, rule)
+    return (base_rule, *kept, rule)
 
 
 # --- requests ---------------------------------------------------------------------------------
 
 
 def _is_allowed(rules: tuple[bytes, ...], command: Command) -> bool:
+    """Return whether the last rule that matches a command, by name or category, allows it."""
     name, categories = command.name, categories_of(command)
-    groups = {"@all", name, name.partition("|")[0], *[f"@{one}" for one in categories]}
-    return next(rule[:1] == b"+" for rule in reversed(rules) if rule[1:].decode() in groups)
+    matching_names = {
+        "@all",
+        name,
+        name.partition("|")[0],
+        *[f"@{category}" for category in categories],
+    }
+    return next(rule[:1] == b"+" for rule in reversed(rules) if rule[1:].decode() in matching_names)
 
 
 def _sort_pattern_options(command: Command, request: Request) -> Request:
-    """The options of SORT that let it look elsewhere."""
+    """Return the BY and GET options through which a SORT request could read other keys."""
     if command.name not in {"sort", "sort_ro"}:
         return ()
     options = [(option.upper(), pattern) for option, pattern in pairwise(request[2:])]
     return tuple(
-        [option for option, p in options if option == b"GET" or (option == b"BY" and b"*" in p)]
+        [
+            option
+            for option, value in options
+            if option == b"GET" or (option == b"BY" and b"*" in value)
+        ]
     )
 
 
 def _channels_of(command: Command, request: Request) -> Request:
+    """Return the channels or patterns that a request publishes or subscribes to."""
     if command.name in {"publish", "spublish"}:
         return request[1:2]
     return request[1:] if command.name in {"subscribe", "psubscribe", "ssubscribe"} else ()
@@ -563,7 +636,7 @@ _USER_RULES: Final[dict[bytes, Callable[[User], User]]] = {
     b"resetpass": lambda user: attrs.evolve(user, needs_no_password=False, passwords=()),
     b"reset": lambda _: User(),
     b"clearselectors": lambda user: attrs.evolve(user, selectors=user.selectors[:1]),
-    b"sanitize-payload": lambda user: user,  # RESTORE takes nothing that it has not checked
+    b"sanitize-payload": lambda user: user,  # no effect: RESTORE always validates its payload
     b"skip-sanitize-payload": lambda user: user,
 }
 UNRESTRICTED_USER: Final = User(

@@ -1,6 +1,7 @@
-"""XXH3, by which Redis compares values, where Python has xxhash. In a web page it does not.
+"""An optional import of xxhash, for the XXH3 digests with which Redis compares values.
 
-Responsible for the names that commands need from xxhash.
+xxhash is not available everywhere, for example in a web page. Commands must check `HAS_XXHASH`
+before they call the functions.
 """
 
 from importlib.util import find_spec

@@ -1,4 +1,4 @@
-"""The errors that commands answer, in Redis's words, and how a command ends with one."""
+"""The error replies of commands, worded as in Redis, and the exception that returns one."""
 
 from collections.abc import Callable
 from typing import Final, ParamSpec, TypeVar
@@ -12,11 +12,11 @@ Value = TypeVar("Value")
 
 
 class CommandError(EarlyResult):
-    """Ends a command with an error reply, from however deep inside its function.
+    """An exception that ends a command with an error reply, from any call depth.
 
-    Raise it before the command changes anything. A command's function may also return the reply.
-    `KeyValueMachine` catches the error where it calls that function; `Incremental` does in the steps of a
-    long command.
+    Raise it before the command changes anything. A command's function may also simply return the
+    error reply. `KeyValueMachine` catches the exception where it calls that function, and
+    `Incremental` catches it in the steps of a long command.
     """
 
     def __init__(self, reply: ErrorReply) -> None:
@@ -25,17 +25,17 @@ class CommandError(EarlyResult):
 
 
 def call_or_error_reply(
-    perform: Callable[Arguments, Result], *arguments: Arguments.args, **options: Arguments.kwargs
+    function: Callable[Arguments, Result], *arguments: Arguments.args, **options: Arguments.kwargs
 ) -> Result | ErrorReply:
-    """What this answers, or the error with which it ends."""
+    """Call a function and return its result, or the reply of the `CommandError` that it raises."""
     try:
-        return perform(*arguments, **options)
+        return function(*arguments, **options)
     except CommandError as error:
         return error.reply
 
 
 def required(value: Value | None, otherwise: ErrorReply) -> Value:
-    """The value; if there is none, the command ends with this error."""
+    """Return `value`, or raise `CommandError` with the error `otherwise` if it is None."""
     if value is None:
         raise CommandError(otherwise)
     return value
@@ -256,11 +256,11 @@ _QUOTED_BYTES_MAX: Final = 128
 
 
 def _error_template(text: str) -> Callable[[bytes | str | int], ErrorReply]:
-    """What makes the error with this text, in which a value has its place."""
+    """Return a function that builds an error reply by inserting a value at the `{}` in `text`."""
 
     def error(value: bytes | str | int) -> ErrorReply:
-        shown = _format_arg(value, len(value)) if isinstance(value, bytes) else value
-        return ErrorReply(text.format(shown))
+        formatted = _format_arg(value, len(value)) if isinstance(value, bytes) else value
+        return ErrorReply(text.format(formatted))
 
     return error
 
@@ -304,88 +304,91 @@ too_many_unanswered: Final = _error_template(
 
 
 def too_many_arguments(command: str, arguments_max: int) -> ErrorReply:
-    """The command cannot be done in steps, and would keep others waiting."""
+    """Return the error for too many arguments to a command that cannot run in steps."""
     return ErrorReply(f"ERR '{command}' takes at most {arguments_max} arguments at once")
 
 
 def invalid_position(longitude: float, latitude: float) -> ErrorReply:
-    """The earth, or its square map, does not go so far."""
+    """Return the error for coordinates outside the range that the geo commands support."""
     return ErrorReply(f"ERR invalid longitude,latitude pair {longitude:.6f},{latitude:.6f}")
 
 
-def not_exactly_one(words: str, command: bytes) -> ErrorReply:
-    """A search has no center, or no shape."""
-    shown = _format_arg(command, _QUOTED_BYTES_MAX)
-    return ErrorReply(f"ERR exactly one of {words} can be specified for {shown}")
+def not_exactly_one(option_names: str, command: bytes) -> ErrorReply:
+    """Return the error for a geo search that needs exactly one of the listed options."""
+    command_text = _format_arg(command, _QUOTED_BYTES_MAX)
+    return ErrorReply(f"ERR exactly one of {option_names} can be specified for {command_text}")
 
 
 def unbalanced_streams(*, is_group: bool) -> ErrorReply:
-    """XREAD and XREADGROUP take as many ids as keys."""
-    command, last = ("XREADGROUP", ">") if is_group else ("XREAD", "$")
+    """Return the error for an XREAD or XREADGROUP that does not have one ID for each key."""
+    command, special_id = ("XREADGROUP", ">") if is_group else ("XREAD", "$")
     return ErrorReply(
         f"ERR Unbalanced {command} list of streams:"
-        f" for each stream key an ID or '{last}' must be specified."
+        f" for each stream key an ID or '{special_id}' must be specified."
     )
 
 
-def no_group(key: bytes, group: bytes, where: str = "") -> ErrorReply:
-    """There is no such stream, or it has no such group."""
+def no_group(key: bytes, group: bytes, suffix: str = "") -> ErrorReply:
+    """Return the error for a missing stream or consumer group, with `suffix` appended."""
     names = f"'{_format_arg(key, len(key))}' or consumer group '{_format_arg(group, len(group))}'"
-    return ErrorReply(f"NOGROUP No such key {names}{where}")
+    return ErrorReply(f"NOGROUP No such key {names}{suffix}")
 
 
 def no_group_of_key(key: bytes, group: bytes) -> ErrorReply:
-    """The stream has no such group."""
+    """Return the error for a consumer group that an existing stream does not have."""
     names = f"'{_format_arg(group, len(group))}' for key name '{_format_arg(key, len(key))}'"
     return ErrorReply(f"NOGROUP No such consumer group {names}")
 
 
 def invalid_claim_argument(argument: str, command: str) -> ErrorReply:
-    """A number of XCLAIM or XAUTOCLAIM is none."""
+    """Return the error for an invalid numeric argument of XCLAIM or XAUTOCLAIM."""
     return ErrorReply(f"ERR Invalid {argument} argument for {command}")
 
 
-def empty_producer(option: str, missing: str) -> ErrorReply:
-    """XADD was to recognize an entry by an empty word."""
-    return ErrorReply(f"ERR syntax error, {option} requires a non-empty {missing} ID")
+def empty_producer(option: str, id_kind: str) -> ErrorReply:
+    """Return the error for an empty ID in an idempotency option of XADD."""
+    return ErrorReply(f"ERR syntax error, {option} requires a non-empty {id_kind} ID")
 
 
-def not_between(option: str, greatest: int, unit: str) -> ErrorReply:
-    """The number of an option of XCFGSET is out of its range."""
-    return ErrorReply(f"ERR {option} must be between 1 and {greatest} {unit}")
+def not_between(option: str, maximum: int, unit: str) -> ErrorReply:
+    """Return the error for an XCFGSET option whose value is out of range."""
+    return ErrorReply(f"ERR {option} must be between 1 and {maximum} {unit}")
 
 
 def unknown_option(command: str, option: bytes) -> ErrorReply:
-    """An option of XCLAIM or XNACK that does not exist, or lacks its argument."""
+    """Return the error for an XCLAIM or XNACK option that is unknown or lacks its value."""
     return ErrorReply(f"ERR Unrecognized {command} option '{_format_arg(option, len(option))}'")
 
 
 def wrong_subcommand(command: str, subcommand: bytes) -> ErrorReply:
-    """A subcommand was sent with arguments that it does not take."""
-    shown = _format_arg(subcommand, _QUOTED_BYTES_MAX)
+    """Return the error for a subcommand with invalid arguments."""
+    subcommand_text = _format_arg(subcommand, _QUOTED_BYTES_MAX)
     return ErrorReply(
-        f"ERR unknown subcommand or wrong number of arguments for '{shown}'."
+        f"ERR unknown subcommand or wrong number of arguments for '{subcommand_text}'."
         f" Try {command.upper()} HELP."
     )
 
 
 def unknown_subcommand(command: str, subcommand: bytes) -> ErrorReply:
-    """A container of commands does not hold this one."""
-    shown = _format_arg(subcommand, _QUOTED_BYTES_MAX)
-    return ErrorReply(f"ERR unknown subcommand '{shown}'. Try {command.upper()} HELP.")
+    """Return the error for a subcommand that does not exist."""
+    subcommand_text = _format_arg(subcommand, _QUOTED_BYTES_MAX)
+    return ErrorReply(f"ERR unknown subcommand '{subcommand_text}'. Try {command.upper()} HELP.")
 
 
 def unknown_command(arguments: tuple[bytes, ...]) -> ErrorReply:
-    """There is no command of that name; shows the beginning of what was sent."""
-    shown = ""
+    """Return the error for an unknown command, which quotes the start of its arguments."""
+    quoted_args = ""
     for argument in arguments[1:]:
-        if len(shown) >= _QUOTED_BYTES_MAX:
+        if len(quoted_args) >= _QUOTED_BYTES_MAX:
             break
-        shown += f"'{_format_arg(argument, _QUOTED_BYTES_MAX - len(shown))}' "
+        quoted_args += f"'{_format_arg(argument, _QUOTED_BYTES_MAX - len(quoted_args))}' "
     name = _format_arg(arguments[0], _QUOTED_BYTES_MAX)
-    return ErrorReply(f"ERR unknown command '{name}', with args beginning with: {shown}")
+    return ErrorReply(f"ERR unknown command '{name}', with args beginning with: {quoted_args}")
 
 
 def _format_arg(text: bytes, bytes_max: int) -> str:
-    """What C's `%.*s` prints: up to a NUL or the limit. Foreign bytes leave as they came."""
+    """Decode an argument for an error message, up to a NUL or `bytes_max`, like C's `%.*s`.
+
+    Bytes that are not valid UTF-8 become surrogate escapes, and are sent back unchanged.
+    """
     return text.partition(b"\0")[0][:bytes_max].decode("utf-8", "surrogateescape")

@@ -1,10 +1,10 @@
-"""Keyspace events: what clients hear of keys, if CONFIG SET notify-keyspace-events asks for it.
+"""Keyspace notifications, which are enabled with CONFIG SET notify-keyspace-events.
 
-Responsible for what happens to keys being told in Redis's words, as messages of channels. While a
-node tells events, it applies the log through `KeyspaceEvents`; else nothing here costs anything.
-Whether a command has changed a key is seen from the keyspace, not guessed from the command.
+Events have the same names and Pub/Sub channels as in Redis. While they are enabled, a node applies
+the log through `KeyspaceEvents`; otherwise this module costs nothing.
 
-What a script did is told when it has ended: one that needed too much has done nothing.
+Changes are detected in the keyspace itself, not inferred from the command. A script's events are
+published only when it has ended, because a script that exceeds a limit is rolled back.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from leto.resp import Reply, Request
     from leto.steps import Incremental
 
-ALL_EVENT_CLASSES: Final = "g$lshzxetd"  # what `A` stands for
+ALL_EVENT_CLASSES: Final = "g$lshzxetd"  # the classes that `A` stands for
 SPECIAL_EVENT_CLASSES: Final = "KEn"
 
 _EVENT_CLASS_BY_GROUP: Final = {
@@ -42,7 +42,8 @@ _EVENT_CLASS_BY_GROUP: Final = {
     "stream": "t",
     "generic": "g",
 }
-# What an event is called if not like the command; for two keys, if the second one's differs.
+# The events whose name differs from their command's. Two names apply to the first and the second
+# key.
 _EVENT_NAMES: Final = {
     **dict.fromkeys(["decr", "decrby", "incr"], "incrby"),
     **dict.fromkeys(
@@ -68,13 +69,14 @@ _EVENT_NAMES: Final = {
     "xdelex": "xdel",
     "zincrby": "zincr",
 }
+# These commands publish the destination's event before the source's.
 _DESTINATION_FIRST_COMMANDS: Final = [
     "blmove",
     "brpoplpush",
     "lmove",
     "rpoplpush",
-]  # the second key is told first
-# The entries stay as they are, but a consumer may be new.
+]
+# These commands do not change a stream's entries, but may create a consumer.
 _CONSUMER_ONLY_COMMANDS: Final = ["xack", "xautoclaim", "xcfgset", "xclaim", "xnack", "xreadgroup"]
 _COLLECTION_EVENT_CLASSES: Final = "lshz"
 _FIELD_EXPIRY_COMMANDS: Final = [
@@ -85,29 +87,29 @@ _FIELD_EXPIRY_COMMANDS: Final = [
     "hgetex",
     "hsetex",
 ]
-_FIELD_DELETED: Final = 2  # in the reply to HEXPIRE
+_FIELD_DELETED: Final = 2  # the code in HEXPIRE's reply for a field that was deleted
 
 
 def parse_event_classes(text: str) -> str | None:
-    """Read what an operator wants to be told, and write it as Redis does; None if it is wrong."""
+    """Normalize a value of notify-keyspace-events as Redis does. Return None if it is invalid."""
     if not set(text) <= set(f"A{ALL_EVENT_CLASSES}{SPECIAL_EVENT_CLASSES}"):
         return None
-    wanted = (
+    classes = (
         ALL_EVENT_CLASSES
         if "A" in text
         else "".join([letter for letter in ALL_EVENT_CLASSES if letter in text])
     )
     special = "".join([letter for letter in SPECIAL_EVENT_CLASSES if letter in text])
-    return ("A" if wanted == ALL_EVENT_CLASSES else wanted) + special
+    return ("A" if classes == ALL_EVENT_CLASSES else classes) + special
 
 
 class KeyspaceEvents:
-    """Applies what the log holds to a machine, and tells what happens to keys.
+    """A wrapper that applies requests to a machine and publishes their keyspace notifications.
 
     Args:
-        machine: tells messages to clients, too.
-        execute: has the machine execute a request for a database, as scripts do.
-        classes: which events are wanted, as `parse_event_classes` has written them.
+        machine: The state machine. Its `publish` hook delivers the notifications.
+        execute: Executes a nested request on the machine, given a database index.
+        classes: The enabled event classes, as returned by `parse_event_classes`.
     """
 
     def __init__(
@@ -116,142 +118,179 @@ class KeyspaceEvents:
         self._machine = machine
         self._execute = execute
         self._enabled_classes = classes.replace("A", ALL_EVENT_CLASSES)
-        self._pending_events: list[tuple[int, str, bytes]] = []  # to be told: database, event, key
+        # Not published yet: database index, event name and key.
+        self._pending_events: list[tuple[int, str, bytes]] = []
 
     def advance_time(self, stamp_ms: int) -> Incremental[None] | None:
-        """Let time pass, and tell which keys and fields have expired."""
+        """Advance the machine's time, and publish events for the keys and fields that expire."""
         self._record_expirations(stamp_ms + self._machine.correction_ms)
-        passing = self._machine.advance_time(stamp_ms)
+        remaining_work = self._machine.advance_time(stamp_ms)
         self._publish_events()
-        return passing
+        return remaining_work
 
     def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-        """Execute one committed request, and tell what it has done."""
-        is_not_leader = request[0] == DATABASE
-        number, inner = (int(request[1]), request[2:]) if is_not_leader else (0, request)
-        if inner[0] == b"COMPARE":  # not applied at once: COMPARE may wait for other nodes
+        """Apply one committed request and publish its events."""
+        has_db_prefix = request[0] == DATABASE
+        db_index, inner = (int(request[1]), request[2:]) if has_db_prefix else (0, request)
+        # A consistency check may wait for other nodes, so it must run in steps.
+        if inner[0] == b"COMPARE":
             return self._machine.begin(request, stamp_ms)
         if inner[0] == CLOCK:
             self._record_expirations(stamp_ms + int(inner[1]))
         reply = self._execute_and_record(
-            number, inner, lambda: self._machine.apply(request, stamp_ms)
+            db_index, inner, lambda: self._machine.apply(request, stamp_ms)
         )
         self._publish_events()
         return reply
 
-    def execute(self, number: int, request: Request) -> Reply:
-        """Execute a request out of another one."""
-        return self._execute_and_record(number, request, lambda: self._execute(number, request))
+    def execute(self, db_index: int, request: Request) -> Reply:
+        """Execute a nested request, such as a script's command, and queue its events."""
+        return self._execute_and_record(db_index, request, lambda: self._execute(db_index, request))
 
     def _execute_and_record(
-        self, number: int, request: Request, perform: Callable[[], Reply]
+        self, db_index: int, request: Request, perform: Callable[[], Reply]
     ) -> Reply:
-        """Perform a request, and note what becomes of its keys."""
+        """Execute a request by calling `perform`, queue its events, and return its reply.
+
+        To detect which keys a write changes, its keys are temporarily registered as blocking keys:
+        the keyspace adds each such key to `ready_keys` when it is modified.
+        """
         command = command_for(request)
         if not isinstance(command, Command) or command.group not in _EVENT_CLASS_BY_GROUP:
-            return perform()  # a transaction or a script: its commands come by themselves
+            # For a transaction or script, each inner command is recorded separately.
+            return perform()
         keys = [key for key, _ in keys_with_flags(command, request) or ()]
-        keyspace = self._machine.keyspace(number)
+        keyspace = self._machine.keyspace(db_index)
         if command.name in _CONSUMER_ONLY_COMMANDS:
-            counts = {key: _consumer_count(keyspace, key) for key in keys}
+            consumer_counts = {key: _consumer_count(keyspace, key) for key in keys}
             reply = perform()
-            for key, count in counts.items():
+            for key, count in consumer_counts.items():
                 if _consumer_count(keyspace, key) > count:
-                    self._record_event(number, "t", "xgroup-createconsumer", key)
+                    self._record_event(db_index, "t", "xgroup-createconsumer", key)
             return reply
         if "write" not in command.flags or not keys:
             return perform()
         is_new = {key: keyspace.get(key) is None for key in keys}
-        length = _stream_length(keyspace, keys[0]) if command.name == "xadd" else 0
-        due_ms = keyspace.expires_at_ms(keys[0])
-        awaited, changed = keyspace.blocking_keys, keyspace.ready_keys
-        keyspace.blocking_keys, keyspace.ready_keys = {**awaited, **dict.fromkeys(keys)}, {}
+        old_stream_length = _stream_length(keyspace, keys[0]) if command.name == "xadd" else 0
+        old_expiry_ms = keyspace.expires_at_ms(keys[0])
+        saved_blocking_keys, saved_ready_keys = keyspace.blocking_keys, keyspace.ready_keys
+        keyspace.blocking_keys, keyspace.ready_keys = (
+            {**saved_blocking_keys, **dict.fromkeys(keys)},
+            {},
+        )
         reply = perform()
-        seen = keyspace.ready_keys
-        keyspace.blocking_keys = awaited
-        keyspace.ready_keys = {**changed, **{key: None for key in seen if key in awaited}}
-        if not seen:  # it may have been refused, whatever it looks like
+        modified_keys = keyspace.ready_keys
+        keyspace.blocking_keys = saved_blocking_keys
+        keyspace.ready_keys = {
+            **saved_ready_keys,
+            **{key: None for key in modified_keys if key in saved_blocking_keys},
+        }
+        if not modified_keys:  # no key changed, for example because the command failed
             return reply
-        before = len(self._pending_events)
-        for key in seen:
+        old_event_count = len(self._pending_events)
+        for key in modified_keys:
             if is_new.get(key) and keyspace.get(key) is not None:
-                self._record_event(number, "n", "new", key)
-        names = _event_names(command, request)
+                self._record_event(db_index, "n", "new", key)
+        event_names = _event_names(command, request)
         if command.name in _FIELD_EXPIRY_COMMANDS:
-            *others, name = _field_event_names(command, request, reply, keyspace.get(keys[0]))
-            for other in others:
-                self._record_event(number, "h", other, keys[0])
-            names = [name]
-        names += names[-1:] * (len(keys) - len(names))
-        named = list(zip(keys, names, strict=False))
-        for key, name in reversed(named) if command.name in _DESTINATION_FIRST_COMMANDS else named:
-            if key in seen:
-                self._record_key_change(number, keyspace, command, name, key, request)
-        if command.name == "increx" and (new_due_ms := keyspace.expires_at_ms(keys[0])) != due_ms:
-            self._record_event(number, "g", "persist" if new_due_ms is None else "expire", keys[0])
+            *earlier_names, name = _field_event_names(
+                command, request, reply, keyspace.get(keys[0])
+            )
+            for earlier_name in earlier_names:
+                self._record_event(db_index, "h", earlier_name, keys[0])
+            event_names = [name]
+        event_names += event_names[-1:] * (len(keys) - len(event_names))
+        key_events = list(zip(keys, event_names, strict=False))
+        for key, name in (
+            reversed(key_events) if command.name in _DESTINATION_FIRST_COMMANDS else key_events
+        ):
+            if key in modified_keys:
+                self._record_key_change(db_index, keyspace, command, name, key, request)
+        if (
+            command.name == "increx"
+            and (new_expiry_ms := keyspace.expires_at_ms(keys[0])) != old_expiry_ms
+        ):
+            self._record_event(
+                db_index, "g", "persist" if new_expiry_ms is None else "expire", keys[0]
+            )
         if (
             command.name == "xadd"
-            and keys[0] in seen
-            and _stream_length(keyspace, keys[0]) <= length
+            and keys[0] in modified_keys
+            and _stream_length(keyspace, keys[0]) <= old_stream_length
         ):
-            self._record_event(number, "t", "xtrim", keys[0])
+            self._record_event(db_index, "t", "xtrim", keys[0])
         if keyspace.undo is not None:
-            keyspace.undo.add(partial(self._truncate_events, before))
+            keyspace.undo.add(partial(self._truncate_events, old_event_count))
         return reply
 
     def _record_key_change(
         self,
-        number: int,
+        db_index: int,
         keyspace: Keyspace,
         command: Command,
         name: str,
         key: bytes,
         request: Request,
     ) -> None:
-        letter = _EVENT_CLASS_BY_GROUP[command.group]
-        is_there = keyspace.get(key) is not None
-        if is_there or name in {"move_from", "rename_from"}:
+        """Queue the event `name` for a modified key, and the events that it implies.
+
+        Examples are `expire` after a SET with a TTL, `del` after the last element was removed, and
+        `move_to` in the destination database of MOVE.
+        """
+        event_class = _EVENT_CLASS_BY_GROUP[command.group]
+        exists = keyspace.get(key) is not None
+        if exists or name in {"move_from", "rename_from"}:
             if command.name == "getex":
-                letter, name = "g", "persist" if keyspace.expires_at_ms(key) is None else "expire"
-            self._record_event(number, letter, name, key)
+                event_class, name = (
+                    "g",
+                    "persist" if keyspace.expires_at_ms(key) is None else "expire",
+                )
+            self._record_event(db_index, event_class, name, key)
             expires = name == "set" and keyspace.expires_at_ms(key) is not None
-            if expires and b"KEEPTTL" not in [word.upper() for word in request[3:]]:
-                self._record_event(number, "g", "expire", key)
+            if expires and b"KEEPTTL" not in [arg.upper() for arg in request[3:]]:
+                self._record_event(db_index, "g", "expire", key)
         else:
-            if letter in _COLLECTION_EVENT_CLASSES and not name.endswith("store"):
-                self._record_event(number, letter, name, key)
-            self._record_event(number, "g", "del", key)
+            if event_class in _COLLECTION_EVENT_CLASSES and not name.endswith("store"):
+                self._record_event(db_index, event_class, name, key)
+            self._record_event(db_index, "g", "del", key)
         if name == "move_from":
             self._record_event(int(request[2]), "n", "new", key)
             self._record_event(int(request[2]), "g", "move_to", key)
 
-    def _record_event(self, number: int, letter: str, event: str, key: bytes) -> None:
-        shows = self._machine.keyspace(number).key_filter
-        if letter in self._enabled_classes and (shows is None or shows(key)):
-            self._pending_events.append((number, event, key))
+    def _record_event(self, db_index: int, event_class: str, event: str, key: bytes) -> None:
+        """Queue an event, unless its class is disabled or the key belongs to another shard."""
+        key_filter = self._machine.keyspace(db_index).key_filter
+        if event_class in self._enabled_classes and (key_filter is None or key_filter(key)):
+            self._pending_events.append((db_index, event, key))
 
     def _record_expirations(self, unix_ms: int) -> None:
-        for number, keyspace in self._machine.keyspaces():
+        """Queue events for the keys and hash fields that will have expired at `unix_ms`."""
+        for db_index, keyspace in self._machine.keyspaces():
             for key, value in keyspace.collections_with_expired_elements(unix_ms):
-                self._record_event(number, "h", "hexpired", key)
+                self._record_event(db_index, "h", "hexpired", key)
                 if value.count_expired(unix_ms) == len(value):
-                    self._record_event(number, "g", "del", key)
+                    self._record_event(db_index, "g", "del", key)
             for key in keyspace.keys_expiring_by(unix_ms):
-                self._record_event(number, "x", "expired", key)
+                self._record_event(db_index, "x", "expired", key)
 
     def _truncate_events(self, count: int) -> None:
+        """Drop all queued events after the first `count`, when their command is rolled back."""
         del self._pending_events[count:]
 
     def _publish_events(self) -> None:
+        """Publish the queued events on the enabled keyspace and keyevent channels."""
         events, self._pending_events = self._pending_events, []
-        for number, event, key in events:
+        for db_index, event, key in events:
             if "K" in self._enabled_classes:
-                self._machine.publish(b"__keyspace@%d__:%b" % (number, key), event.encode(), False)  # noqa: FBT003 - `Publish`
+                channel = b"__keyspace@%d__:%b" % (db_index, key)
+                self._machine.publish(channel, event.encode(), False)  # noqa: FBT003 - `Publish`
             if "E" in self._enabled_classes:
-                self._machine.publish(b"__keyevent@%d__:%b" % (number, event.encode()), key, False)  # noqa: FBT003 - `Publish`
+                channel = b"__keyevent@%d__:%b" % (db_index, event.encode())
+                self._machine.publish(channel, key, False)  # noqa: FBT003 - `Publish`
 
 
 def _consumer_count(keyspace: Keyspace, key: bytes) -> int:
+    """Count the consumers in all groups of a stream. Return 0 if the key is not a stream."""
     stream = keyspace.get(key)
     groups = stream.groups.values() if isinstance(stream, Stream) else ()
     return sum([len(group.consumers) for group in groups])
@@ -265,49 +304,61 @@ def _stream_length(keyspace: Keyspace, key: bytes) -> int:
 def _field_event_names(
     command: Command, request: Request, reply: Reply, value: Value | None
 ) -> list[str]:
-    """What events are called of a command that has changed when fields of a hash expire.
+    """Return the event names for a command that has changed the expiry of hash fields.
 
-    A time that has passed deletes the fields.
+    `value` is the hash after the command. An expiry time in the past deletes the fields, which
+    gives `hdel`.
     """
-    words = [word.upper() for word in request]
-    at = words.index(b"FIELDS", 2)
-    names = request[at + 2 : at + 2 + int(request[at + 1]) * (1 + (command.name == "hsetex"))]
+    upper_args = [arg.upper() for arg in request]
+    fields_index = upper_args.index(b"FIELDS", 2)
+    field_args = request[
+        fields_index + 2 : fields_index
+        + 2
+        + int(request[fields_index + 1]) * (1 + (command.name == "hsetex"))
+    ]
     fields = value.fields if isinstance(value, Hash) else BucketedDict()
-    found = reply if isinstance(reply, tuple) else ()
+    field_replies = reply if isinstance(reply, tuple) else ()
     if command.name == "hgetex":
-        is_gone = any(
+        was_deleted = any(
             field not in fields
-            for field, content in zip(names, found, strict=True)
-            if content is not None
+            for field, old_value in zip(field_args, field_replies, strict=True)
+            if old_value is not None
         )
-        return ["hdel" if is_gone else "hpersist" if b"PERSIST" in words[2:at] else "hexpire"]
+        return [
+            "hdel"
+            if was_deleted
+            else "hpersist"
+            if b"PERSIST" in upper_args[2:fields_index]
+            else "hexpire"
+        ]
     if command.name != "hsetex":
-        return ["hdel" if _FIELD_DELETED in found else "hexpire"]
-    if any(field not in fields for field in names[::2]):
+        return ["hdel" if _FIELD_DELETED in field_replies else "hexpire"]
+    if any(field not in fields for field in field_args[::2]):
         return ["hset", "hdel"]
-    options = words[2:at] + words[at + 2 + len(names) :]
+    options = upper_args[2:fields_index] + upper_args[fields_index + 2 + len(field_args) :]
     return ["hset"] if {b"EX", b"PX", b"EXAT", b"PXAT"}.isdisjoint(options) else ["hset", "hexpire"]
 
 
 def _event_names(command: Command, request: Request) -> list[str]:
-    """What the events of a command are called, key by key; the last one's name is that of the rest."""
-    words = [word.decode("utf-8", "replace").lower() for word in request]
+    """Return a command's event name for each of its keys. The last name covers any further keys."""
+    args = [arg.decode("utf-8", "replace").lower() for arg in request]
     name = command.name
-    if "blocking" in command.flags:  # in a transaction or a script, where it does not wait
+    # A blocking pop in a transaction or script, where it does not block.
+    if "blocking" in command.flags:
         name = name.removeprefix("b")
-        words = words[1:] if name.endswith("mpop") else words  # the timeout comes first there
+        args = args[1:] if name.endswith("mpop") else args  # skip the timeout
     match name:
         case "lmove":
-            return [f"{words[3][0]}pop", f"{words[4][0]}push"]
+            return [f"{args[3][0]}pop", f"{args[4][0]}push"]
         case "lmpop":
-            return ["lpop" if words[2 + int(words[1])] == "left" else "rpop"]
+            return ["lpop" if args[2 + int(args[1])] == "left" else "rpop"]
         case "zmpop":
-            return [f"zpop{words[2 + int(words[1])]}"]
-        case "increx" if "byfloat" in words[2:]:
+            return [f"zpop{args[2 + int(args[1])]}"]
+        case "increx" if "byfloat" in args[2:]:
             return ["incrbyfloat"]
-        case "zadd" if "incr" in words[2:-2]:
+        case "zadd" if "incr" in args[2:-2]:
             return ["zincr"]
         case "xgroup":
-            return [f"xgroup-{words[1]}"]
+            return [f"xgroup-{args[1]}"]
         case _:
             return _EVENT_NAMES.get(name, name).split()

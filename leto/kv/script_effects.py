@@ -1,26 +1,26 @@
-"""What scripts have done: they run once, at the leader, and the log holds the outcome.
+"""Effects replication: a script runs once, at the leader, and the log stores its effects.
 
-What a script does may hang on the processor, the C library, the locale and the free memory of the node
-that runs it, so no two nodes may. The leader runs the scripts of an entry before it proposes the entry,
-on a fork of its machine that is thrown away, at the entry's stamp. In place of a script the log gets
-its reply and the plain commands that change what it has changed:
+A script's behaviour can depend on the node's processor, C library, locale and free memory, so
+running it on several nodes could make them diverge. Before the leader proposes an entry, it runs
+the entry's scripts at the entry's stamp, on a temporary fork of its machine. Each script is
+replaced with its reply and the ordinary commands that reproduce its changes:
 
     DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]
 
-`has-read` is 1 if it has read keys (clients that track them want to know), `reply` is in RESP3, `writes` are
-requests as the log has them by themselves. The three numbers are those of SESSION PERFORM, if a
-session has sent the script: it is done again only if the session has not had it done. From command
-level 6 on, `user` names the sender of that command, unless it is the default user.
+`has-read` is 1 if the script read any keys, which client-side caching needs to know. `reply` is
+encoded in RESP3, and `writes` are encoded requests in the log's usual form. If the script was sent
+with SESSION PERFORM, that command's three numbers follow, and the writes are applied only if the
+session has not applied them before. From command level 6 on, `user` names the sender of that
+command, unless it is the default user.
 
-Responsible for what an entry holds instead of its scripts. The fork is the machine's own
-(`KeyValueMachine.fork`), as is doing an outcome.
+`KeyValueMachine.fork` creates the fork, and the machine also applies OUTCOME requests.
 
 Invariants:
-    1. A node that applies the requests that `rewrite_requests` returns, in order, to the machine that was forked, at
-       the same stamp, gives it the state that the fork has.
-    2. No request that it returns has a script in it.
-    3. A script that exceeds a limit, or is rejected because memory or a disk is full, changes no key.
-       A session does not remember such a rejection, so the client can repeat the script.
+    1. Applying the requests that `rewrite_requests` returns to the original machine, in order and
+       at the same stamp, gives it the same state as the fork.
+    2. None of these requests contains a script.
+    3. A script that exceeds a limit, or is rejected because memory or a disk is full, changes no
+       key. A session does not remember such a rejection, so the client can repeat the script.
 """
 
 from __future__ import annotations
@@ -58,11 +58,11 @@ _OUTCOME_PREFIX: Final = control_command(OUTCOME)
 _IN_SCRIPT_CACHE: Final = (DATABASE, b"%d" % SCRIPTS_DB)
 
 SCRIPT_EFFECTS_LEVEL: Final = 3
-"""The command level of the nodes that know outcomes; before, each node runs the scripts of the log."""
+"""The command level that adds effects replication. Below it, every node runs each script."""
 
 
 def has_script(request: Request) -> bool:
-    """Whether a request, as the log has it, is a script or has one in it."""
+    """Return whether a log request is a script, or a transaction or session command with one."""
     command = unwrap_envelope(request)
     if command[0] == TRANSACTION:
         return any(map(has_script, decode_requests(command[2])))
@@ -70,73 +70,85 @@ def has_script(request: Request) -> bool:
 
 
 class ScriptEffects:
-    """Decides what the scripts of one entry do.
+    """A rewriter that runs the scripts of one log entry and replaces them with their effects.
 
     Args:
-        machine: of the leader, which has applied its whole log and changes no more until the entry
-            is proposed.
-        stamp_ms: the entry's.
-        bytes_max: what scripts may add to the entry.
+        machine: The leader's machine. It must have applied the whole log, and must not change until
+            the entry is proposed.
+        stamp_ms: The entry's stamp.
+        bytes_max: The number of bytes that script effects may add to the entry.
     """
 
     def __init__(self, machine: KeyValueMachine, stamp_ms: int, bytes_max: int) -> None:
         self._machine = machine
         self._stamp_ms = stamp_ms
         self._bytes_left = bytes_max
-        self._steps = 0  # of scripts, since others had their turn
+        self._steps = 0  # Lua steps since the last yield
         self._fork = machine.fork()
-        self._applied_requests: list[Request] = []  # so far, as they change the fork
-        self._abort_reason: ErrorReply | None = None  # of the current transaction
+        self._applied_requests: list[Request] = []  # replayed when the fork is rebuilt
+        # Why the current transaction must be discarded.
+        self._abort_reason: ErrorReply | None = None
 
     def rewrite_requests(self, requests: Iterable[Request]) -> Steps[list[Request]]:
-        """Do requests of the entry; return what the entry is to hold of them."""
-        decided: list[Request] = []
+        """Run requests on the fork, and return them with each script replaced by its effects."""
+        rewritten: list[Request] = []
         for request in requests:
-            one = yield from self._resolve_request(request)
-            decided.append(one)
-        return decided
+            resolved = yield from self._resolve_request(request)
+            rewritten.append(resolved)
+        return rewritten
 
     def digest(self) -> bytes:
-        """That of the machine to which the entry will have been applied."""
+        """Return the digest that the machine's state will have after the entry is applied."""
         return self._fork.digest()
 
     def _resolve_request(self, request: Request) -> Steps[Request]:
+        """Run one request on the fork, and return the request that the log gets in its place.
+
+        A request without a script is returned unchanged.
+        """
         if not has_script(request):
-            if (
-                unwrap_envelope(request)[0] != CHANGE_USERS
-            ):  # scripts behind it are judged as before it
+            # The fork skips user changes: later scripts in the entry obey the old ACL rules.
+            if unwrap_envelope(request)[0] != CHANGE_USERS:
                 yield from self._apply_to_fork(request)
             return request
-        number, inner = (request[1], request[2:]) if request[0] == DATABASE else (b"0", request)
+        db_index, inner = (request[1], request[2:]) if request[0] == DATABASE else (b"0", request)
         if inner[0] == FORWARDED:
             inner = inner[2:]
-        if (groups := self._fork.shard_map) is not None:
-            is_one = inner[0] != TRANSACTION
+        if (shard_map := self._fork.shard_map) is not None:
+            is_single_command = inner[0] != TRANSACTION
             slot = (
-                slot_of_request(inner) if is_one else (yield from slot_of_transaction(*inner[1:3]))
+                slot_of_request(inner)
+                if is_single_command
+                else (yield from slot_of_transaction(*inner[1:3]))
             )
-            if rejection := groups.check_slot(slot):
+            if rejection := shard_map.check_slot(slot):
                 # The session is left out, because it must not remember this answer.
                 return _outcome_command(rejection)
         if inner[0] == TRANSACTION:
             return (yield from self._decide_transaction(inner))
-        full: ErrorReply | None = None
+        growth_error: ErrorReply | None = None
         if inner[0] == DENY_GROWTH:
-            full, inner = ErrorReply(inner[1].decode()), inner[2:]
-        return (yield from self._run_script((DATABASE, number, *inner), full))
+            growth_error, inner = ErrorReply(inner[1].decode()), inner[2:]
+        return (yield from self._run_script((DATABASE, db_index, *inner), growth_error))
 
     def _decide_transaction(self, request: Request) -> Steps[Request]:
+        """Run a transaction that contains scripts, and return the request to log in its place.
+
+        If a watched key has changed, the commands are dropped. If a rejected script discards the
+        transaction, the fork is rolled back and the result is an EXECABORT outcome.
+        """
         name, watched, commands, *rest = request
         if not self._fork.are_watched_keys_unchanged(watched):
-            return control_command(name, watched, b"", *rest)  # nor will it be when it is applied
-        decided_count, bytes_left = len(self._applied_requests), self._bytes_left
-        self._take_abort_reason()  # of a script before the transaction
-        decided = yield from self.rewrite_requests(decode_requests(commands))
+            # WATCH will also fail when this is applied.
+            return control_command(name, watched, b"", *rest)
+        applied_count, bytes_left = len(self._applied_requests), self._bytes_left
+        self._take_abort_reason()  # clear a reason left by a script before the transaction
+        rewritten = yield from self.rewrite_requests(decode_requests(commands))
         reason = self._take_abort_reason()
         if reason is None:
-            return control_command(name, watched, encode_requests(decided), *rest)
+            return control_command(name, watched, encode_requests(rewritten), *rest)
         self._applied_requests, self._bytes_left = (
-            self._applied_requests[:decided_count],
+            self._applied_requests[:applied_count],
             bytes_left,
         )
         error = ErrorReply(f"EXECABORT Transaction discarded because of: {reason.message}")
@@ -146,43 +158,49 @@ class ScriptEffects:
         return outcome
 
     def _take_abort_reason(self) -> ErrorReply | None:
+        """Return and clear the error, if any, that discards the current transaction."""
         reason, self._abort_reason = self._abort_reason, None
         return reason
 
     def _run_script(
-        self, request: Request, full: ErrorReply | None, *, is_jit: bool = False
+        self, request: Request, growth_error: ErrorReply | None, *, is_jit: bool = False
     ) -> Steps[Request]:
-        """Run a script, and return its outcome.
+        """Run a script on the fork, and return the OUTCOME request that holds its effects.
 
-        `full` is the error for commands that can add data, if memory or a disk is full.
+        `growth_error` is the error for commands that can add data, if memory or a disk is full.
+        `is_jit` selects LuaJIT for the run. If the script is rejected or exceeds a limit, its
+        changes to keys are rolled back, and the outcome holds the error.
         """
-        record, session = self._fork.script_record, _session_args(request, self._fork.command_level)
-        record.open(self._bytes_left, may_pause=not session)
+        record, session_args = (
+            self._fork.script_record,
+            _session_args(request, self._fork.command_level),
+        )
+        record.open(self._bytes_left, may_pause=not session_args)
         record.is_jit = is_jit
-        admission = record.admission = None if full is None else Admission(full)
-        self._fork.pop_script_read_flag()  # of earlier outcomes, which the fork has followed
-        begun = self._fork.begin(request, self._stamp_ms)
-        reply = (yield from begun.steps) if isinstance(begun, Incremental) else begun
-        if (
-            record.exceeded_reason == TOO_MANY_COLLISIONS.reason and not is_jit
-        ):  # see `leto.kv.lua.luajit_fallback`
+        admission = record.admission = None if growth_error is None else Admission(growth_error)
+        self._fork.pop_script_read_flag()  # clear the flag that earlier outcomes have set
+        started = self._fork.begin(request, self._stamp_ms)
+        reply = (yield from started.steps) if isinstance(started, Incremental) else started
+        if record.exceeded_reason == TOO_MANY_COLLISIONS.reason and not is_jit:
+            # Retry in LuaJIT: see `leto.kv.lua.luajit_fallback`.
             yield from self._rebuild_fork()
-            return (yield from self._run_script(request, full, is_jit=True))
+            return (yield from self._run_script(request, growth_error, is_jit=True))
         has_read = self._fork.pop_script_read_flag()
         writes, must_undo = record.close(), False
         if admission is not None and (rejection := admission.rejection(reply)) is not None:
-            cached = [write for write in writes if write[:2] == _IN_SCRIPT_CACHE]  # for EVALSHA
-            must_undo = bool(session) or len(cached) < len(writes)
-            reply, writes, session = rejection, cached, ()
+            # Keep the script cached for EVALSHA.
+            cache_writes = [write for write in writes if write[:2] == _IN_SCRIPT_CACHE]
+            must_undo = bool(session_args) or len(cache_writes) < len(writes)
+            reply, writes, session_args = rejection, cache_writes, ()
             if admission.discards_transaction:
                 self._abort_reason = admission.error
-        outcome = _outcome_command(reply, writes, session, has_read=has_read)
+        outcome = _outcome_command(reply, writes, session_args, has_read=has_read)
         size_bytes = request_size_bytes(outcome)
         if size_bytes > self._bytes_left and not record.exceeded_reason:
-            record.set_exceeded(ENTRY_FULL_REASON)  # for its reply, perhaps
+            record.set_exceeded(ENTRY_FULL_REASON)  # the reply counts towards the limit too
         if record.exceeded_reason:
             outcome = _outcome_command(
-                errors.script_limit_exceeded(record.exceeded_reason), (), session
+                errors.script_limit_exceeded(record.exceeded_reason), (), session_args
             )
             must_undo = True
         else:
@@ -190,7 +208,7 @@ class ScriptEffects:
         if must_undo:
             yield from self._rebuild_fork()
             yield from self._apply_to_fork(outcome)
-        elif writes or session:  # other outcomes change nothing, so a new fork can skip them
+        elif writes or session_args:  # other outcomes change nothing, so a new fork can skip them
             self._applied_requests.append(outcome)
         self._steps += record.steps
         if self._steps > STEPS_AT_ONCE:
@@ -199,14 +217,14 @@ class ScriptEffects:
         return outcome
 
     def _rebuild_fork(self) -> Steps[None]:
-        """Drop what the last script has changed."""
-        decided, self._applied_requests = self._applied_requests, []
+        """Roll back unlogged changes: fork the machine again and replay the accepted requests."""
+        accepted, self._applied_requests = self._applied_requests, []
         self._fork = self._machine.fork()
-        for done in decided:
-            yield from self._apply_to_fork(done)
+        for request in accepted:
+            yield from self._apply_to_fork(request)
 
     def _apply_to_fork(self, request: Request) -> Steps[None]:
-        """Do on the fork what the entry holds."""
+        """Apply a request to the fork, and remember it for `_rebuild_fork`."""
         reply = self._fork.begin(request, self._stamp_ms)
         if isinstance(reply, Incremental):
             yield from reply.steps
@@ -216,17 +234,21 @@ class ScriptEffects:
 def _outcome_command(
     reply: Reply, writes: Iterable[Request] = (), session: Request = (), *, has_read: bool = False
 ) -> Request:
-    read = b"1" if has_read else b"0"
-    return _OUTCOME_PREFIX + (read, encode_reply(reply, RESP3), encode_requests(writes)) + session  # noqa: RUF005 - faster
+    """Build the OUTCOME request for a script's reply, writes and session arguments."""
+    flag = b"1" if has_read else b"0"
+    return _OUTCOME_PREFIX + (flag, encode_reply(reply, RESP3), encode_requests(writes)) + session  # noqa: RUF005 - faster than unpacking
 
 
 def _session_args(request: Request, command_level: int) -> Request:
-    """Whose command a script is, if a session has sent it, and which one."""
-    command = unwrap_envelope(request)
-    found = command_for(command)
-    if isinstance(found, ErrorReply) or found.name != "session":
+    """Return the session id, number, waiting-from and optional user for a script's outcome.
+
+    Return an empty tuple if the request is not a valid SESSION PERFORM.
+    """
+    inner = unwrap_envelope(request)
+    command = command_for(inner)
+    if isinstance(command, ErrorReply) or command.name != "session":
         return ()
-    if isinstance(parse_session_position(command), ErrorReply):
+    if isinstance(parse_session_position(inner), ErrorReply):
         return ()
     user = user_in(request) if command_level >= SESSION_OWNERS_LEVEL else None
-    return command[2:5] if user is None else (*command[2:5], user)
+    return inner[2:5] if user is None else (*inner[2:5], user)

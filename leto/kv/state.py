@@ -1,7 +1,7 @@
-"""All that the key-value machine holds, and time.
+"""The state of the key-value machine: its databases, users, sessions and time.
 
-Responsible for the databases, users and sessions as one: what they take, how time passes for all of them,
-and their snapshots. What requests do to them is known to `leto.kv.machine`.
+This module handles everything that concerns the state as a whole: statistics, advancing time, and
+taking and restoring snapshots. `leto.kv.machine` executes requests on it.
 """
 
 from collections.abc import Callable, Iterator
@@ -31,46 +31,46 @@ SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024  # about 1 ms of work with small values
 _DIGEST_BYTES: Final = 16
 
 
-def _iter_then_call(pieces: Iterator[bytes], at_the_end: Callable[[], None]) -> Iterator[bytes]:
-    """Yield the pieces, and call `at_the_end` after the last one to free their source."""
-    yield from pieces
-    at_the_end()
+def _iter_then_call(chunks: Iterator[bytes], on_end: Callable[[], None]) -> Iterator[bytes]:
+    """Yield the chunks, and call `on_end` after the last one to free their source."""
+    yield from chunks
+    on_end()
 
 
-def _ignore_shard_map_change(_words: Request) -> None:
-    """No door has asked for changes of the groups."""
+def _ignore_shard_map_change(_args: Request) -> None:
+    """Do nothing. This is the default for `on_shard_map_changed`."""
 
 
 class KeyValueState:
-    """Databases, users and sessions."""
+    """The databases, users, sessions and time of the key-value machine."""
 
     def __init__(self, databases: Databases | None = None, users: Users | None = None) -> None:
-        self.correction_ms = 0  # of the stamps, to be Unix time; the same
-        self.command_level = 1  # that the log has reached; the same
+        self.correction_ms = 0  # added to a stamp to get Unix time; replicated
+        self.command_level = 1  # the level that the log has reached; replicated
         self._databases = Databases() if databases is None else databases
         self.users = Users(self._databases) if users is None else users
         self._sessions = SessionTable()
-        self._parent_sessions: SessionTable | None = (
-            None  # of a fork that has not needed its own yet
-        )
+        # On a fork, the original's sessions, which are forked on first use.
+        self._parent_sessions: SessionTable | None = None
         self._snapshot_reader: SnapshotReader | None = None
         self._on_users_changed: Callable[[int | None], None] = lambda _: None
         self._on_settings_changed: Callable[[], None] = lambda: None
-        self.shard_map: ShardMap | None = None  # None while there is one group
-        # Called with the words of each change of the groups; with none after a snapshot.
+        self.shard_map: ShardMap | None = None  # None while the cluster has only one shard
+        # Called with the arguments of each shard map change, or with none after a snapshot is
+        # restored.
         self.on_shard_map_changed: Callable[[Request], None] = _ignore_shard_map_change
 
     @property
     def settings(self) -> dict[bytes, bytes]:
-        """What CONFIG SET has set for all nodes, by name."""
+        """The cluster-wide settings from CONFIG SET, sorted by name."""
         settings = self._databases.get_if_used(SETTINGS_DB)
         if settings is None:
             return {}
-        found = {name: settings.get(name) for name in sorted(settings)}
-        return {name: value for name, value in found.items() if isinstance(value, bytes)}
+        stored = {name: settings.get(name) for name in sorted(settings)}
+        return {name: value for name, value in stored.items() if isinstance(value, bytes)}
 
     def shared_digests(self) -> tuple[int, ...]:
-        """Digests of the users, the functions and the settings: groups compare them."""
+        """Return digests of the users, the functions and the settings, for shards to compare."""
         functions = settings = 0
         libraries = self._databases.get_if_used(LIBRARIES_DB)
         for name in sorted(libraries or ()):
@@ -81,54 +81,58 @@ class KeyValueState:
 
     @property
     def stored_shard_map(self) -> StoredShardMap:
-        """What the log says of the last division."""
+        """The stored form of the shard map, with the progress of the last split."""
         return StoredShardMap(self._databases)
 
-    def _change_shard_map(self, words: Request) -> None:
+    def _change_shard_map(self, args: Request) -> None:
+        """Apply the arguments of a `CHANGE_SHARD_MAP` request, reload the map, and call the hook.
+
+        A new shard also starts its own range of session ids.
+        """
         stored = self.stored_shard_map
-        stored.apply(self.shard_map, words)
-        self.shard_map = groups = stored.load()
-        if words[0] == BEGIN and groups is not None:
-            self._session_table().number_from(first_session_id(groups.own_slots.start))
-        self.on_shard_map_changed(words)
+        stored.apply(self.shard_map, args)
+        self.shard_map = shard_map = stored.load()
+        if args[0] == BEGIN and shard_map is not None:
+            self._session_table().number_from(first_session_id(shard_map.own_slots.start))
+        self.on_shard_map_changed(args)
 
     @property
     def stamp_ms(self) -> int:
-        """The greatest stamp so far. Sessions know no other time."""
+        """The latest stamp from the log, without the clock correction. Sessions use this time."""
         return self.unix_ms - self.correction_ms
 
     @property
     def unix_ms(self) -> int:
-        """The time by which keys expire: milliseconds since 1970, as far as the log knows."""
+        """The log's current Unix time in milliseconds, which determines when keys expire."""
         return self._databases.first.stamp_ms
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """The Unix time at which the next key expires, None if none will."""
+        """The Unix time at which the next key or hash field expires, or None if none will."""
         return self._databases.next_expiry_ms
 
     @property
     def key_count(self) -> int:
-        """Keys that exist."""
+        """The number of keys in all client databases."""
         return sum([keyspace.key_count for keyspace in self._databases])
 
     @property
     def summary(self) -> str:
-        """What there is, in two words."""
+        """A short description of the state, such as `42 keys`."""
         return f"{self.key_count} keys"
 
     @property
     def expiring_count(self) -> int:
-        """Keys that exist and will expire."""
+        """The number of keys that have an expiry time."""
         return sum([keyspace.expiring_count for keyspace in self._databases])
 
     @property
     def expired_count(self) -> int:
-        """Keys that have expired at this node since it started."""
+        """The number of keys that have expired on this node since it started."""
         return sum([keyspace.expired_count for keyspace in self._databases])
 
     def keyspaces(self) -> Iterator[tuple[int, Keyspace]]:
-        """The databases that clients have used, by number."""
+        """Iterate over the index and keyspace of each client database that has been used."""
         return self._databases.items()
 
     @property
@@ -138,21 +142,23 @@ class KeyValueState:
         return keys_bytes + self._sessions.memory_bytes
 
     def freeze(self) -> FrozenState:
-        """All that there is now, for other nodes to compare with theirs, or to take over."""
-        # Sessions see time when they are used: by now all that are due have ended everywhere.
+        """Return a copy-on-write view of the whole state, for a snapshot or a consistency check."""
+        # Sessions expire lazily. `_session_table` expires them now, so that all nodes freeze the
+        # same sessions.
         databases, sessions = self._databases.freeze(), self._session_table().freeze()
         return FrozenState(databases, sessions, self.command_level)
 
     def _correct_time(self, correction_ms: int) -> None:
-        """Let Unix time be another one; a key that has expired stays away."""
+        """Set the offset from stamps to Unix time. Keys stay expired even if time goes back."""
         unix_ms = self.stamp_ms + correction_ms
         self.correction_ms = correction_ms
         self._databases.set_time(unix_ms)
 
     def advance_time(self, stamp_ms: int) -> Incremental[None] | None:
-        """Let time pass: keys and fields that are due by then are gone.
+        """Advance time to this stamp, which expires keys and hash fields.
 
-        If very many fields are, this is left to be done in steps, before anything else.
+        If very many fields expire, return an `Incremental`. The caller must finish its steps before
+        it applies anything else.
         """
         unix_ms = stamp_ms + self.correction_ms
         if self._databases.count_expired_elements(unix_ms) > ELEMENTS_AT_ONCE:
@@ -161,103 +167,114 @@ class KeyValueState:
         return None
 
     def _advance_time_in_steps(self, unix_ms: int) -> Steps[None]:
+        """Remove expired hash fields in steps, then advance time."""
         yield from self._databases.expire_elements(unix_ms)
         self._advance_time(unix_ms)
 
     def _advance_time(self, unix_ms: int) -> None:
+        """Advance the time of the databases and of the sessions, if there are any."""
         self._databases.advance_time(unix_ms)
         if self._sessions.memory_bytes:
             self._sessions.advance_time(self.stamp_ms)
 
     @property
     def has_unfreed_values(self) -> bool:
-        """Whether values that no key has any more still take memory."""
+        """True if deleted values are still waiting to be freed."""
         return self._databases.has_unfreed_values
 
     def free_in_steps(self) -> Steps[None]:
-        """Free them, however quiet the log is."""
+        """Free all deleted values in steps, without waiting for requests to trigger it."""
         while self.has_unfreed_values:
             self._databases.free_some()
             yield
 
     def track_dirty_keys(self, dirty_keys: DirtyKeys | None) -> None:
-        """Note there which keys change, or none any more."""
+        """Record each modified key in `dirty_keys` from now on. None stops the tracking."""
         self._databases.track_dirty_keys(dirty_keys)
 
     @property
     def script_calls(self) -> dict[str, int]:
-        """How often scripts have called each command at this node."""
+        """The number of times that scripts have called each command on this node."""
         return self._databases.script_calls
 
-    def set_script_call_hook(self, show: Callable[[int, Request], None] | None) -> None:
-        """Show the commands of scripts, with the numbers of their databases, or none any more."""
-        self._databases.on_script_call = show
+    def set_script_call_hook(self, hook: Callable[[int, Request], None] | None) -> None:
+        """Install a hook that gets the database index and request of each command in a script.
+
+        None removes the hook.
+        """
+        self._databases.on_script_call = hook
 
     def pop_script_read_flag(self) -> bool:
-        """Tell if a script has read keys since this was last asked."""
+        """Return whether a script has read keys since the last call, and clear the flag."""
         has_read, self._databases.scripts_have_read = self._databases.scripts_have_read, False
         return has_read
 
-    def keyspace(self, number: int) -> Keyspace:
-        """The database of a number."""
-        return self._databases[number]
+    def keyspace(self, db_index: int) -> Keyspace:
+        """Return the keyspace of the database with this index."""
+        return self._databases[db_index]
 
-    def add_blocking_key(self, number: int, key: bytes) -> None:
-        """Let `pop_ready_keys` tell of this key of a database."""
-        self._databases[number].blocking_keys[key] = None
+    def add_blocking_key(self, db_index: int, key: bytes) -> None:
+        """Register a key that a client is blocked on, so that `pop_ready_keys` reports changes."""
+        self._databases[db_index].blocking_keys[key] = None
 
-    def remove_blocking_key(self, number: int, key: bytes) -> None:
-        """Take that back."""
-        keyspace = self._databases[number]
+    def remove_blocking_key(self, db_index: int, key: bytes) -> None:
+        """Unregister a key that clients were blocked on, and drop its unreported change."""
+        keyspace = self._databases[db_index]
         keyspace.blocking_keys.pop(key, None)
         keyspace.ready_keys.pop(key, None)
 
     def pop_ready_keys(self) -> list[tuple[int, bytes]]:
-        """Say which awaited keys have changed since the last call."""
+        """Return and clear the (database index, key) pairs of blocking keys that have changed."""
         return self._databases.pop_ready_keys()
 
     @property
     def is_restoring(self) -> bool:
-        """Whether the machine holds only a part of a snapshot."""
+        """True while a snapshot is only partly restored."""
         return self._snapshot_reader is not None
 
-    def type_of(self, number: int, key: bytes) -> Simple:
-        """What TYPE says of a key."""
-        return keys.type_of(self._databases[number].get(key))
+    def type_of(self, db_index: int, key: bytes) -> Simple:
+        """Return the type of a key's value, as TYPE reports it."""
+        return keys.type_of(self._databases[db_index].get(key))
 
-    def key_expires_at_ms(self, number: int, key: bytes) -> int | None:
-        """The Unix time at which a key expires, None if it does not."""
-        return self._databases[number].expires_at_ms(key)
+    def key_expires_at_ms(self, db_index: int, key: bytes) -> int | None:
+        """Return the Unix time at which a key expires, or None if it has no expiry."""
+        return self._databases[db_index].expires_at_ms(key)
 
-    def last_stream_id(self, number: int, key: bytes, group: bytes | None = None) -> bytes | None:
-        """The last id of a stream; None if there is none, or it has not that group."""
-        value = self._databases[number].get(key)
+    def last_stream_id(self, db_index: int, key: bytes, group: bytes | None = None) -> bytes | None:
+        """Return a stream's last ID, or None if the stream or this consumer group is missing."""
+        value = self._databases[db_index].get(key)
         if not isinstance(value, Stream) or (group is not None and group not in value.groups):
             return None
         return value.last_id
 
     def snapshot(self, chunk_bytes: int = SNAPSHOT_CHUNK_BYTES) -> Iterator[bytes]:
-        """Freeze the state now; write it a chunk at a time, whatever happens meanwhile."""
-        content = self.freeze()
-        return _iter_then_call(content.snapshot(chunk_bytes), content.release)
+        """Freeze the state now, and return an iterator over the chunks of its snapshot.
+
+        Later changes to the machine do not affect the snapshot.
+        """
+        frozen = self.freeze()
+        return _iter_then_call(frozen.snapshot(chunk_bytes), frozen.release)
 
     def dump_rdb(self, chunk_bytes: int = SNAPSHOT_CHUNK_BYTES) -> Iterator[bytes]:
-        """As `snapshot`, but for redis-server: keys and libraries, without sessions and users."""
+        """Freeze the state now, and return an iterator over the chunks of an RDB file for Redis.
+
+        The file contains keys and function libraries, but no sessions or users.
+        """
         databases = self._databases.freeze()
         return _iter_then_call(
             write_dump(databases, chunk_bytes), lambda: release_databases(databases)
         )
 
     def begin_restore(self) -> None:
-        """Forget everything; the chunks of a snapshot follow."""
+        """Clear the state, and prepare to receive a snapshot through `restore_chunk`."""
         self._clear()
         self._snapshot_reader = SnapshotReader(self._databases, self._sessions)
 
     def restore_chunk(self, chunk: bytes) -> None:
-        """Take the next bytes of the snapshot, however they were cut.
+        """Load the next chunk of the snapshot. Chunks may be split at any byte.
 
         Raises:
-            SnapshotUnreadable: they are not a snapshot; the machine is empty.
+            SnapshotUnreadable: The data is not a valid snapshot. The machine is left empty.
         """
         assert self._snapshot_reader is not None, "begin_restore comes first"
         try:
@@ -265,13 +282,13 @@ class KeyValueState:
         except SnapshotUnreadable:
             self._abandon_restore()
             raise
-        self._databases.first.sweep()  # what begin_restore left behind
+        self._databases.first.sweep()  # free some of the old state that `begin_restore` cleared
 
     def finish_restore(self) -> None:
-        """Be the machine that the snapshot was taken of.
+        """Complete the restore, reload the state that is derived from it, and call the hooks.
 
         Raises:
-            SnapshotUnreadable: the snapshot was not whole; the machine is empty.
+            SnapshotUnreadable: The snapshot was incomplete. The machine is left empty.
         """
         assert self._snapshot_reader is not None, "begin_restore comes first"
         try:
@@ -280,9 +297,9 @@ class KeyValueState:
             self._abandon_restore()
             raise
         self._set_command_level(self._snapshot_reader.command_level)
-        if self.command_level > 1:  # else the table of sessions may be older
+        if self.command_level > 1:  # at level 1 the session table's time may lag behind
             self.correction_ms = self.unix_ms - self._sessions.stamp_ms
-        self._databases.set_time(self.unix_ms)  # those that the snapshot does not name, too
+        self._databases.set_time(self.unix_ms)  # includes databases that are not in the snapshot
         self._snapshot_reader = None
         self.users.on_restored()
         self._on_users_changed(None)
@@ -298,6 +315,7 @@ class KeyValueState:
         self._snapshot_reader = None
 
     def _clear(self) -> None:
+        """Reset the data, sessions, command level and clock correction to their initial values."""
         self._set_command_level(1)
         self.correction_ms = 0
         self._databases.pause_expiry(0)
@@ -306,14 +324,14 @@ class KeyValueState:
         self._sessions.clear()
 
     def digest(self) -> bytes:
-        """Summarize the state, the order of the keys included. Looks at every key."""
-        summary = blake2b(digest_size=_DIGEST_BYTES)
+        """Return a hash of the whole state, including the order of keys. This reads every key."""
+        hasher = blake2b(digest_size=_DIGEST_BYTES)
         for chunk in self.snapshot():
-            summary.update(chunk)
-        return summary.digest()
+            hasher.update(chunk)
+        return hasher.digest()
 
     def _session_table(self) -> SessionTable:
-        """The sessions, at the log's time."""
+        """Return the session table, advanced to the log's time. A fork copies it on first use."""
         if self._parent_sessions is not None:
             self._sessions, self._parent_sessions = self._parent_sessions.fork(), None
         self._sessions.advance_time(self.stamp_ms)

@@ -1,5 +1,12 @@
-"""The table of commands, and what follows from it.
+"""The command table, and the metadata that is derived from each command's declaration.
 
-Reading order: `table` (how a command is declared), `syntax` (what follows its name), `options` (of a request), `times` (their units),
-`key_specs` (which of its words are keys), `categories` (by which ACL rules choose), `introspection` (COMMAND).
+Reading order:
+
+- `table`: how commands are declared and looked up.
+- `syntax`: the notation for a command's arguments.
+- `options`: parses a request's options according to that syntax.
+- `times`: the units of time arguments.
+- `key_specs`: which arguments are keys.
+- `categories`: ACL categories.
+- `introspection`: the COMMAND command.
 """

@@ -1,6 +1,6 @@
-"""What the COMMAND command tells: the table, in the shapes that clients read.
+"""The COMMAND command and its subcommands, which describe the command table in Redis's format.
 
-Responsible for COMMAND and its subcommands. Left empty: hints for proxies.
+Command tips, which are hints for proxies, are always empty.
 """
 
 from collections.abc import Iterable, Iterator
@@ -42,44 +42,47 @@ command(
 
 
 def command_reply(arguments: Request) -> Reply:
-    """Answer COMMAND, with its subcommand and that one's arguments."""
+    """Return the reply to COMMAND or one of its subcommands."""
     if len(arguments) == 1:
         return _describe_commands(commands_by_name())
-    subcommand, words = arguments[1].upper(), arguments[2:]
-    match subcommand, words:
+    subcommand, args = arguments[1].upper(), arguments[2:]
+    match subcommand, args:
         case b"INFO", _:
-            return _describe_commands(_find_commands(words))
+            return _describe_commands(_find_commands(args))
         case b"DOCS", _:
-            known = [command for command in _find_commands(words) if command is not None]
+            commands = [command for command in _find_commands(args) if command is not None]
             return MapReply(
-                tuple((command.name.encode(), _command_docs(command)) for command in known)
+                tuple((command.name.encode(), _command_docs(command)) for command in commands)
             )
         case b"COUNT", ():
             return len(COMMANDS)
         case b"LIST", _:
-            return _command_list(words)
+            return _command_list(args)
         case ((b"GETKEYS" | b"GETKEYSANDFLAGS"), (_, *_)):
-            return _command_getkeys(words, with_flags=subcommand != b"GETKEYS")
+            return _command_getkeys(args, with_flags=subcommand != b"GETKEYS")
         case _:
             return help_or_error(arguments)
 
 
-def _find_commands(words: Request) -> Iterator[Command | None]:
-    """The commands of these names, such as `client|list`, or all; None stands for one that there is not."""
-    if not words:
+def _find_commands(names: Request) -> Iterator[Command | None]:
+    """Yield the command for each name, such as `client|list`, or None if it is unknown.
+
+    Without any names, yield all commands.
+    """
+    if not names:
         yield from commands_by_name()
-    for word in words:
-        command = find_command(word.partition(b"|")[0])
-        name = word.decode("utf-8", "replace").lower()
+    for raw_name in names:
+        command = find_command(raw_name.partition(b"|")[0])
+        name = raw_name.decode("utf-8", "replace").lower()
         if command is None or command.name == name:
             yield command
         else:
             yield command.subcommands.get(name)
 
 
-def _command_list(words: Request) -> Reply:
-    """Answer COMMAND LIST: the names of all commands, or of those that FILTERBY selects."""
-    match [word.upper() for word in words[:2]], words[2:]:
+def _command_list(args: Request) -> Reply:
+    """Return the reply to COMMAND LIST: all command names, or those that FILTERBY selects."""
+    match [arg.upper() for arg in args[:2]], args[2:]:
         case [], ():
             return tuple(command.name.encode() for command in all_commands())
         case [b"FILTERBY", b"PATTERN"], (pattern,):
@@ -90,31 +93,33 @@ def _command_list(words: Request) -> Reply:
             names = commands_in_category(category.decode("utf-8", "replace").lower())
             return tuple(name.encode() for name in names)
         case [b"FILTERBY", b"MODULE"], (_,):
-            return ()  # there are none
+            return ()  # Leto has no modules
         case _:
             return errors.SYNTAX
 
 
 def _command_getkeys(request: Request, *, with_flags: bool) -> Reply:
+    """Return the reply to COMMAND GETKEYS or GETKEYSANDFLAGS for the given inner request."""
     command = find_command(request[0])
     if command is None:
         return ErrorReply("ERR Invalid command specified")
-    if not any(one.key_specs for one in (command, *command.subcommands.values())):
+    if not any(candidate.key_specs for candidate in (command, *command.subcommands.values())):
         return ErrorReply("ERR The command has no key arguments")
     if not command.accepts_arg_count(len(request)):
         return ErrorReply("ERR Invalid number of arguments specified for command")
-    found = keys_with_flags(command, request)
-    if not found and command.group != "scripting":
+    keys = keys_with_flags(command, request)
+    if not keys and command.group != "scripting":
         return ErrorReply("ERR Invalid arguments specified for command")
-    return tuple((key, flags) if with_flags else key for key, flags in found or ())
+    return tuple((key, flags) if with_flags else key for key, flags in keys or ())
 
 
 def _describe_commands(commands: Iterable[Command | None]) -> Reply:
     return tuple([None if command is None else _describe_command(command) for command in commands])
 
 
-@cache  # redis-cli asks for all of them whenever it starts
+@cache  # redis-cli requests all of these each time it starts
 def _describe_command(command: Command) -> Reply:
+    """Return a command's entry in the reply to COMMAND INFO."""
     return (
         command.name.encode(),
         command.arity,
@@ -124,13 +129,14 @@ def _describe_command(command: Command) -> Reply:
         command.key_step,
         SetReply(tuple([Simple(f"@{category}") for category in categories_of(command)])),
         (),  # tips
-        tuple([place.describe() for place in command.key_specs]),
+        tuple([spec.describe() for spec in command.key_specs]),
         _describe_commands(command.subcommands.values()),
     )
 
 
 @cache
 def _command_docs(command: Command) -> Reply:
+    """Return a command's entry in the reply to COMMAND DOCS."""
     doc: dict[bytes, Reply] = {
         b"summary": command.summary.encode(),
         b"since": command.since.encode(),
@@ -139,12 +145,16 @@ def _command_docs(command: Command) -> Reply:
     if command.arguments:
         doc[b"arguments"] = tuple([_argument_docs(argument) for argument in command.arguments])
     if command.subcommands:
-        parts = [(one.name.encode(), _command_docs(one)) for one in command.subcommands.values()]
-        doc[b"subcommands"] = MapReply(tuple(parts))
+        entries = [
+            (subcommand.name.encode(), _command_docs(subcommand))
+            for subcommand in command.subcommands.values()
+        ]
+        doc[b"subcommands"] = MapReply(tuple(entries))
     return MapReply.of(doc)
 
 
 def _argument_docs(argument: Argument) -> Reply:
+    """Return the description of one argument in the reply to COMMAND DOCS."""
     doc: dict[bytes, Reply] = {b"name": argument.name.encode(), b"type": argument.kind.encode()}
     if not argument.parts:
         doc[b"display_text"] = argument.name.encode()
@@ -152,7 +162,7 @@ def _argument_docs(argument: Argument) -> Reply:
         doc[b"token"] = argument.token.encode()
     flags = {"optional": argument.is_optional, "multiple": argument.is_multiple}
     if any(flags.values()):
-        doc[b"flags"] = SetReply(tuple(Simple(flag) for flag, is_so in flags.items() if is_so))
+        doc[b"flags"] = SetReply(tuple(Simple(flag) for flag, is_set in flags.items() if is_set))
     if argument.parts:
         doc[b"arguments"] = tuple(_argument_docs(part) for part in argument.parts)
     return MapReply.of(doc)

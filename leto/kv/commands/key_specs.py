@@ -1,7 +1,7 @@
-"""Where the keys of a command stand, and what becomes of them: for clients that spread keys.
+"""Key specifications: which arguments of a command are keys, and how it accesses them.
 
-Responsible for finding them in a request, and for the key specifications in COMMAND INFO. All of it follows
-from the command's declaration.
+They are derived from the command's declaration. The server uses them to find the keys in a request,
+and COMMAND INFO reports them, so that cluster clients can route requests.
 """
 
 from __future__ import annotations
@@ -20,129 +20,148 @@ if TYPE_CHECKING:
     from leto.kv.commands.table import Command
 
 _READ_ACCESS: Final = "RO access"
-_UPDATE_ACCESS: Final = "RW access update"  # nothing more is known
+_UPDATE_ACCESS: Final = "RW access update"  # the default for writes
 _OVERWRITE_ACCESS: Final = "OW update"
 
 
 @attrs.frozen(kw_only=True)
 class KeySpec:
-    """One or more keys that stand together."""
+    """A key specification: the positions and access flags of one or more related keys."""
 
-    first: int  # its position, counting the command's name; of a keyword's, where to look for it
-    access: str = ""  # Redis's words
-    keyword: str = ""  # stands before them
-    last: int = 0  # counted from the first, or if negative from the end
+    first: int  # the first key's index in the request, or where the search for `keyword` starts
+    access: str = ""  # Redis's key flags, such as `RW access update`
+    keyword: str = ""  # if set, the keys follow this keyword
+    last: int = 0  # the last key's index relative to the first, or to the end if negative
     step: int = 1
-    limit: int = 0  # only the first of so many equal parts of what follows holds keys
-    has_numkeys: bool = False  # at `first` stands how many follow
+    limit: int = 0  # if set, only the first 1/limit of the remaining arguments are keys
+    has_numkeys: bool = False  # the argument at `first` is the number of keys that follow
 
-    def find_keys(self, words: Request, lengths: dict[bytes, int]) -> Request | None:
-        """Pick these keys out of a command's words; None if they cannot be there."""
-        first = self._index_after_keyword(words, lengths) if self.keyword else self.first
+    def find_keys(self, request: Request, option_lengths: dict[bytes, int]) -> Request | None:
+        """Return the keys that this spec selects, or None if numkeys exceeds the arguments.
+
+        `option_lengths` maps each option of the command to its number of arguments.
+        """
+        first = self._index_after_keyword(request, option_lengths) if self.keyword else self.first
         if self.has_numkeys:
-            count = max(parse_integer(words[first]) or 0, 0)
-            keys = words[first + 1 : first + 1 + count * self.step : self.step]
+            count = max(parse_integer(request[first]) or 0, 0)
+            keys = request[first + 1 : first + 1 + count * self.step : self.step]
             return keys if len(keys) == count else None
-        after = len(words) + self.last + 1 if self.last < 0 else first + self.last + 1
+        end = len(request) + self.last + 1 if self.last < 0 else first + self.last + 1
         if self.limit:
-            after = first + (after - first) // self.limit
-        return words[first : after : self.step]
+            end = first + (end - first) // self.limit
+        return request[first : end : self.step]
 
-    def _index_after_keyword(self, words: Request, lengths: dict[bytes, int]) -> int:
-        """Where the keyword's key stands; of an option that comes twice the last one counts."""
-        at, found = self.first, len(words)
-        while at < len(words) and (found == len(words) or not self.last):
-            word = words[at].upper()
-            if word == self.keyword.encode():
-                found = at + 1
-            at += lengths.get(word, 1)
-        return found
+    def _index_after_keyword(self, request: Request, option_lengths: dict[bytes, int]) -> int:
+        """Return the index after this spec's keyword, or the request's length if it is absent.
+
+        The values of options are skipped, so that they are not mistaken for the keyword. If an
+        option with a single key is repeated, the last one counts.
+        """
+        index, key_index = self.first, len(request)
+        while index < len(request) and (key_index == len(request) or not self.last):
+            arg = request[index].upper()
+            if arg == self.keyword.encode():
+                key_index = index + 1
+            index += option_lengths.get(arg, 1)
+        return key_index
 
     def describe(self) -> Reply:
-        """The place as a key specification."""
-        start: dict[bytes, Reply] = {b"keyword": self.keyword.encode(), b"startfrom": self.first}
-        extent = {b"lastkey": self.last, b"keystep": self.step, b"limit": self.limit}
+        """Return this key specification in the format of COMMAND INFO."""
+        keyword_spec: dict[bytes, Reply] = {
+            b"keyword": self.keyword.encode(),
+            b"startfrom": self.first,
+        }
+        range_spec = {b"lastkey": self.last, b"keystep": self.step, b"limit": self.limit}
         return MapReply.of(
             {
                 b"flags": _access_flags_reply(self.access),
-                b"begin_search": _typed_spec_reply(b"keyword", start)
+                b"begin_search": _typed_spec_reply(b"keyword", keyword_spec)
                 if self.keyword
                 else _typed_spec_reply(b"index", {b"index": self.first}),
                 b"find_keys": _typed_spec_reply(
                     b"keynum", {b"keynumidx": 0, b"firstkey": 1, b"keystep": self.step}
                 )
                 if self.has_numkeys
-                else _typed_spec_reply(b"range", extent),
+                else _typed_spec_reply(b"range", range_spec),
             }
         )
 
 
 def build_key_specs(
-    name: str, arguments: Sequence[Argument], declared: Sequence[str], *, is_write: bool
+    name: str, arguments: Sequence[Argument], declared_access: Sequence[str], *, is_write: bool
 ) -> tuple[KeySpec, ...]:
-    """Where the keys of a command stand, with what is done to each as declared, or as is usual."""
-    places = list(_iter_key_specs(name, arguments))
-    has_destination = any(argument == "destination" for argument, _ in places)
-    usual = _UPDATE_ACCESS if is_write and not has_destination else _READ_ACCESS
-    found: list[KeySpec] = []
-    for number, (argument, place) in enumerate(places):
-        access = _OVERWRITE_ACCESS if argument == "destination" else usual
-        if declared:
-            access = declared[min(number, len(declared) - 1)]
+    """Derive a command's key specifications from its syntax.
+
+    `declared_access` has the access flags for each spec, and its last item applies to any further
+    specs. If it is empty, a `destination` is overwritten, and other keys are only read, unless the
+    command is a write without a destination.
+    """
+    named_specs = list(_iter_key_specs(name, arguments))
+    has_destination = any(argument_name == "destination" for argument_name, _ in named_specs)
+    default_access = _UPDATE_ACCESS if is_write and not has_destination else _READ_ACCESS
+    specs: list[KeySpec] = []
+    for index, (argument_name, spec) in enumerate(named_specs):
+        access = _OVERWRITE_ACCESS if argument_name == "destination" else default_access
+        if declared_access:
+            access = declared_access[min(index, len(declared_access) - 1)]
             access = f"RW {access}" if access[0].islower() else access
-        found.append(attrs.evolve(place, access=access))
-    return tuple(found)
+        specs.append(attrs.evolve(spec, access=access))
+    return tuple(specs)
 
 
 def _iter_key_specs(name: str, arguments: Sequence[Argument]) -> Iterator[tuple[str, KeySpec]]:
-    """List the places, each with the name of its argument."""
-    at = len(name.split("|"))
-    is_counted = False
-    for number, argument in enumerate(arguments):
-        behind = sum(other.min_arg_count for other in arguments[number + 1 :])
+    """Yield an argument name and a key spec, without access flags, for each key in the syntax."""
+    position = len(name.split("|"))
+    follows_numkeys = False
+    for index, argument in enumerate(arguments):
+        args_after = sum(other.min_arg_count for other in arguments[index + 1 :])
         for part in (argument, *argument.parts):
             if part.kind == "key" and part.token:
-                last, halves = (-1, 2) if part.is_multiple else (0, 0)  # XREAD: as many ids as keys
-                yield part.name, KeySpec(first=at, keyword=part.token, last=last, limit=halves)
+                # XREAD: half of the remaining arguments are keys, and half are IDs.
+                last, limit = (-1, 2) if part.is_multiple else (0, 0)
+                yield part.name, KeySpec(first=position, keyword=part.token, last=last, limit=limit)
         if argument.kind == "block" and argument.parts[0].kind == "key":
             step = len(argument.parts)
-            if is_counted:
-                yield argument.name, KeySpec(first=at - 1, step=step, has_numkeys=True)
+            if follows_numkeys:
+                yield argument.name, KeySpec(first=position - 1, step=step, has_numkeys=True)
             else:
-                yield argument.name, KeySpec(first=at, last=-1, step=step)
-        elif argument.kind == "key" and is_counted:
-            yield argument.name, KeySpec(first=at - 1, has_numkeys=True)
+                yield argument.name, KeySpec(first=position, last=-1, step=step)
+        elif argument.kind == "key" and follows_numkeys:
+            yield argument.name, KeySpec(first=position - 1, has_numkeys=True)
         elif argument.kind == "key" and not argument.token:
-            last = -1 - behind if argument.is_multiple else 0
-            yield argument.name, KeySpec(first=at, last=last)
-        is_counted = argument.name == "numkeys"
+            last = -1 - args_after if argument.is_multiple else 0
+            yield argument.name, KeySpec(first=position, last=last)
+        follows_numkeys = argument.name == "numkeys"
         if argument.has_variable_length and not argument.is_multiple:
-            continue  # an option: what comes behind is found by its keyword
-        at += argument.min_arg_count
+            continue  # keys after an option are found by their keyword
+        position += argument.min_arg_count
 
 
 def keys_with_flags(command: Command, request: Request) -> list[tuple[bytes, Reply]] | None:
-    """The keys of a request, each with what is done to it; None if the request makes no sense."""
-    found = keys_with_access(command, request)
-    return None if found is None else [(key, _access_flags_reply(access)) for key, access in found]
+    """Return each key of a request with its flags as a reply, or None if numkeys is invalid."""
+    keys = keys_with_access(command, request)
+    return None if keys is None else [(key, _access_flags_reply(access)) for key, access in keys]
 
 
 def keys_with_access(command: Command, request: Request) -> list[tuple[bytes, str]] | None:
-    """The keys of a request, each with its access in Redis's words, such as `RW access update`."""
+    """Return each key of a request with its access flags, such as `RW access update`.
+
+    Return None if the request's numkeys exceeds its arguments.
+    """
     command = command.subcommand_of(request)
-    lengths = _option_lengths(command)
-    found: list[tuple[bytes, str]] = []
-    for place in command.key_specs:
-        keys = place.find_keys(request, lengths)
+    option_lengths = _option_lengths(command)
+    result: list[tuple[bytes, str]] = []
+    for spec in command.key_specs:
+        keys = spec.find_keys(request, option_lengths)
         if keys is None:
             return None
-        found += [(key, _access_of(command, request, place.access)) for key in keys]
-    return found
+        result += [(key, _access_of(command, request, spec.access)) for key in keys]
+    return result
 
 
 @cache
 def _option_lengths(command: Command) -> dict[bytes, int]:
-    """How many words each option takes."""
+    """Return the number of arguments in each option of a command, including its keyword."""
     return {
         argument.token.encode(): argument.arg_count_if_given
         for option in command.arguments
@@ -152,7 +171,7 @@ def _option_lengths(command: Command) -> dict[bytes, int]:
 
 
 def _access_of(command: Command, request: Request, access: str) -> str:
-    """What a request does to a key, if that depends on its options."""
+    """Return a key's access flags, narrowed for SET without GET and for a read-only BITFIELD."""
     if command.name == "set" and b"GET" not in map(bytes.upper, request[3:]):
         return _OVERWRITE_ACCESS
     if command.name == "bitfield" and {b"SET", b"INCRBY"}.isdisjoint(map(bytes.upper, request)):
@@ -160,9 +179,11 @@ def _access_of(command: Command, request: Request, access: str) -> str:
     return access
 
 
-def _access_flags_reply(words: str) -> Reply:
-    return SetReply(tuple(Simple(word) for word in words.split()))
+def _access_flags_reply(access: str) -> Reply:
+    """Convert space-separated access flags into a set reply."""
+    return SetReply(tuple(Simple(flag) for flag in access.split()))
 
 
 def _typed_spec_reply(name: bytes, spec: Mapping[bytes, Reply]) -> Reply:
+    """Return the `type` and `spec` map that COMMAND INFO uses in a key specification."""
     return MapReply.of({b"type": name, b"spec": MapReply.of(spec)})

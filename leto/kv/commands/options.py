@@ -1,7 +1,7 @@
-"""The options of a request, read as the syntax of its command has them.
+"""A parser for the options of a request, driven by its command's declared syntax.
 
-Responsible for which words are options, for their values, and for the first mistake among them: so clients
-are told of the one that Redis finds.
+Options are validated from left to right, so that a request with several mistakes gets the same
+error as in Redis.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -20,7 +20,10 @@ NumberParser: TypeAlias = Callable[[bytes], int]
 
 
 class Options:
-    """What a request says behind the words that it must have; of an option that comes twice the last counts."""
+    """The parsed options of a request, by upper-case name.
+
+    If an option is repeated, its last value counts, except in `get_all`.
+    """
 
     __slots__ = ("_numbers", "_values")
 
@@ -29,32 +32,36 @@ class Options:
         self._numbers: dict[str, int] = {}
 
     def add(self, name: str, values: Request) -> None:
-        """Take in an option."""
+        """Record one occurrence of an option, with the arguments that follow it."""
         self._values.setdefault(name, []).append(values)
 
     def add_number(self, name: str, number: int) -> None:
-        """Take in the number of an option; of several the last one is named for its argument."""
+        """Record a parsed integer under its option's name, or its argument's name for later values.
+
+        For example, `LIMIT offset count` stores the numbers `LIMIT` and `count`.
+        """
         self._numbers[name] = number
 
-    def resolve_conflicts(self, rivals: Iterable[str], *, last_wins: bool) -> bool:
-        """Tell if none of these was given; or drop them, so that none was."""
-        given = [
-            other_cluster_id for other_cluster_id in rivals if other_cluster_id in self._values
-        ]
-        for other_cluster_id in given if last_wins else ():
-            del self._values[other_cluster_id]
+    def resolve_conflicts(self, conflicts: Iterable[str], *, last_wins: bool) -> bool:
+        """Return whether an option that conflicts with these other options may be added.
+
+        If `last_wins` is set, remove the conflicting options and return True.
+        """
+        given = [name for name in conflicts if name in self._values]
+        for name in given if last_wins else ():
+            del self._values[name]
         return last_wins or not given
 
     def __contains__(self, name: str) -> bool:
-        """Tell if an option was given."""
+        """Return whether the option was given."""
         return name in self._values
 
     def __iter__(self) -> Iterator[str]:
-        """List the options that were given, as they first came."""
+        """Iterate over the names of the given options, in order of first appearance."""
         return iter(self._values)
 
     def get_int(self, name: str, default: int) -> int:
-        """The number that an option has."""
+        """Return the integer value of an option, or `default` if it was not given."""
         return self._numbers.get(name, default)
 
     @overload
@@ -62,122 +69,143 @@ class Options:
     @overload
     def get_bytes(self, name: str, default: bytes) -> bytes: ...
     def get_bytes(self, name: str, default: bytes | None = None) -> bytes | None:
-        """The word behind an option, which may be an empty one."""
+        """Return the argument after an option, which may be empty, or `default` if not given."""
         return self._values[name][-1][0] if name in self._values else default
 
     def get_all(self, name: str) -> list[bytes]:
-        """The words behind an option that may come again."""
+        """Return the argument after each occurrence of a repeatable option."""
         return [values[0] for values in self._values.get(name, ())]
 
 
 def read_integer(text: bytes) -> int:
-    """Read any integer."""
+    """Parse a 64-bit integer, or raise `CommandError`."""
     return required(parse_integer(text), errors.NOT_AN_INTEGER)
 
 
-def read_at_least(text: bytes, least: int, too_small: ErrorReply) -> int:
-    """Read an integer that is at least `least`. A text that is not an integer gets the usual error."""
+def read_at_least(text: bytes, minimum: int, too_small: ErrorReply) -> int:
+    """Parse an integer that is at least `minimum`, or raise `CommandError`.
+
+    A smaller integer gets the error `too_small`, and other text gets Redis's usual error.
+    """
     number = required(parse_integer(text), errors.NOT_AN_INTEGER)
-    if number < least:
+    if number < minimum:
         raise CommandError(too_small)
     return number
 
 
-def read_count(text: bytes, least: int, refusal: ErrorReply, greatest: int = INTEGER_MAX) -> int:
-    """Read an integer from `least` to `greatest`. Any other text gets the error `refusal`."""
+def read_count(text: bytes, minimum: int, error: ErrorReply, maximum: int = INTEGER_MAX) -> int:
+    """Parse an integer from `minimum` to `maximum`. Raise `CommandError(error)` for other text."""
     number = parse_integer(text)
-    if number is None or not least <= number <= greatest:
-        raise CommandError(refusal)
+    if number is None or not minimum <= number <= maximum:
+        raise CommandError(error)
     return number
 
 
-def at_least_parser(least: int, too_small: ErrorReply) -> NumberParser:
-    """Return `read_at_least` for an option of `read_options`."""
-    return lambda text: read_at_least(text, least, too_small)
+def at_least_parser(minimum: int, too_small: ErrorReply) -> NumberParser:
+    """Return a number parser for `read_options` that calls `read_at_least`."""
+    return lambda text: read_at_least(text, minimum, too_small)
 
 
-def count_parser(least: int, refusal: ErrorReply, greatest: int = INTEGER_MAX) -> NumberParser:
-    """Return `read_count` for an option of `read_options`."""
-    return lambda text: read_count(text, least, refusal, greatest)
+def count_parser(minimum: int, error: ErrorReply, maximum: int = INTEGER_MAX) -> NumberParser:
+    """Return a number parser for `read_options` that calls `read_count`."""
+    return lambda text: read_count(text, minimum, error, maximum)
 
 
-def read_options(request: Request, **read: NumberParser) -> Options:
-    """Read the options of a request.
+def read_options(request: Request, **parsers: NumberParser) -> Options:
+    """Parse the options that follow a request's required arguments.
 
     Args:
-        request: whole; it has the words that it must have, and as many keys as it says.
-        read: by the names of options, how to read their numbers if not any integer will do.
+        request: The complete request. Its arity and its numkeys must already be validated.
+        parsers: By option name, a parser for each integer option that has a restricted range.
+
+    Raises:
+        CommandError: An option is unknown, incomplete, invalid or in conflict with another.
     """
     command = get_validated_command(request[0]).subcommand_of(request)
-    at = abs(command.arity)
-    for place in command.key_specs:
-        if place.has_numkeys:
-            at += int(request[place.first]) - 1
-    return _parse_options(command, request[at:], read)
+    options_start = abs(command.arity)
+    for spec in command.key_specs:
+        if spec.has_numkeys:
+            options_start += int(request[spec.first]) - 1
+    return _parse_options(command, request[options_start:], parsers)
 
 
 def read_multi_pop(request: Request, ends: tuple[bytes, bytes]) -> tuple[Request, bytes, int]:
-    """Read `numkeys key ... end [COUNT count]` of LMPOP and ZMPOP; return the keys, the end and the count."""
+    """Parse `numkeys key ... end [COUNT count]` of LMPOP or ZMPOP into keys, end and count.
+
+    `ends` are the two valid values for `end`, such as LEFT and RIGHT.
+    """
     key_count = read_count(request[1], 1, errors.KEY_COUNT_NOT_POSITIVE)
-    keys, words = request[2 : 2 + key_count], request[2 + key_count :]
-    if not words or words[3:] or words[0].upper() not in ends:  # COUNT may come only once
+    keys, rest = request[2 : 2 + key_count], request[2 + key_count :]
+    if not rest or rest[3:] or rest[0].upper() not in ends:  # COUNT may appear only once
         raise CommandError(errors.SYNTAX)
     options = read_options(request, COUNT=count_parser(1, errors.POP_COUNT_NOT_POSITIVE))
-    return keys, words[0].upper(), options.get_int("COUNT", 1)
+    return keys, rest[0].upper(), options.get_int("COUNT", 1)
 
 
-def _parse_options(command: Command, words: Request, read: Mapping[str, NumberParser]) -> Options:
-    known = _options_by_name(command)
+def _parse_options(command: Command, args: Request, parsers: Mapping[str, NumberParser]) -> Options:
+    """Parse `args` as options of the command. Raise `CommandError` at the first invalid one."""
+    declared_options = _options_by_name(command)
     options = Options()
-    at = 0
-    while at < len(words):
-        name = words[at].decode("utf-8", "replace").upper()
-        option = known.get(name)
+    index = 0
+    while index < len(args):
+        name = args[index].decode("utf-8", "replace").upper()
+        option = declared_options.get(name)
         if option is None or not options.resolve_conflicts(
             option.conflicts, last_wins=name in _LAST_WINS_OPTIONS
         ):
             raise CommandError(errors.SYNTAX)
-        values = words[at + 1 : at + 1 + len(option.arguments)]
+        values = args[index + 1 : index + 1 + len(option.arguments)]
         if len(values) < len(option.arguments):
             raise CommandError(errors.SYNTAX)
         for argument, value in zip(option.arguments, values, strict=True):
             if argument.kind == "integer":
-                number = read.get(name, read_integer)(value)
+                number = parsers.get(name, read_integer)(value)
                 options.add_number(name if argument.token else argument.name, number)
         options.add(name, values)
-        at += 1 + len(values)
+        index += 1 + len(values)
     return options
 
 
 @lru_cache(maxsize=256)
 def option_arg_counts(name: bytes) -> dict[bytes, int]:
-    """The options of a command, with how many words are behind each."""
-    known = _options_by_name(get_validated_command(name))
-    return {one.encode(): len(option.arguments) for one, option in known.items()}
+    """Return each option of the named command, with the number of arguments that follow it."""
+    options = _options_by_name(get_validated_command(name))
+    return {option_name.encode(): len(option.arguments) for option_name, option in options.items()}
 
 
 @attrs.frozen
 class _Option:
-    arguments: tuple[Argument, ...]  # behind its name
-    conflicts: tuple[str, ...] = ()  # names of options that cannot stand beside it
+    """The declared syntax of one option."""
+
+    arguments: tuple[Argument, ...]  # the values that follow the option's name
+    conflicts: tuple[str, ...] = ()  # the options that cannot be combined with it
 
 
-# Of these the last one counts.
+# These options replace an earlier conflicting option, instead of causing a syntax error.
 _LAST_WINS_OPTIONS: Final = frozenset(["ASC", "DESC", "STORE", "STOREDIST"])
 
 
 @cache
 def _options_by_name(command: Command) -> dict[str, _Option]:
-    return dict(_iter_options([one for one in command.arguments if not _is_required_choice(one)]))
+    """Return the options that a command's syntax declares, by name."""
+    return dict(
+        _iter_options(
+            [argument for argument in command.arguments if not _is_required_choice(argument)]
+        )
+    )
 
 
 def _is_required_choice(argument: Argument) -> bool:
-    """Whether it is a word that has to be said in its place, such as LEFT or RIGHT."""
+    """Return whether an argument is a mandatory choice of keywords, such as `(LEFT | RIGHT)`."""
     kinds = {part.kind for part in argument.parts}
     return argument.kind == "oneof" and not argument.is_optional and kinds == {"pure-token"}
 
 
 def _iter_options(arguments: Iterable[Argument]) -> Iterator[tuple[str, _Option]]:
+    """Yield the name and syntax of each option in these arguments, including nested ones.
+
+    The alternatives of a `oneof` argument conflict with each other.
+    """
     for argument in arguments:
         if argument.token:
             has_value = argument.kind != "pure-token"
@@ -187,7 +215,7 @@ def _iter_options(arguments: Iterable[Argument]) -> Iterator[tuple[str, _Option]
             yield first.token, _Option((first, *[part for part in others if not part.is_optional]))
             yield from _iter_options([part for part in others if part.is_optional])
         elif argument.kind == "oneof":
-            found = dict(_iter_options(argument.parts))
-            for name, option in found.items():
-                rivals = tuple([other for other in found if other != name])
-                yield name, _Option(option.arguments, rivals)
+            alternatives = dict(_iter_options(argument.parts))
+            for name, option in alternatives.items():
+                conflicts = tuple([other for other in alternatives if other != name])
+                yield name, _Option(option.arguments, conflicts)

@@ -1,7 +1,7 @@
-"""What follows a command's name: read from how its declaration writes it, as manuals do.
+"""A parser for the syntax in command declarations, which uses the notation of Redis's manual.
 
-Responsible for the syntax alone. In capitals, and in signs, stands what is sent as it is; `[x]` may be left
-out, `x ...` may come again, and of `(x | y)` or `[x | y]` one is sent.
+Keywords and symbols are sent literally, and lower-case names stand for values. `[x]` is optional,
+`x ...` can be repeated, and `(x | y)` or `[x | y]` is a choice of one alternative.
 """
 
 import re
@@ -28,23 +28,23 @@ _KIND_BY_NAME: Final = {
 
 @attrs.frozen(kw_only=True)
 class Argument:
-    """One argument, or several that belong together, in the terms of COMMAND DOCS."""
+    """An argument of a command, or a group of arguments, as COMMAND DOCS describes it."""
 
     name: str
-    kind: str  # pure-token, block or oneof, or what it is: a key, a string, an integer
-    token: str = ""  # is sent before it
+    kind: str  # pure-token, block, oneof, or a value type such as key, string or integer
+    token: str = ""  # the keyword that precedes the value
     is_optional: bool = False
     is_multiple: bool = False
     parts: tuple["Argument", ...] = ()
 
     @property
     def min_arg_count(self) -> int:
-        """How many words it takes, at least."""
+        """The minimum number of request arguments that this takes; 0 if it is optional."""
         return 0 if self.is_optional else self.arg_count_if_given
 
     @property
     def arg_count_if_given(self) -> int:
-        """How many words the argument takes at least, if it is given."""
+        """The minimum number of request arguments that this takes when it is present."""
         if self.kind == "oneof":
             return min(part.min_arg_count for part in self.parts) + bool(self.token)
         if self.kind == "block":
@@ -53,7 +53,7 @@ class Argument:
 
     @property
     def has_variable_length(self) -> bool:
-        """Whether it may take more."""
+        """True if this argument, or any part of it, is optional or repeatable."""
         return (
             self.is_optional
             or self.is_multiple
@@ -62,48 +62,49 @@ class Argument:
 
 
 def parse_syntax(text: str) -> tuple[Argument, ...]:
-    """Read what follows a name."""
+    """Parse the syntax that follows a command's name in its declaration."""
     return _parse_sequence(deque(_TOKEN.findall(text)))
 
 
 def arity_of(name: str, arguments: tuple[Argument, ...]) -> int:
-    """How many words a request has, with the name; negative: at least so many."""
-    least = len(name.split("|")) + sum(argument.min_arg_count for argument in arguments)
-    return -least if any(argument.has_variable_length for argument in arguments) else least
+    """Return a command's arity, which counts its name. A negative arity is a minimum."""
+    minimum = len(name.split("|")) + sum(argument.min_arg_count for argument in arguments)
+    return -minimum if any(argument.has_variable_length for argument in arguments) else minimum
 
 
-def _parse_sequence(words: deque[str]) -> tuple[Argument, ...]:
-    """Read arguments up to the end of their bracket, or of an alternative."""
-    found: list[Argument] = []
-    while words and words[0] not in {"]", ")", "|"}:
-        word = words.popleft()
-        if word in {"[", "("}:
-            argument = attrs.evolve(_parse_alternatives(words), is_optional=word == "[")
-        elif word.islower():
-            argument = Argument(name=word, kind=_KIND_BY_NAME.get(word, "string"))
-        elif words and words[0] == "(":
-            words.popleft()
-            argument = attrs.evolve(_parse_alternatives(words), token=word)
-        elif words and words[0].islower():
-            argument = attrs.evolve(_parse_sequence(deque([words.popleft()]))[0], token=word)
+def _parse_sequence(tokens: deque[str]) -> tuple[Argument, ...]:
+    """Consume and parse arguments up to a closing bracket, a `|` or the end of the tokens."""
+    arguments: list[Argument] = []
+    while tokens and tokens[0] not in {"]", ")", "|"}:
+        lexeme = tokens.popleft()
+        if lexeme in {"[", "("}:
+            argument = attrs.evolve(_parse_alternatives(tokens), is_optional=lexeme == "[")
+        elif lexeme.islower():
+            argument = Argument(name=lexeme, kind=_KIND_BY_NAME.get(lexeme, "string"))
+        elif tokens and tokens[0] == "(":
+            tokens.popleft()
+            argument = attrs.evolve(_parse_alternatives(tokens), token=lexeme)
+        elif tokens and tokens[0].islower():
+            argument = attrs.evolve(_parse_sequence(deque([tokens.popleft()]))[0], token=lexeme)
         else:
-            argument = Argument(name=word.lower(), kind="pure-token", token=word)
-        if words and words[0] == "...":
-            words.popleft()
+            argument = Argument(name=lexeme.lower(), kind="pure-token", token=lexeme)
+        if tokens and tokens[0] == "...":
+            tokens.popleft()
             argument = attrs.evolve(argument, is_multiple=True)
-        found.append(argument)
-    return tuple(found)
+        arguments.append(argument)
+    return tuple(arguments)
 
 
-def _parse_alternatives(words: deque[str]) -> Argument:
-    """Read what stands in a bracket, and its end."""
-    found = [_combine_arguments(_parse_sequence(words), "block")]
-    while words.popleft() == "|":
-        found.append(_combine_arguments(_parse_sequence(words), "block"))
-    return _combine_arguments(tuple(found), "oneof")
+def _parse_alternatives(tokens: deque[str]) -> Argument:
+    """Consume and parse the `|`-separated alternatives in a bracket, and the closing bracket."""
+    alternatives = [_combine_arguments(_parse_sequence(tokens), "block")]
+    while tokens.popleft() == "|":
+        alternatives.append(_combine_arguments(_parse_sequence(tokens), "block"))
+    return _combine_arguments(tuple(alternatives), "oneof")
 
 
 def _combine_arguments(parts: tuple[Argument, ...], kind: str) -> Argument:
+    """Wrap several arguments in a `block` or a `oneof`. Return a single argument unchanged."""
     if len(parts) == 1:
         return parts[0]
     return Argument(name="-".join(part.name for part in parts), kind=kind, parts=parts)

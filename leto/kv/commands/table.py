@@ -1,19 +1,22 @@
-"""The table of commands: how one is declared, and found.
+"""The command table: how commands are declared and looked up.
 
-Responsible for what follows from a declaration, which stands above the command's function:
+A declaration decorates the command's function:
 
     command = CommandGroup("list")
 
     @command("LPOS key element [RANK rank]", "readonly; 6.0.6", "Return the index of an element")
     def lpos(keyspace: Keyspace, request: Request, _stamp_ms: int) -> Reply:
 
-From the syntax follow the number of arguments and which of them are keys; from the flags, which are Redis's,
-what answers the command, whom ACL rules let use it, and whether it may wait or make the data larger. `@dangerous`
-among them is a category of ACL rules that does not follow from anything else. Last comes the version of Redis, or
-of Leto, that has had the command first; and before it what is done to the keys, in Redis's words too, unless that is
-usual: `write fast; insert; 1.0.0`.
+The first argument is the syntax, which determines the arity and the positions of keys. The second
+has up to three fields, as in `write fast; insert; 1.0.0`:
 
-What concerns connections and the node is declared in `leto.server`, which answers it.
+1. Redis's command flags. They determine how the command is served, its ACL categories, and whether
+   it can block or add data. A name such as `@dangerous` adds an ACL category that cannot be
+   derived.
+2. Redis's access flags for the keys, if they differ from the default.
+3. The version of Redis, or of Leto, that introduced the command.
+
+Commands about connections and the node are declared in `leto.server`, which serves them.
 """
 
 from __future__ import annotations
@@ -39,22 +42,22 @@ if TYPE_CHECKING:
     from leto.steps import Incremental
 
     Function: TypeAlias = Callable[[Keyspace, Request, int], Reply | Incremental[Reply]]
-    """What a command does: to a keyspace, with its words, at a stamp in milliseconds.
+    """The implementation of a command. It gets a keyspace, the request and the time in ms.
 
-    A `Incremental` reply is made in steps, of which a read looks at a view.
+    A long command returns an `Incremental`. The steps of a long read work on a view.
     """
     RandomFunction: TypeAlias = Callable[[Keyspace, Request, Prng], Reply | Incremental[Reply]]
-    """That of a read that draws chance."""
+    """The implementation of a read that makes random choices."""
     DatabaseFunction: TypeAlias = Callable[
         [Databases, int, Request, int], Reply | Incremental[Reply]
     ]
-    """That of a command on several databases, with the number of the client's."""
+    """The implementation of a command on several databases. It gets the client's database index."""
 
     BoundValue = TypeVar("BoundValue")
     SharedFunction: TypeAlias = Callable[
         [BoundValue, Keyspace, Request, int], Reply | Incremental[Reply]
     ]
-    """The function of several commands; its first argument is what they differ in."""
+    """An implementation that several commands share. Its first argument distinguishes them."""
 
     AnyFunction = TypeVar("AnyFunction", bound=Function)
     AnyRandomFunction = TypeVar("AnyRandomFunction", bound=RandomFunction)
@@ -62,12 +65,13 @@ if TYPE_CHECKING:
     ServerHandler = TypeVar("ServerHandler")
 
 REDIS_VERSION: Final = "7.4.0"
-"""The Redis whose replies ours are like: clients choose their words by it."""
+"""The Redis version that Leto reports and imitates. Clients choose their commands by it."""
 
 NEWEST_OPTIONS_LEVEL: Final = 4
-"""The level of the options that Redis 8 and Valkey 9 have added to older commands.
+"""The command level for the options that Redis 8 and Valkey 9 added to existing commands.
 
-Below this level a node answers them as older nodes do, with a syntax error: the log may hold such requests.
+Below this level, a node rejects them with a syntax error as older nodes do, because the log may
+contain such requests.
 """
 
 _ACCESS_FLAGS: Final = frozenset(["RO", "RW", "OW", "RM", "access", "update", "insert", "delete"])
@@ -76,73 +80,73 @@ _NAME: Final = re.compile(r"([A-Z_]+(?: [A-Z-]+(?![^ ]))?) ?(.*)")
 
 
 class Kind(enum.Enum):
-    """What answers a command, and after what."""
+    """The part of the server that executes a command."""
 
-    WRITE = "write"  # the state machine, when the log has committed it
-    READ = "read"  # the state machine, when a read index allows it
-    CONNECTION = "connection"  # the client's connection, from what it knows itself
-    SERVER = "server"  # the node: what it knows or does about itself and the cluster
+    WRITE = "write"  # the state machine, after the log has committed the command
+    READ = "read"  # the state machine, after a read barrier
+    CONNECTION = "connection"  # the client's connection, from its own state
+    SERVER = "server"  # the node, for commands about itself or the cluster
 
 
 @attrs.define(kw_only=True, eq=False)
 class Command:
-    """What is known of a command, or of a subcommand such as `client|list`."""
+    """The metadata and implementation of a command, or of a subcommand such as `client|list`."""
 
-    name: str  # lower case, as clients read it
-    syntax: str  # of what follows the name
+    name: str  # in lower case, as COMMAND reports it
+    syntax: str  # the declared syntax after the name
     arguments: tuple[Argument, ...]
-    arity: int  # with the name; negative: at least so many
+    arity: int  # includes the name; a negative arity is a minimum
     kind: Kind
-    runs_in_machine: bool  # by the state machine
-    is_blocking: bool  # and perhaps not at once
-    flags: tuple[str, ...]  # Redis's words
-    categories: tuple[str, ...]  # of ACL rules, that were declared
-    key_specs: tuple[KeySpec, ...]  # of the keys
-    first_key: int  # positions among the words, of those that are always there; 0: no keys
-    last_key: int  # negative: from the end
+    runs_in_machine: bool  # true for reads and writes, which the state machine executes
+    is_blocking: bool  # the command may wait for data
+    flags: tuple[str, ...]  # Redis's command flags
+    categories: tuple[str, ...]  # only the explicitly declared ACL categories
+    key_specs: tuple[KeySpec, ...]
+    first_key: int  # the index of the first key with a fixed position; 0 if there is none
+    last_key: int  # counted from the end if negative
     key_step: int
     group: str
-    since: str  # Redis's version where the command is Redis's, else Leto's
+    since: str  # the Redis version that introduced it, or the Leto version for Leto's own commands
     summary: str
-    differs: str  # from Redis, for the page of commands; empty: in nothing
-    level: int  # of the nodes that may find it in their log; see `COMMAND_LEVEL`
-    # A write that has none of these words only reads. Empty: the command always writes.
+    differs: str  # any differences from Redis, for the command reference
+    level: int  # the command level required to log it; see `COMMAND_LEVEL`
+    # If not empty, the command writes only when the request has one of these options.
     writes_with: frozenset[bytes]
-    # Written when it is declared, as are its subcommands, by name. With none of these functions it is
-    # done by the machine or the server.
+    # The declarations fill in the following fields. A command without any of the three functions is
+    # implemented directly by the machine or the server.
     subcommands: dict[str, Command] = attrs.field(factory=dict)
     function: Function | None = None
     random_function: RandomFunction | None = None
     database_function: DatabaseFunction | None = None
 
     def accepts_arg_count(self, argument_count: int) -> bool:
-        """Tell if so many arguments, with the name, are right."""
+        """Return whether a request of this length, including the name, matches the arity."""
         return argument_count == self.arity or argument_count >= -self.arity > 0
 
     def kind_of(self, request: Request) -> Kind:
-        """What answers this request: SORT that stores nothing is a read."""
+        """Return the kind of this particular request. For example, SORT without STORE is a read."""
         if self.writes_with and self.writes_with.isdisjoint(map(bytes.upper, request)):
             return Kind.READ
         return self.kind
 
     def keys_of(self, arguments: Request) -> Request:
-        """Pick the keys out of the arguments."""
+        """Return the keys at fixed positions in a request. Movable keys are not included."""
         if not self.first_key:
             return ()
-        after = self.last_key + 1 if self.last_key > 0 else len(arguments) + self.last_key + 1
-        return arguments[self.first_key : after : self.key_step]
+        end = self.last_key + 1 if self.last_key > 0 else len(arguments) + self.last_key + 1
+        return arguments[self.first_key : end : self.key_step]
 
     def subcommand_of(self, request: Request) -> Command:
-        """The subcommand that a request is about, or the command itself."""
+        """Return the subcommand that a request names, or this command if it names no known one."""
         if not self.subcommands or len(request) == 1:
             return self
         name = f"{self.name}|{request[1].decode('utf-8', 'replace').lower()}"
         return self.subcommands.get(name, self)
 
-    # Decorators of what does it.
+    # Decorators that attach an implementation.
 
     def __call__(self, function: AnyFunction) -> AnyFunction:
-        """Let this function do it."""
+        """Register the decorated function as this command's implementation."""
         self.function = function
         if "|" in self.name:
             _BY_NAME[self.name.partition("|")[0]].function = execute_subcommand
@@ -151,7 +155,7 @@ class Command:
     def with_argument(
         self, value: BoundValue
     ) -> Callable[[SharedFunction[BoundValue]], SharedFunction[BoundValue]]:
-        """Declare a function that several commands share: this command passes `value` first."""
+        """Return a decorator that registers a shared function and passes it `value` first."""
 
         def declare(function: SharedFunction[BoundValue]) -> SharedFunction[BoundValue]:
             self.function = partial(function, value)
@@ -160,47 +164,52 @@ class Command:
         return declare
 
     def with_prng(self, function: AnyRandomFunction) -> AnyRandomFunction:
-        """Declare the function of a read that makes random choices."""
+        """Register the decorated function for a read that needs a random number generator."""
         self.random_function = function
         return function
 
     def with_databases(self, function: AnyDatabaseFunction) -> AnyDatabaseFunction:
-        """Declare the function of a command that uses several databases."""
+        """Register the decorated function for a command that needs access to all databases."""
         self.database_function = function
         return function
 
     @staticmethod
     def server_handler(function: ServerHandler) -> ServerHandler:
-        """Stand above a function of the server, which knows when to call it."""
+        """Return the decorated server function unchanged; the server dispatches to it itself.
+
+        This only lets the declaration be written directly above its handler.
+        """
         return function
 
 
 _BY_NAME: Final[dict[str, Command]] = {}
-# Both spellings that clients use need one look-up; any other needs two.
+# Has both the lower-case and upper-case names, so that only mixed case needs a second lookup.
 _BY_SPELLING: Final[dict[bytes, Command]] = {}
 COMMANDS: Final[ValuesView[Command]] = _BY_NAME.values()
-"""All that have been declared, without subcommands."""
+"""All declared commands, without their subcommands."""
 
 
 def commands_by_name() -> list[Command]:
-    """List the commands by name; `COMMANDS` has the order in which modules were imported."""
+    """Return the commands sorted by name. The order of `COMMANDS` depends on the import order."""
     return sorted(COMMANDS, key=lambda command: command.name)
 
 
 def all_commands() -> list[Command]:
-    """List the commands in the order of their names, each followed by its subcommands."""
+    """Return the commands sorted by name, each followed by its subcommands."""
     return [
-        one for command in commands_by_name() for one in (command, *command.subcommands.values())
+        entry
+        for command in commands_by_name()
+        for entry in (command, *command.subcommands.values())
     ]
 
 
 @attrs.frozen
 class CommandGroup:
-    """Declares commands that manuals list together."""
+    """A factory for the declarations of one command group in Redis's manual, such as `list`."""
 
     name: str
-    level: int = 2  # of its writes, unless they say another one
-    kind: Kind | None = None  # of those that the machine does not execute
+    level: int = 2  # the default command level of its writes
+    kind: Kind | None = None  # set for commands that the state machine does not execute
 
     def __call__(
         self,
@@ -213,52 +222,58 @@ class CommandGroup:
         arity: int = 0,
         writes_with: str = "",
     ) -> Command:
-        """Declare a command, or a subcommand of one that was declared before.
+        """Declare and register a command, or a subcommand of an already declared command.
 
         Args:
-            syntax: the name and what follows it, as `leto.kv.commands.syntax` reads it.
-            rules: see above; a subcommand has the flags of its command, too.
-            summary: what it does, as a command and without a full stop.
-            differs: what is not as in Redis.
-            level: the command level of the nodes that know it as a write; see `COMMAND_LEVEL`.
-            arity: unless it follows from the syntax.
-            writes_with: the options of a write without which it only reads.
+            syntax: The name and arguments, in the notation of `leto.kv.commands.syntax`.
+            rules: The command flags, key access flags and version, as in `write fast; insert;
+                1.0.0`. A subcommand inherits the flags of its container.
+            summary: A description in the imperative, without a full stop.
+            differs: Any differences from Redis.
+            level: The command level that this write requires, if it is not the group's default.
+            arity: The arity, if it does not follow from the syntax.
+            writes_with: The options that make the command a write; without them it only reads.
+
+        Returns:
+            The new command, which can decorate its implementation.
         """
-        found = _NAME.fullmatch(syntax)
-        assert found is not None, f"no name: {syntax}"
-        name, rest = found[1].lower().replace(" ", "|"), found[2]
-        arguments = parse_syntax(rest)
-        *told, since = rules.split("; ")
-        accesses = told.pop() if told and told[-1].split()[0].strip(",") in _ACCESS_FLAGS else ""
-        words = told[0] if told else ""
-        said = [word for word in words.split() if word[0] != "@"]
-        categories = tuple([word[1:] for word in words.split() if word[0] == "@"])
+        match = _NAME.fullmatch(syntax)
+        assert match is not None, f"no name: {syntax}"
+        name, argument_syntax = match[1].lower().replace(" ", "|"), match[2]
+        arguments = parse_syntax(argument_syntax)
+        *fields, since = rules.split("; ")
+        accesses = (
+            fields.pop() if fields and fields[-1].split()[0].strip(",") in _ACCESS_FLAGS else ""
+        )
+        flag_text = fields[0] if fields else ""
+        flags = [flag for flag in flag_text.split() if flag[0] != "@"]
+        categories = tuple([flag[1:] for flag in flag_text.split() if flag[0] == "@"])
         container = _BY_NAME.get(name.partition("|")[0])
         if container is not None:
-            said = [*container.flags, *said]
+            flags = [*container.flags, *flags]
             categories = (*container.categories, *categories)
-        is_write = "write" in said
-        places = build_key_specs(
+        is_write = "write" in flags
+        key_specs = build_key_specs(
             name, arguments, accesses.split(", ") if accesses else (), is_write=is_write
         )
-        fixed = [place for place in places if not (place.keyword or place.has_numkeys)]
-        if len(fixed) < len(places) and "movablekeys" not in said:
-            said.append("movablekeys")
+        fixed_specs = [spec for spec in key_specs if not (spec.keyword or spec.has_numkeys)]
+        if len(fixed_specs) < len(key_specs) and "movablekeys" not in flags:
+            flags.append("movablekeys")
         kind = self.kind or (Kind.WRITE if is_write else Kind.READ)
         command = Command(
             name=name,
-            syntax=rest,
+            syntax=argument_syntax,
             arguments=arguments,
             arity=arity or arity_of(name, arguments),
             kind=kind,
             runs_in_machine=kind in {Kind.WRITE, Kind.READ},
-            is_blocking="blocking" in said,
-            flags=tuple(said),
+            is_blocking="blocking" in flags,
+            flags=tuple(flags),
             categories=categories,
-            key_specs=places,
-            first_key=fixed[0].first if fixed else 0,
-            last_key=min(fixed[-1].last, 0) or fixed[-1].first if fixed else 0,
-            key_step=fixed[0].step if fixed else 0,
+            key_specs=key_specs,
+            first_key=fixed_specs[0].first if fixed_specs else 0,
+            last_key=min(fixed_specs[-1].last, 0) or fixed_specs[-1].first if fixed_specs else 0,
+            key_step=fixed_specs[0].step if fixed_specs else 0,
             group=self.name,
             since=since,
             summary=summary,
@@ -271,6 +286,10 @@ class CommandGroup:
 
 
 def _register(command: Command) -> None:
+    """Add a command to the table, or a subcommand to its container.
+
+    A container gets a HELP subcommand along with its first subcommand.
+    """
     container = _BY_NAME.get(command.name.partition("|")[0])
     if "|" not in command.name:
         _BY_NAME[command.name] = command
@@ -279,7 +298,8 @@ def _register(command: Command) -> None:
         return
     assert container is not None, f"declare {command.name.partition('|')[0]} before {command.name}"
     if not container.subcommands:
-        container.arity = -1 if container.arity == -1 else -2  # COMMAND alone has a meaning, too
+        # COMMAND is also valid without a subcommand.
+        container.arity = -1 if container.arity == -1 else -2
         name = f"{container.name}|help"
         container.subcommands[name] = attrs.evolve(
             container,
@@ -299,49 +319,57 @@ def _register(command: Command) -> None:
 def execute_subcommand(
     keyspace: Keyspace, request: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    """Do what a subcommand's function does."""
-    asked = subcommand_for(request)
-    if not isinstance(asked, Command):
-        return asked
-    if asked.function is None:  # it is about the node: a script has sent it
-        return errors.not_a_log_command(asked.name)
-    return asked.function(keyspace, request, stamp_ms)
+    """Dispatch a request to its subcommand's function, or return the HELP text or an error."""
+    subcommand = subcommand_for(request)
+    if not isinstance(subcommand, Command):
+        return subcommand
+    if subcommand.function is None:  # a script called a subcommand that only the server implements
+        return errors.not_a_log_command(subcommand.name)
+    return subcommand.function(keyspace, request, stamp_ms)
 
 
 def subcommand_for(request: Request) -> Command | Reply:
-    """Look up what a request asks of a command with subcommands; else what HELP answers, or an error."""
+    """Return the subcommand to execute for a request, or else the HELP text or an error reply."""
     command = get_validated_command(request[0])
-    asked = command.subcommand_of(request)
-    is_right = asked is not command and asked.accepts_arg_count(len(request))
-    return asked if is_right and not asked.name.endswith("|help") else help_or_error(request)
+    subcommand = command.subcommand_of(request)
+    is_valid = subcommand is not command and subcommand.accepts_arg_count(len(request))
+    return (
+        subcommand if is_valid and not subcommand.name.endswith("|help") else help_or_error(request)
+    )
 
 
 def help_or_error(request: Request) -> Reply:
-    """What HELP says, or why a subcommand does nothing: there is none such, or it takes other words."""
+    """Return the reply to a HELP subcommand, or the error for an invalid subcommand request.
+
+    The error reports either an unknown subcommand or a wrong number of arguments.
+    """
     command = get_validated_command(request[0])
-    asked = command.subcommand_of(request)
-    if asked is command:
+    subcommand = command.subcommand_of(request)
+    if subcommand is command:
         return errors.unknown_subcommand(command.name, request[1])
-    if not asked.name.endswith("|help") or len(request) != asked.arity:
-        return errors.wrong_arity(asked.name)
+    if not subcommand.name.endswith("|help") or len(request) != subcommand.arity:
+        return errors.wrong_arity(subcommand.name)
     lines = [f"{command.name.upper()} <subcommand> [<arg> ...]. Subcommands are:"]
-    for name, one in sorted(command.subcommands.items()):
-        lines += f"{name.partition('|')[2].upper()} {one.syntax}".rstrip(), f"    {one.summary}."
+    for name, entry in sorted(command.subcommands.items()):
+        lines += (
+            f"{name.partition('|')[2].upper()} {entry.syntax}".rstrip(),
+            f"    {entry.summary}.",
+        )
     return tuple([Simple(line) for line in lines])
 
 
 def find_command(name: bytes) -> Command | None:
-    """Look a command up, in whatever case its name was sent."""
+    """Return the command with this name, ignoring case, or None if there is none."""
     return _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())
 
 
 def get_validated_command(name: bytes) -> Command:
-    """Look up the command of a request that `command_for` has accepted."""
+    """Return the command with this name, which `command_for` must already have accepted."""
     return _BY_SPELLING.get(name) or _BY_SPELLING[name.upper()]
 
 
 def command_for(request: Request) -> Command | ErrorReply:
-    """Look up what a request asks for; an error if there is no such command, or not so."""
+    """Return a request's command, or an error reply if it is unknown or the arity is wrong."""
     name = request[0]
     # This repeats `find_command` and `accepts_arg_count`, to save two calls for each request.
     command = _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())

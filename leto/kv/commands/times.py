@@ -1,4 +1,4 @@
-"""The four forms in which commands take and report times: seconds or milliseconds, from now or since 1970."""
+"""The four time formats of commands: seconds or milliseconds, either relative or Unix time."""
 
 from typing import Final
 
@@ -7,18 +7,21 @@ import attrs
 
 @attrs.frozen
 class TimeFormat:
-    """The unit of a time, and from when the time is counted."""
+    """The unit of a time argument or reply, and whether it is relative or absolute."""
 
     unit_ms: int
-    is_relative: bool  # counted from the request's stamp; else a Unix time
+    is_relative: bool  # true if counted from the request's time, false for a Unix time
 
     def to_unix_ms(self, time: int, stamp_ms: int) -> int:
-        """Convert a time in this form into Unix time in milliseconds."""
+        """Convert a time in this format to Unix milliseconds. `stamp_ms` is the current time."""
         return time * self.unit_ms + (stamp_ms if self.is_relative else 0)
 
-    def from_unix_ms(self, due_ms: int, stamp_ms: int, rounding_ms: int) -> int:
-        """Convert a due time into this form; `rounding_ms` is added before the division."""
-        time_ms = due_ms - stamp_ms if self.is_relative else due_ms
+    def from_unix_ms(self, expires_at_ms: int, stamp_ms: int, rounding_ms: int) -> int:
+        """Convert an expiry time in Unix milliseconds to this format, with a minimum of 0.
+
+        `stamp_ms` is the current time. `rounding_ms` is added before rounding down to the unit.
+        """
+        time_ms = expires_at_ms - stamp_ms if self.is_relative else expires_at_ms
         return (max(time_ms, 0) + rounding_ms) // self.unit_ms
 
 
@@ -28,4 +31,4 @@ UNIX_SECONDS: Final = TimeFormat(1000, is_relative=False)
 UNIX_MILLIS: Final = TimeFormat(1, is_relative=False)
 
 TIME_OPTIONS: Final = {b"EX": SECONDS, b"PX": MILLIS, b"EXAT": UNIX_SECONDS, b"PXAT": UNIX_MILLIS}
-"""The options that say when a key or a field expires."""
+"""The time format of each option that sets the expiry of a key or a hash field."""

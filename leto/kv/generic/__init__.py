@@ -1,7 +1,13 @@
-"""The commands on keys of any type.
+"""The commands that work on keys of any type, which Redis's manual calls "generic".
 
-They are in `commands` (DEL, EXPIRE and their like), `database_commands` (those on whole databases), `scan`, `sorting`, `objects` and
-`dumps`; `glob` is about patterns.
+- `commands`: DEL, RENAME, EXPIRE and other basic commands.
+- `database_commands`: commands on whole databases or across databases.
+- `scan`: SCAN and its variants.
+- `sorting`: SORT.
+- `objects`: OBJECT and MEMORY.
+- `dumps`: DUMP and RESTORE.
+- `glob`: glob-style patterns.
 
-Tests: `tests/leto/kv`; `tests/properties/test_redis_lists.py` compares SORT with a real redis-server.
+The tests are in `tests/leto/kv`. `tests/properties/test_redis_lists.py` compares SORT with a real
+redis-server.
 """

@@ -1,7 +1,7 @@
-"""The commands on keys of whatever value: DEL, RENAME, EXISTS, expiry, TYPE, KEYS, FLUSHALL.
+"""The basic commands on keys of any type: DEL, RENAME, EXISTS, EXPIRE, TTL, TYPE and KEYS.
 
-Responsible for what each does to the keyspace and answers. Writes count relative times from `stamp_ms`,
-the log's time; reads tell how much time is left at the reader's stamp, which may be later.
+For a write, `stamp_ms` is the log's time, and relative expiry times are counted from it. For a
+read, it is the reader's time, which may be later, and TTLs are reported relative to it.
 """
 
 from collections.abc import Callable
@@ -39,13 +39,13 @@ def del_(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command("RENAME key newkey", "write; access delete, OW update; 1.0.0", "Rename a key")
 def rename(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, new_key = arguments
-    due_ms = keyspace.expires_at_ms(key)
+    expires_at_ms = keyspace.expires_at_ms(key)
     value = keyspace.pop(key)
     if value is None:
         raise CommandError(errors.NO_SUCH_KEY)
     keyspace.put(new_key, value)
-    if due_ms is not None:
-        keyspace.expire_at(new_key, due_ms)
+    if expires_at_ms is not None:
+        keyspace.expire_at(new_key, expires_at_ms)
     return OK
 
 
@@ -86,38 +86,40 @@ def exists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "write fast; update; 2.6.0",
     "Set an expiry as a Unix time in ms",
 ).with_argument(UNIX_MILLIS)
-def expire(form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+def expire(time_format: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Set a key's expiry time. Return 1, or 0 if the key is missing or a condition is not met."""
     options = arguments[3:]
     conditions = _read_conditions(options) if options else []
     time = read_integer(arguments[2])
-    due_ms = form.to_unix_ms(time, stamp_ms)
-    if time * form.unit_ms < INTEGER_MIN or due_ms > INTEGER_MAX:
+    expires_at_ms = time_format.to_unix_ms(time, stamp_ms)
+    if time * time_format.unit_ms < INTEGER_MIN or expires_at_ms > INTEGER_MAX:
         return errors.invalid_expire_time(arguments[0].lower())
     key = arguments[1]
     if keyspace.get(key) is None:
         return 0
     for condition in conditions:
-        if not EXPIRE_CONDITIONS[condition](keyspace.expires_at_ms(key), due_ms):
+        if not EXPIRE_CONDITIONS[condition](keyspace.expires_at_ms(key), expires_at_ms):
             return 0
-    keyspace.expire_at(key, due_ms)
+    keyspace.expire_at(key, expires_at_ms)
     return 1
 
 
-# By option: may a key due then (None: never) become due at the new time? A key
-# that never expires counts as due later than any other.
+# For each option, a test of whether the old expiry time (None if there is none) may be replaced
+# with the new one. No expiry counts as later than any time.
 EXPIRE_CONDITIONS: Final[dict[bytes, Callable[[int | None, int], bool]]] = {
     b"NX": lambda old_ms, _: old_ms is None,
     b"XX": lambda old_ms, _: old_ms is not None,
-    b"GT": lambda old_ms, due_ms: old_ms is not None and due_ms > old_ms,
-    b"LT": lambda old_ms, due_ms: old_ms is None or due_ms < old_ms,
+    b"GT": lambda old_ms, new_ms: old_ms is not None and new_ms > old_ms,
+    b"LT": lambda old_ms, new_ms: old_ms is None or new_ms < old_ms,
 }
 
 
-def _read_conditions(words: Request) -> list[bytes]:
-    conditions = [word.upper() for word in words]
-    for word, condition in zip(words, conditions, strict=True):
+def _read_conditions(options: Request) -> list[bytes]:
+    """Validate the NX, XX, GT and LT options of EXPIRE, and return them in upper case."""
+    conditions = [option.upper() for option in options]
+    for option, condition in zip(options, conditions, strict=True):
         if condition not in EXPIRE_CONDITIONS:
-            raise CommandError(errors.unsupported_option(word))
+            raise CommandError(errors.unsupported_option(option))
     if b"NX" in conditions and any(condition != b"NX" for condition in conditions):
         raise CommandError(errors.NX_WITH_OTHERS)
     if b"GT" in conditions and b"LT" in conditions:
@@ -142,11 +144,16 @@ def persist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command(
     "PEXPIRETIME key", "readonly fast; 7.0.0", "Return the Unix time in ms when a key expires"
 ).with_argument(UNIX_MILLIS)
-def ttl(form: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+def ttl(time_format: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Return a key's rounded TTL or expiry time; -1 if it has none, or -2 if it is missing."""
     if keyspace.get(arguments[1]) is None:
         return _NO_KEY
-    due_ms = keyspace.expires_at_ms(arguments[1])
-    return _NO_EXPIRY if due_ms is None else form.from_unix_ms(due_ms, stamp_ms, form.unit_ms // 2)
+    expires_at_ms = keyspace.expires_at_ms(arguments[1])
+    return (
+        _NO_EXPIRY
+        if expires_at_ms is None
+        else time_format.from_unix_ms(expires_at_ms, stamp_ms, time_format.unit_ms // 2)
+    )
 
 
 @command("TYPE key", "readonly fast; RO; 1.0.0", "Return the type of a value")
@@ -155,7 +162,7 @@ def type_(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def type_of(value: Value | None) -> Simple:
-    """Name the type of a key's value."""
+    """Return the name that TYPE reports for a value, which is `none` for a missing key."""
     if value is None:
         return _NONE
     return _STRING if isinstance(value, bytes) else value.type_name
@@ -169,17 +176,17 @@ def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | I
 
 
 def _count_visible_keys(keyspace: Keyspace) -> Steps[Reply]:
-    """Count the keys without those of other groups, which are not all deleted yet."""
+    """Count the keys in steps, excluding keys of other shards that have not been deleted yet."""
     count = 0
-    for piece in iter_chunks(iter(keyspace)):
-        count += len(piece)
+    for chunk in iter_chunks(iter(keyspace)):
+        count += len(chunk)
         yield
     return count
 
 
 @command("RANDOMKEY", "readonly; 1.0.0", "Return a random key").with_prng
-def randomkey(keyspace: Keyspace, _arguments: Request, chance: Prng) -> Reply:
-    return keyspace.random_key(chance)
+def randomkey(keyspace: Keyspace, _arguments: Request, prng: Prng) -> Reply:
+    return keyspace.random_key(prng)
 
 
 @command(
@@ -197,10 +204,11 @@ def keys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
 
 
 def _match_keys_in_steps(keyspace: Keyspace, pattern: bytes) -> Steps[Reply]:
-    found: list[bytes] = []
+    """Return all keys that match a glob pattern, by scanning one batch in each step."""
+    matches: list[bytes] = []
     cursor = -1
     while cursor:
-        cursor, some = keyspace.scan(max(cursor, 0), ELEMENTS_PER_STEP)
-        found += filter_by_glob(pattern, some)
+        cursor, batch = keyspace.scan(max(cursor, 0), ELEMENTS_PER_STEP)
+        matches += filter_by_glob(pattern, batch)
         yield
-    return tuple(found)
+    return tuple(matches)

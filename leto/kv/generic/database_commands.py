@@ -1,6 +1,6 @@
-"""The commands on whole databases, or on several: FLUSHALL, SWAPDB, COPY, MOVE and their like.
+"""The commands on whole databases or across databases, such as FLUSHALL, SWAPDB, COPY and MOVE.
 
-Each is given all databases and the number of the client's own.
+Each function gets all databases, and the index of the one that the client has selected.
 """
 
 from typing import Final
@@ -16,13 +16,13 @@ from leto.steps import Incremental, Steps
 generic_command = CommandGroup("generic")
 command = CommandGroup("server")
 
-EXPIRY_PAUSE_MS_MAX: Final = 3_600_000  # for so long keys may be held, unless it is said again
+EXPIRY_PAUSE_MS_MAX: Final = 3_600_000  # the longest pause that one HOLDEXPIRY can request
 
 
 @command(
     "FLUSHALL [ASYNC | SYNC]", "write @keyspace @dangerous; 1.0.0", "Delete all keys", level=1
 ).with_databases
-def flushall(databases: Databases, _number: int, arguments: Request, _stamp_ms: int) -> Reply:
+def flushall(databases: Databases, _db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
     if not _is_flush_mode(arguments):
         return errors.SYNTAX
     databases.on_flush("FLUSHALL", sum([keyspace.key_count for keyspace in databases]))
@@ -38,24 +38,25 @@ def flushall(databases: Databases, _number: int, arguments: Request, _stamp_ms: 
     level=3,
 ).with_databases
 def holdexpiry(
-    databases: Databases, _number: int, arguments: Request, stamp_ms: int
+    databases: Databases, _db_index: int, arguments: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Pause the expiry of keys for the given duration. A duration of 0 ends the pause."""
     duration_ms = read_integer(arguments[1])
     if not 0 <= duration_ms <= EXPIRY_PAUSE_MS_MAX:
         return errors.NOT_AN_INTEGER
 
-    def hold() -> Steps[Reply]:
+    def pause_in_steps() -> Steps[Reply]:
         yield from databases.sweep_all_expired()
         databases.pause_expiry(stamp_ms + duration_ms if duration_ms else 0)
         return OK
 
-    return Incremental(hold())
+    return Incremental(pause_in_steps())
 
 
 @command(
     "SWAPDB index1 index2", "write fast @keyspace @dangerous; 4.0.0", "Swap two databases"
 ).with_databases
-def swapdb(databases: Databases, _number: int, arguments: Request, _stamp_ms: int) -> Reply:
+def swapdb(databases: Databases, _db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
     first = required(parse_integer(arguments[1]), errors.INVALID_FIRST_DATABASE)
     second = required(parse_integer(arguments[2]), errors.INVALID_SECOND_DATABASE)
     if not (0 <= first < DATABASE_COUNT and 0 <= second < DATABASE_COUNT):
@@ -67,38 +68,38 @@ def swapdb(databases: Databases, _number: int, arguments: Request, _stamp_ms: in
 @generic_command(
     "COPY source destination [DB destination-db] [REPLACE]", "write denyoom; 6.2.0", "Copy a key"
 ).with_databases
-def copy(databases: Databases, number: int, arguments: Request, _stamp_ms: int) -> Reply:
+def copy(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
     key, new_key = arguments[1:3]
     options = read_options(arguments, DB=_read_db_index)
-    target = options.get_int("DB", number)
-    if (target, new_key) == (number, key):
+    target_index = options.get_int("DB", db_index)
+    if (target_index, new_key) == (db_index, key):
         return errors.SAME_OBJECT
-    source, destination = databases[number], databases[target]
-    value, due_ms = source.get(key), source.expires_at_ms(key)
+    source, destination = databases[db_index], databases[target_index]
+    value, expires_at_ms = source.get(key), source.expires_at_ms(key)
     if value is None or (destination.get(new_key) is not None and "REPLACE" not in options):
         return 0
     destination.put(new_key, value if isinstance(value, bytes) else value.copy())
-    if due_ms is not None:
-        destination.expire_at(new_key, due_ms)
+    if expires_at_ms is not None:
+        destination.expire_at(new_key, expires_at_ms)
     return 1
 
 
 @generic_command(
     "MOVE key db", "write fast; 1.0.0", "Move a key to another database"
 ).with_databases
-def move(databases: Databases, number: int, arguments: Request, _stamp_ms: int) -> Reply:
-    target = _read_db_index(arguments[2])
-    if target == number:
+def move(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
+    target_index = _read_db_index(arguments[2])
+    if target_index == db_index:
         return errors.SAME_OBJECT
-    key, source, destination = arguments[1], databases[number], databases[target]
-    due_ms = source.expires_at_ms(key)
+    key, source, destination = arguments[1], databases[db_index], databases[target_index]
+    expires_at_ms = source.expires_at_ms(key)
     if source.get(key) is None or destination.get(key) is not None:
         return 0
     value = source.pop(key)
     assert value is not None, "it was just seen"
     destination.put(key, value if isinstance(value, bytes) else value.copy())
-    if due_ms is not None:
-        destination.expire_at(key, due_ms)
+    if expires_at_ms is not None:
+        destination.expire_at(key, expires_at_ms)
     return 1
 
 
@@ -108,23 +109,23 @@ def move(databases: Databases, number: int, arguments: Request, _stamp_ms: int) 
     "Delete all keys of a database",
     level=1,
 ).with_databases
-def flushdb(databases: Databases, number: int, arguments: Request, _stamp_ms: int) -> Reply:
+def flushdb(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
     if not _is_flush_mode(arguments):
         return errors.SYNTAX
-    if number < DATABASE_COUNT:  # the others hold sources of scripts
-        databases.on_flush(f"FLUSHDB {number}", databases[number].key_count)
-    databases[number].clear()
+    if db_index < DATABASE_COUNT:  # the internal databases of scripts are not reported
+        databases.on_flush(f"FLUSHDB {db_index}", databases[db_index].key_count)
+    databases[db_index].clear()
     return OK
 
 
 def _is_flush_mode(arguments: Request) -> bool:
-    """Tell if FLUSHDB and FLUSHALL are asked in one of their forms."""
-    return [word.upper() for word in arguments[1:]] in ([], [b"ASYNC"], [b"SYNC"])
+    """Return whether FLUSHDB or FLUSHALL has valid arguments: none, ASYNC or SYNC."""
+    return [arg.upper() for arg in arguments[1:]] in ([], [b"ASYNC"], [b"SYNC"])
 
 
 def _read_db_index(text: bytes) -> int:
-    """Read the number of a database."""
-    number = read_integer(text)
-    if not 0 <= number < DATABASE_COUNT:
+    """Parse the index of a client database, or raise `CommandError`."""
+    db_index = read_integer(text)
+    if not 0 <= db_index < DATABASE_COUNT:
         raise CommandError(errors.NO_SUCH_DATABASE)
-    return number
+    return db_index

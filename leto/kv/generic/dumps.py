@@ -1,15 +1,15 @@
-"""DUMP and RESTORE: a value as bytes.
+"""DUMP and RESTORE, which serialize a single value.
 
-Responsible for the two forms that there are. Redis's is that of its files (`leto.kv.rdb`), with two
-bytes for their version and a checksum (CRC-64) behind the value. Until the log reaches level 3 there is
-only Leto's own, which is restored for good:
+There are two payload formats. Redis's format is a value in RDB encoding (`leto.kv.rdb`), followed
+by a 2-byte RDB version and a CRC-64. Below command level 3, only Leto's own format is used. RESTORE
+accepts that at every level:
 
-    1 byte   0 for a string, or the code of a collection (255: of libraries of functions)
-             the string, or the collection's strings, each behind its length (4 bytes)
+    1 byte   0 for a string, the code of a collection, or 255 for function libraries
+             the string, or the collection's strings, each with a 4-byte length prefix
     1        the format's version, 1
-    4        checksum (CRC-32) of all that is before it
+    4        the CRC-32 of all preceding bytes
 
-Anyone can compute a checksum, so a dump is loaded only once its type has accepted it.
+A client can forge a checksum, so each collection type validates a payload before loading it.
 """
 
 import struct
@@ -49,10 +49,10 @@ from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_st
 command = CommandGroup("generic")
 
 REDIS_DUMP_FORMAT_LEVEL: Final = 3
-"""The command level from which on dumps are Redis's."""
+"""The command level from which DUMP writes Redis's format."""
 
 NEWER_RDB_TYPES_LEVEL: Final = 4
-"""The command level from which on RESTORE reads what Redis 7.4 and Valkey 9 first wrote."""
+"""The command level from which RESTORE accepts the RDB types that Redis 7.4 and Valkey 9 added."""
 
 _LIBRARIES_CODE: Final = 255
 _STRING_CODE: Final = 0
@@ -63,15 +63,15 @@ _FOOTER_BYTES: Final = len(_VERSION) + _CHECKSUM.size
 
 _REDIS_VERSION: Final = struct.Struct("<H")
 _REDIS_FOOTER_BYTES: Final = _REDIS_VERSION.size + CHECKSUM_BYTES
-_RDB_VERSION_REDIS_5: Final = 9  # the version of Redis 5 to 6.2, which takes no later one
-_RDB_VERSION_REDIS_7: Final = 10  # of 7.0, the first that knows our streams, and functions
-_RDB_VERSION_BY_TYPE: Final = {STREAM: _RDB_VERSION_REDIS_7, EXPIRING_HASH: 12}  # 12: of 7.4
+_RDB_VERSION_REDIS_5: Final = 9  # the newest version that Redis 5 to 6.2 accept
+_RDB_VERSION_REDIS_7: Final = 10  # Redis 7.0, the first with our stream encoding and with functions
+_RDB_VERSION_BY_TYPE: Final = {STREAM: _RDB_VERSION_REDIS_7, EXPIRING_HASH: 12}  # 12 is Redis 7.4
 
-_STRING_BYTES_PER_ELEMENT: Final = 64  # of a string, whose checksum takes as long
-_ELEMENT_BYTES: Final = 50  # that an element takes beside its own, at the least
-_OVERHEAD_BYTES_MAX: Final = 300  # that an element takes beside its own, at the most
-_SCRIPT_RESTORE_BYTES_MAX: Final = 32 * 1024 * 1024  # of a value with 600,000 elements
-_LIBRARY_BYTES_MAX: Final = 64 * 1024 * 1024  # of all sources of one dump
+_STRING_BYTES_PER_ELEMENT: Final = 64  # checksumming this many bytes takes as long as one element
+_ELEMENT_BYTES: Final = 50  # the minimum memory overhead of an element
+_OVERHEAD_BYTES_MAX: Final = 300  # the maximum memory overhead of an element
+_SCRIPT_RESTORE_BYTES_MAX: Final = 32 * 1024 * 1024  # about 600,000 elements
+_LIBRARY_BYTES_MAX: Final = 64 * 1024 * 1024  # the total size of the sources in one dump
 
 
 @command("DUMP key", "readonly; 2.6.0", "Serialize a value for RESTORE")
@@ -91,31 +91,32 @@ def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         return _add_leto_footer(bytes([_STRING_CODE]) + value)
     strings = list(value.dump())
     if not value.is_valid_dump(strings):
-        return errors.TYPE_NOT_DUMPABLE  # rather than bytes that RESTORE would refuse
+        return errors.TYPE_NOT_DUMPABLE  # RESTORE would reject this dump
     return dump_strings(value.code, strings)
 
 
 def dump_bytes_min(value: Value | None) -> int:
-    """A low estimate of the size of a value's dump."""
+    """Return a low estimate of the size of a value's dump."""
     if value is None or isinstance(value, bytes):
         return len(value or b"")
     return value.size_bytes - len(value) * _OVERHEAD_BYTES_MAX
 
 
 def _dump_for_redis(value: Value) -> Steps[Reply]:
-    form = rdb_type_of(value)
-    parts = [bytes([form])]
-    for piece in iter_chunks(write_value(value)):
-        parts.append(b"".join(piece))
+    """Serialize a value in Redis's DUMP format, in steps."""
+    rdb_type = rdb_type_of(value)
+    parts = [bytes([rdb_type])]
+    for chunk in iter_chunks(write_value(value)):
+        parts.append(b"".join(chunk))
         yield
-    parts.append(_REDIS_VERSION.pack(_RDB_VERSION_BY_TYPE.get(form, _RDB_VERSION_REDIS_5)))
+    parts.append(_REDIS_VERSION.pack(_RDB_VERSION_BY_TYPE.get(rdb_type, _RDB_VERSION_REDIS_5)))
     content = b"".join(parts)
     checksum = yield from crc64_in_steps(content)
     return content + checksum.to_bytes(CHECKSUM_BYTES, "little")
 
 
 def dump_strings(code: int, strings: Iterable[bytes]) -> bytes:
-    """Return the dump of a collection in Leto's own form, which every release restores."""
+    """Build a collection's payload in Leto's own format, which every release can restore."""
     parts = [bytes([code])]
     for string in strings:
         parts += _LENGTH.pack(len(string)), string
@@ -123,7 +124,7 @@ def dump_strings(code: int, strings: Iterable[bytes]) -> bytes:
 
 
 def dump_libraries(sources: Iterable[bytes], command_level: int) -> bytes:
-    """Return what FUNCTION DUMP gives."""
+    """Build the FUNCTION DUMP payload for these library sources, in this level's format."""
     if command_level < REDIS_DUMP_FORMAT_LEVEL:
         return dump_strings(_LIBRARIES_CODE, sources)
     parts = [b"%c%b" % (Opcode.LIBRARY, encode_string(source)) for source in sources]
@@ -131,33 +132,38 @@ def dump_libraries(sources: Iterable[bytes], command_level: int) -> bytes:
 
 
 def _add_leto_footer(content: bytes) -> bytes:
+    """Append the version and CRC-32 of Leto's own dump format."""
     content += _VERSION
     return content + _CHECKSUM.pack(crc32(content))
 
 
 def _add_redis_footer(content: bytes, version: int) -> bytes:
+    """Append the RDB version and CRC-64 of Redis's dump format."""
     content += _REDIS_VERSION.pack(version)
     return content + crc64(content).to_bytes(CHECKSUM_BYTES, "little")
 
 
 def _strip_leto_footer(payload: bytes) -> bytes | None:
-    """Return the content of a dump of our own, which has at least its code; None if it is none."""
+    """Return a payload without its footer, or None if it is not a valid dump in Leto's format.
+
+    The result is never empty: it has at least the type code.
+    """
     content, footer = payload[:-_FOOTER_BYTES], payload[-_FOOTER_BYTES:]
     checksum = _CHECKSUM.pack(crc32(payload[: -_CHECKSUM.size]))
     return content if content and footer == _VERSION + checksum else None
 
 
 def _strip_redis_footer(payload: bytes) -> Steps[bytes | None]:
-    """Return the content of a dump of Redis's; None if it is none."""
+    """Verify a Redis dump's CRC-64 in steps. Return it without its footer, or None if invalid."""
     if len(payload) < _REDIS_FOOTER_BYTES:
         return None
     checksum = yield from crc64_in_steps(payload[:-CHECKSUM_BYTES])
-    is_whole = payload.endswith(checksum.to_bytes(CHECKSUM_BYTES, "little"))
-    return payload[:-_REDIS_FOOTER_BYTES] if is_whole else None
+    is_checksum_valid = payload.endswith(checksum.to_bytes(CHECKSUM_BYTES, "little"))
+    return payload[:-_REDIS_FOOTER_BYTES] if is_checksum_valid else None
 
 
 def level_of_dump(payload: bytes) -> int:
-    """The command level of the nodes that can restore it, if it is whole."""
+    """Return the command level that is needed to restore a payload, judging by its format."""
     return REDIS_DUMP_FORMAT_LEVEL if _strip_leto_footer(payload) is None else 1
 
 
@@ -173,47 +179,56 @@ def restore(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | In
     if "REPLACE" not in options and keyspace.get(arguments[1]) is not None:
         return errors.BUSY_KEY
     ttl_ms = read_at_least(arguments[2], 0, errors.NEGATIVE_TTL)
-    due_ms = ttl_ms if "ABSTTL" in options else stamp_ms + ttl_ms
-    return start_steps(_restore(keyspace, arguments, due_ms if ttl_ms else None))
+    expires_at_ms = ttl_ms if "ABSTTL" in options else stamp_ms + ttl_ms
+    return start_steps(_restore(keyspace, arguments, expires_at_ms if ttl_ms else None))
 
 
-def _restore(keyspace: Keyspace, arguments: Request, due_ms: int | None) -> Steps[Reply]:
+def _restore(keyspace: Keyspace, arguments: Request, expires_at_ms: int | None) -> Steps[Reply]:
+    """Load the payload of a RESTORE request in steps, and store the value under its key.
+
+    Raises:
+        CommandError: The payload or the expiry time is invalid. The key is left unchanged.
+    """
     _, key, _, payload, *_ = arguments
     opened = yield from _open_dump(payload, keyspace.command_level)
-    kind, parts = required(opened, errors.NOT_A_DUMP)
+    collection_type, chunks = required(opened, errors.NOT_A_DUMP)
     keyspace.charge_work(len(payload) // BYTES_PER_WORK_UNIT)
-    collection = None if kind is None else keyspace.new_collection(kind)
+    collection = None if collection_type is None else keyspace.new_collection(collection_type)
     try:
-        value = yield from _load_value(parts, collection, value_bytes_max(payload))
-        if due_ms is not None and due_ms > INTEGER_MAX:
-            raise CommandError(errors.invalid_expire_time("restore"))  # noqa: TRY301 - discards the value
+        value = yield from _load_value(chunks, collection, value_bytes_max(payload))
+        if expires_at_ms is not None and expires_at_ms > INTEGER_MAX:
+            raise CommandError(errors.invalid_expire_time("restore"))  # noqa: TRY301 - the handler below frees the value
     except CommandError:
         if collection is not None:
             keyspace.discard(collection)
         raise
     keyspace.charge_work(10 * len(value) if collection is not None else 0)
     keyspace.put(key, value)
-    if due_ms is not None:
-        keyspace.expire_at(key, due_ms)
+    if expires_at_ms is not None:
+        keyspace.expire_at(key, expires_at_ms)
     yield from keyspace.expire_elements(keyspace.stamp_ms)  # fields may have expired since the dump
     return OK
 
 
 def _load_value(
-    parts: Iterator[Chunk], collection: Collection | None, bytes_left: int
+    chunks: Iterator[Chunk], collection: Collection | None, bytes_left: int
 ) -> Steps[Value]:
-    """Return the string, or the collection with all that the dump has for it."""
+    """Load a dump's chunks into `collection` and return it, or return a string if it is None.
+
+    Raises:
+        CommandError: The dump is malformed, or needs more memory than `bytes_left`.
+    """
     string = b""
     try:
-        for number, piece in enumerate(parts):
-            if number:
+        for index, chunk in enumerate(chunks):
+            if index:
                 yield
-            bytes_left -= _chunk_memory_bytes(piece)
+            bytes_left -= _chunk_memory_bytes(chunk)
             if bytes_left < 0:
                 raise CommandError(errors.DUMP_TOO_BIG)
             if collection is None:
-                string = b"".join(piece)
-            elif piece and not collection.load_checked(piece):
+                string = b"".join(chunk)
+            elif chunk and not collection.load_checked(chunk):
                 raise CommandError(errors.BAD_DUMP)
     except StringTooBig:
         raise CommandError(errors.STRING_TOO_BIG) from None
@@ -227,35 +242,37 @@ def _load_value(
 
 
 def _read_frequency(text: bytes) -> int:
+    """Parse the FREQ option of RESTORE, or raise `CommandError`."""
     frequency = read_integer(text)
-    if not 0 <= frequency <= 255:  # noqa: PLR2004 - Redis's
+    if not 0 <= frequency <= 255:  # noqa: PLR2004 - the range of Redis's LFU counter
         raise CommandError(errors.INVALID_FREQUENCY)
     return frequency
 
 
 def value_bytes_max(payload: bytes) -> int:
-    """How much memory the value of this dump may take.
+    """Return the memory limit for the value that is restored from this payload.
 
-    Compressed strings can stand for much more than they have. What is not compressed always fits.
+    Compressed strings can expand to much more than their size. An uncompressed payload always fits
+    within the limit.
     """
     return STRING_BYTES_MAX + _ELEMENT_BYTES * len(payload)
 
 
 def unpacked_size(payload: bytes, bytes_max: int) -> Steps[int]:
-    """How much memory the value of a dump takes; 0 if it is damaged.
+    """Estimate in steps how much memory a dump's value needs. Return 0 if it is malformed.
 
-    The steps end as soon as that is more than `bytes_max`.
+    Stop early, with a result above `bytes_max`, as soon as that limit is exceeded.
     """
     content = _strip_leto_footer(payload)
-    is_of_redis = content is None and len(payload) > _REDIS_FOOTER_BYTES
-    if is_of_redis:
-        _, parts = _open_redis_dump(payload, COMMAND_LEVEL, max(bytes_max, 0))
+    is_redis_format = content is None and len(payload) > _REDIS_FOOTER_BYTES
+    if is_redis_format:
+        _, chunks = _open_redis_dump(payload, COMMAND_LEVEL, max(bytes_max, 0))
     else:
-        _, parts = _open_leto_dump(content)
+        _, chunks = _open_leto_dump(content)
     size_bytes = 0
     try:
-        for piece in parts:
-            size_bytes += _chunk_memory_bytes(piece)
+        for chunk in chunks:
+            size_bytes += _chunk_memory_bytes(chunk)
             if size_bytes > bytes_max:
                 break
             yield
@@ -267,20 +284,24 @@ def unpacked_size(payload: bytes, bytes_max: int) -> Steps[int]:
 
 
 def has_large_value(payload: bytes) -> bool:
-    """Whether a script would take too long to restore a dump."""
+    """Return whether a dump's value is too large for a script to restore."""
     return run_steps(unpacked_size(payload, _SCRIPT_RESTORE_BYTES_MAX)) > _SCRIPT_RESTORE_BYTES_MAX
 
 
-def _chunk_memory_bytes(piece: Chunk) -> int:
-    return sum(map(len, piece)) + _ELEMENT_BYTES * len(piece)
+def _chunk_memory_bytes(chunk: Chunk) -> int:
+    """Estimate the memory that the strings of a chunk need once they are loaded."""
+    return sum(map(len, chunk)) + _ELEMENT_BYTES * len(chunk)
 
 
 _OpenedDump: TypeAlias = tuple[type[Collection] | None, Iterator[Chunk]]
-"""The type of a dump's value, None if that is a string, and its pieces."""
+"""The collection type of a dump's value, or None for a string, and an iterator over its chunks."""
 
 
 def _open_dump(payload: bytes, command_level: int) -> Steps[_OpenedDump | None]:
-    """Open a dump; None if it is none."""
+    """Detect a payload's format, verify its checksum, and return its type and chunks.
+
+    Return None if the checksum is wrong, or if this command level does not support the format.
+    """
     content = _strip_leto_footer(payload)
     if content is not None:
         if content[0] == ExpiringHash.code and command_level < NEWER_RDB_TYPES_LEVEL:
@@ -292,52 +313,69 @@ def _open_dump(payload: bytes, command_level: int) -> Steps[_OpenedDump | None]:
 
 
 def _open_leto_dump(content: bytes | None) -> _OpenedDump:
+    """Return the type and chunks of a dump in Leto's format, given without its footer.
+
+    If the content is missing or its type is unknown, iterating over the chunks raises
+    `MalformedRdb`.
+    """
     if content and content[0] == _STRING_CODE:
         return None, iter([[content[1:]]])
-    kind = COLLECTION_TYPES.get(content[0]) if content else None
-    return kind, _unknown_type_chunks() if kind is None or content is None else _iter_string_chunks(
-        content
+    collection_type = COLLECTION_TYPES.get(content[0]) if content else None
+    return (
+        collection_type,
+        _unknown_type_chunks()
+        if collection_type is None or content is None
+        else _iter_string_chunks(content),
     )
 
 
 def _open_redis_dump(
     payload: bytes, command_level: int, string_bytes_max: int = STRING_BYTES_MAX
 ) -> _OpenedDump:
-    source, size = _make_rdb_input(payload, command_level), len(payload) - _REDIS_FOOTER_BYTES
+    """Return the type and chunks of a dump in Redis's format, without verifying its checksum.
+
+    If the type is unknown, iterating over the chunks raises `MalformedRdb`.
+    """
+    source, content_bytes = (
+        _make_rdb_input(payload, command_level),
+        len(payload) - _REDIS_FOOTER_BYTES,
+    )
     source.string_bytes_max = min(string_bytes_max, STRING_BYTES_MAX)
-    if not size or (form := source.read_byte()) == STRING:
-        return None, _iter_and_check_end(source, size, read_string(source))
-    found = read_collection(form, source)
+    if not content_bytes or (rdb_type := source.read_byte()) == STRING:
+        return None, _iter_and_check_end(source, content_bytes, read_string(source))
+    type_and_chunks = read_collection(rdb_type, source)
     return (
         (None, _unknown_type_chunks())
-        if found is None
-        else (found[0], _iter_and_check_end(source, size, found[1]))
+        if type_and_chunks is None
+        else (type_and_chunks[0], _iter_and_check_end(source, content_bytes, type_and_chunks[1]))
     )
 
 
 def _unknown_type_chunks() -> Iterator[Chunk]:
+    """Yield one empty chunk and then raise `MalformedRdb`, for a value of an unknown type."""
     yield []
     raise MalformedRdb("this Leto does not know the type")
 
 
-def _iter_and_check_end(source: RdbInput, size: int, parts: Iterator[Chunk]) -> Iterator[Chunk]:
-    yield from parts
+def _iter_and_check_end(source: RdbInput, size: int, chunks: Iterator[Chunk]) -> Iterator[Chunk]:
+    """Yield the chunks, then raise `MalformedRdb` if fewer than `size` bytes were consumed."""
+    yield from chunks
     if source.offset < size:
         raise source.malformed_error("the value ends")
 
 
 def read_redis_dump(payload: bytes) -> bytes | ChunkedCollection | None:
-    """Read what a redis-server's DUMP gave; None if it is an empty collection.
+    """Decode a DUMP payload from a Redis server. Return None for an empty collection.
 
     Raises:
-        Malformed: it is damaged, or of a type that is not known.
+        MalformedRdb: The payload is corrupt, or its type is unknown.
     """
     source = _make_rdb_input(payload, COMMAND_LEVEL)
     return read_value(source, source.read_byte())
 
 
 def _make_rdb_input(payload: bytes, command_level: int) -> RdbInput:
-    """The value in a dump of Redis's, to be read as all nodes of that command level read it."""
+    """Return an RDB reader for a Redis dump that accepts only what this command level supports."""
     source = RdbInput(
         [payload[:-_REDIS_FOOTER_BYTES]],
         is_below_level_4=command_level < NEWER_RDB_TYPES_LEVEL,
@@ -348,7 +386,7 @@ def _make_rdb_input(payload: bytes, command_level: int) -> RdbInput:
 
 
 def decode_library_dump(payload: bytes, command_level: int) -> list[bytes] | None:
-    """Return the sources that FUNCTION DUMP was given; None if it is damaged, or another dump."""
+    """Return the library sources in a FUNCTION DUMP payload, or None if invalid or too large."""
     content = _strip_leto_footer(payload)
     if content is not None and content[0] == _LIBRARIES_CODE:
         sources: Iterator[bytes] = chain.from_iterable(_iter_string_chunks(content))
@@ -356,43 +394,52 @@ def decode_library_dump(payload: bytes, command_level: int) -> list[bytes] | Non
         sources = _iter_redis_libraries(run_steps(_strip_redis_footer(payload)))
     else:
         return None
-    restored: list[bytes] = []
+    decoded: list[bytes] = []
     size_bytes = 0
     try:
         for source in sources:
-            restored.append(source)
+            decoded.append(source)
             size_bytes += len(source)
             if size_bytes > _LIBRARY_BYTES_MAX:
                 return None
     except MalformedRdb:
         return None
-    return restored
+    return decoded
 
 
 def _iter_redis_libraries(content: bytes | None) -> Iterator[bytes]:
+    """Yield the library sources in a Redis function dump, given without its footer.
+
+    Raises:
+        MalformedRdb: The content is None, or contains something other than libraries.
+    """
     if content is None:
         raise MalformedRdb("this is not a dump of Redis's")
-    source = RdbInput([content])
-    while source.offset < len(content):
-        if source.read_byte() != Opcode.LIBRARY:
-            raise source.malformed_error("something that is not a library stands")
-        yield source.read_string()
+    reader = RdbInput([content])
+    while reader.offset < len(content):
+        if reader.read_byte() != Opcode.LIBRARY:
+            raise reader.malformed_error("something that is not a library stands")
+        yield reader.read_string()
 
 
 def _iter_string_chunks(content: bytes) -> Iterator[Chunk]:
-    """List the strings behind the code, each behind its length."""
+    """Yield the length-prefixed strings after the type code of a Leto dump, in chunks.
+
+    Raises:
+        MalformedRdb: The content is truncated.
+    """
     strings: Chunk = []
-    at = 1
-    while at < len(content):
-        if len(content) - at < _LENGTH.size:
+    offset = 1
+    while offset < len(content):
+        if len(content) - offset < _LENGTH.size:
             raise MalformedRdb("half a length")
-        (size,) = _LENGTH.unpack_from(content, at)
-        at += _LENGTH.size
-        strings.append(content[at : at + size])
-        at += size
+        (size,) = _LENGTH.unpack_from(content, offset)
+        offset += _LENGTH.size
+        strings.append(content[offset : offset + size])
+        offset += size
         if len(strings) == CHUNK_ELEMENTS:
             yield strings
             strings = []
-    if at > len(content):
+    if offset > len(content):
         raise MalformedRdb("half a string")
     yield strings

@@ -1,14 +1,13 @@
-r"""Patterns over keys, as KEYS and SCAN take them.
+r"""Redis's glob-style patterns (`stringmatchlen`), as used by KEYS and SCAN.
 
-Responsible for Redis's globs (`stringmatchlen`): `*` any bytes, `?` one byte,
-`[a-z]` one of a class, `[^a-z]` one outside it, `\x` the byte x. What Redis
-does with half-written patterns holds too: a class that is never closed ends
-with the pattern, a trailing backslash is itself, a range may run backwards, and no
-pattern fits the empty key but the empty one; a lone `*` is not a pattern, but all keys.
+`*` matches any bytes, `?` one byte, `[a-z]` one byte in a class, `[^a-z]` one byte outside it, and
+`\x` the byte x. Edge cases also follow Redis: an unclosed class ends with the pattern, a trailing
+backslash matches itself, and a range may be reversed. Only the empty pattern matches the empty key,
+except that `filter_by_glob` returns all keys for a lone `*`.
 
-A pattern becomes a regular expression in which each `*` takes the first match
-of what follows it and never another (an atomic group): for globs that loses
-nothing, and no pattern takes exponential time.
+A pattern is compiled to a regular expression in which each `*` commits to the first match of the
+text after it (an atomic group). That is always correct for globs, and prevents exponential
+backtracking.
 """
 
 import re
@@ -17,7 +16,7 @@ from functools import lru_cache
 from typing import Final, TypeAlias
 
 PATTERN_BYTES_MAX: Final = 4096
-"""Compiling a pattern of this length takes up to 40 ms. Commands refuse longer patterns."""
+"""The longest pattern that commands accept. Compiling one of this length takes up to 40 ms."""
 
 _STAR: Final = ord("*")
 _ANY: Final = ord("?")
@@ -27,11 +26,11 @@ _ESCAPE: Final = ord("\\")
 _LITERAL: Final = re.compile(rb"[^*?\[\\]+")
 
 _RegexAndOffset: TypeAlias = tuple[bytes, int]
-"""An expression for one byte of the key, and where the pattern goes on."""
+"""A regular expression that matches one byte, and the offset of the rest of the pattern."""
 
 
 def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
-    """Pick the keys that fit the pattern."""
+    """Return the keys that match a glob pattern. A pattern that is too long matches nothing."""
     if pattern == b"*":
         return tuple(keys)
     if len(pattern) > PATTERN_BYTES_MAX:
@@ -41,58 +40,58 @@ def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
 
 @lru_cache(maxsize=64)
 def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
-    """Make the expression whose `fullmatch` tells if a key fits the pattern."""
-    runs: list[list[bytes]] = [[]]  # what stands between the stars
-    at = 0
-    while at < len(pattern):
-        if pattern[at] == _STAR:
-            runs.append([])
-            at += 1
+    """Compile a glob pattern to a regular expression, to be used with `fullmatch`."""
+    segments: list[list[bytes]] = [[]]  # the expressions between the stars
+    offset = 0
+    while offset < len(pattern):
+        if pattern[offset] == _STAR:
+            segments.append([])
+            offset += 1
             continue
-        literal = _LITERAL.match(pattern, at)
+        literal = _LITERAL.match(pattern, offset)
         if literal is not None:
-            runs[-1].append(re.escape(literal[0]))
-            at = literal.end()
+            segments[-1].append(re.escape(literal[0]))
+            offset = literal.end()
             continue
-        one_byte, at = _translate_one(pattern, at)
-        runs[-1].append(one_byte)
-    first, *others = [b"".join(run) for run in runs]
+        byte_regex, offset = _translate_one(pattern, offset)
+        segments[-1].append(byte_regex)
+    first, *others = [b"".join(segment) for segment in segments]
     if pattern:
         first = b"(?=.)" + first
     if not others:
         return re.compile(first, re.DOTALL)
-    between = b"".join([b"(?>.*?%b)" % run for run in others[:-1] if run])
-    return re.compile(b"%b%b.*%b" % (first, between, others[-1]), re.DOTALL)
+    middle = b"".join([b"(?>.*?%b)" % segment for segment in others[:-1] if segment])
+    return re.compile(b"%b%b.*%b" % (first, middle, others[-1]), re.DOTALL)
 
 
-def _translate_one(pattern: bytes, at: int) -> _RegexAndOffset:
-    """Translate `?`, a class, or a byte behind a backslash."""
-    byte = pattern[at]
+def _translate_one(pattern: bytes, offset: int) -> _RegexAndOffset:
+    """Translate the `?`, class or escaped byte at this offset into a regular expression."""
+    byte = pattern[offset]
     if byte == _ANY:
-        return b".", at + 1
+        return b".", offset + 1
     if byte == _CLASS:
-        return _translate_class(pattern, at + 1)
-    if byte == _ESCAPE and at + 1 < len(pattern):
-        at += 1
-    return re.escape(pattern[at : at + 1]), at + 1
+        return _translate_class(pattern, offset + 1)
+    if byte == _ESCAPE and offset + 1 < len(pattern):
+        offset += 1
+    return re.escape(pattern[offset : offset + 1]), offset + 1
 
 
-def _translate_class(pattern: bytes, at: int) -> _RegexAndOffset:
-    """Translate a class, from behind its bracket."""
-    negated = pattern[at : at + 1] == b"^"
-    at += negated
+def _translate_class(pattern: bytes, offset: int) -> _RegexAndOffset:
+    """Translate the character class that starts at this offset, just after its `[`."""
+    negated = pattern[offset : offset + 1] == b"^"
+    offset += negated
     ranges: list[bytes] = []
-    while at < len(pattern) and pattern[at] != _CLASS_END:
-        low = high = pattern[at]
-        if low == _ESCAPE and at + 1 < len(pattern):
-            low = high = pattern[at + 1]
-            at += 2
-        elif pattern[at + 1 : at + 2] == b"-" and at + 2 < len(pattern):
-            low, high = sorted((low, pattern[at + 2]))
-            at += 3
+    while offset < len(pattern) and pattern[offset] != _CLASS_END:
+        low = high = pattern[offset]
+        if low == _ESCAPE and offset + 1 < len(pattern):
+            low = high = pattern[offset + 1]
+            offset += 2
+        elif pattern[offset + 1 : offset + 2] == b"-" and offset + 2 < len(pattern):
+            low, high = sorted((low, pattern[offset + 2]))
+            offset += 3
         else:
-            at += 1
+            offset += 1
         ranges.append(b"\\x%02x-\\x%02x" % (low, high))
     if not ranges:
-        return b"." if negated else b"(?!)", at + 1
-    return b"[%b%b]" % (b"^" * negated, b"".join(ranges)), at + 1
+        return b"." if negated else b"(?!)", offset + 1
+    return b"[%b%b]" % (b"^" * negated, b"".join(ranges)), offset + 1

@@ -1,6 +1,6 @@
-"""What values are, whatever their type: OBJECT and MEMORY.
+"""The OBJECT and MEMORY commands, which describe how a value is stored.
 
-Responsible for what these tell of a value, in Redis's words though Leto keeps it otherwise.
+OBJECT ENCODING reports the encoding that Redis would use, although Leto stores values differently.
 """
 
 from typing import Final
@@ -16,7 +16,7 @@ from leto.resp import OK, Reply, Request, parse_integer
 command = CommandGroup("generic")
 server_command = CommandGroup("server")
 
-# Up to these, Redis 7.2 keeps a value in its compact form.
+# The limits up to which Redis 7.2 uses a compact encoding.
 _EMBEDDED_BYTES_MAX: Final = 44
 _COMPACT_ELEMENTS_MAX: Final = 128
 _COMPACT_STRING_BYTES_MAX: Final = 64
@@ -55,27 +55,27 @@ def _object_refcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> 
 
 
 def _encoding_of(value: Value) -> bytes:
-    """Name the form in which Redis would keep a value that was always as large."""
+    """Return the encoding that Redis would use for this value, if it had never been larger."""
     if isinstance(value, bytes):
         if parse_integer(value) is not None:
             return b"int"
         return b"embstr" if len(value) <= _EMBEDDED_BYTES_MAX else b"raw"
-    kind = value.type_name.text
-    if kind == "stream":
+    type_name = value.type_name.text
+    if type_name == "stream":
         return b"stream"
     strings = value.dump()
-    if kind == "list":
+    if type_name == "list":
         is_compact = len(value) <= _COMPACT_LIST_BYTES_MAX
         is_compact = is_compact and sum(map(len, strings)) <= _COMPACT_LIST_BYTES_MAX
         return b"listpack" if is_compact else b"quicklist"
     if len(value) > INTSET_MEMBERS_MAX:
-        return _LARGE_ENCODINGS[kind]
-    if kind == "set" and all(parse_integer(member) is not None for member in value.dump()):
+        return _LARGE_ENCODINGS[type_name]
+    if type_name == "set" and all(parse_integer(member) is not None for member in value.dump()):
         return b"intset"
     is_compact = len(value) <= _COMPACT_ELEMENTS_MAX
     is_compact = is_compact and max(map(len, strings)) <= _COMPACT_STRING_BYTES_MAX
     if not is_compact:
-        return _LARGE_ENCODINGS[kind]
+        return _LARGE_ENCODINGS[type_name]
     return b"listpackex" if isinstance(value, ExpiringHash) else b"listpack"
 
 
@@ -89,7 +89,7 @@ def _memory_malloc_stats(_keyspace: Keyspace, _arguments: Request, _stamp_ms: in
 
 @server_command("MEMORY PURGE", "4.0.0", "Return free memory to the system")
 def _memory_purge(_keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply:
-    return OK  # that is done as it becomes free
+    return OK  # memory is already returned as soon as it is free
 
 
 @server_command(

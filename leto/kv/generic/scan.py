@@ -1,7 +1,7 @@
-"""SCAN and its like: keys, or the elements of a value, a few at a time.
+"""SCAN, HSCAN, SSCAN and ZSCAN, which iterate over keys or elements with a cursor.
 
-Responsible for their words. How a cursor finds its way through what comes and goes is the
-business of the keyspace, and of `leto.kv.storage.buckets`.
+This module parses the arguments and filters the results. `leto.kv.storage.keyspace` and
+`leto.kv.storage.buckets` implement the cursors.
 """
 
 import re
@@ -20,10 +20,11 @@ from leto.resp import Reply, Request
 
 command = CommandGroup("generic")
 
-_DEFAULT_COUNT: Final = 10  # Redis's, too
-# A larger count would keep other clients waiting; the cursor says that there is more.
+_DEFAULT_COUNT: Final = 10  # the same as in Redis
+# A larger COUNT is reduced to this, so that it cannot block other clients.
 _COUNT_MAX: Final = 10_000
-_CURSOR: Final = re.compile(rb"(?:[+-]?[0-9]{1,4000})?")  # Python reads no longer numbers
+# Python's int() limits the number of digits.
+_CURSOR: Final = re.compile(rb"(?:[+-]?[0-9]{1,4000})?")
 _CURSOR_LIMIT: Final = 2**64
 
 
@@ -36,19 +37,24 @@ _CURSOR_LIMIT: Final = 2**64
 def scan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     cursor = required(_read_cursor(arguments[1]), errors.INVALID_CURSOR)
     options = _read_scan_options(arguments)
-    cursor, found = keyspace.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
-    listed = filter_by_glob(options.get_bytes("MATCH", b"*"), found)
-    wanted = options.get_bytes("TYPE")
-    if wanted is not None:
-        name = wanted.decode("utf-8", "replace").lower()
-        listed = tuple([key for key in listed if type_of(keyspace.get(key)).text == name])
-    return b"%d" % cursor, listed
+    cursor, keys = keyspace.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+    matches = filter_by_glob(options.get_bytes("MATCH", b"*"), keys)
+    type_filter = options.get_bytes("TYPE")
+    if type_filter is not None:
+        type_name = type_filter.decode("utf-8", "replace").lower()
+        matches = tuple([key for key in matches if type_of(keyspace.get(key)).text == type_name])
+    return b"%d" % cursor, matches
 
 
-def scan_elements(keyspace: Keyspace, arguments: Request, kind: type[Scannable]) -> Reply:
-    """HSCAN, SSCAN and ZSCAN: key cursor [MATCH pattern] [COUNT count] [NOVALUES | NOSCORES]."""
+def scan_elements(
+    keyspace: Keyspace, arguments: Request, collection_type: type[Scannable]
+) -> Reply:
+    """Execute HSCAN, SSCAN or ZSCAN on a collection of the given type.
+
+    The arguments are `key cursor [MATCH pattern] [COUNT count] [NOVALUES | NOSCORES]`.
+    """
     cursor = required(_read_cursor(arguments[2]), errors.INVALID_CURSOR)
-    value = keyspace.get_collection(arguments[1], kind)
+    value = keyspace.get_collection(arguments[1], collection_type)
     if value is None:
         return b"0", ()
     try:
@@ -57,14 +63,17 @@ def scan_elements(keyspace: Keyspace, arguments: Request, kind: type[Scannable])
         if error.reply == errors.SYNTAX and b"NOVALUES" in map(bytes.upper, arguments[3:]):
             return errors.NOVALUES_ONLY_IN_HSCAN
         raise
-    cursor, found = value.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+    cursor, scanned = value.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
     has_names_only = "NOVALUES" in options or "NOSCORES" in options
-    elements = {element[0]: element[:1] if has_names_only else element for element in found}
-    listed = [elements[name] for name in filter_by_glob(options.get_bytes("MATCH", b"*"), elements)]
-    return b"%d" % cursor, tuple(chain.from_iterable(listed))
+    elements = {element[0]: element[:1] if has_names_only else element for element in scanned}
+    matches = [
+        elements[name] for name in filter_by_glob(options.get_bytes("MATCH", b"*"), elements)
+    ]
+    return b"%d" % cursor, tuple(chain.from_iterable(matches))
 
 
 def _read_scan_options(arguments: Request) -> Options:
+    """Parse the options of a scan command, and reject a MATCH pattern that is too long."""
     options = read_options(arguments, COUNT=_read_count)
     if len(options.get_bytes("MATCH", b"")) > PATTERN_BYTES_MAX:
         raise CommandError(errors.PATTERN_TOO_LONG)
@@ -72,7 +81,10 @@ def _read_scan_options(arguments: Request) -> Options:
 
 
 def _read_cursor(text: bytes) -> int | None:
-    """Read a cursor as C's `strtoul` does: "00", "+0" and nothing are 0, -1 is the greatest."""
+    """Parse a cursor like C's `strtoul`, or return None if it is invalid.
+
+    "00", "+0" and the empty string are 0, and -1 wraps around to the largest cursor.
+    """
     if not _CURSOR.fullmatch(text):
         return None
     number = int(text or b"0")
@@ -80,4 +92,5 @@ def _read_cursor(text: bytes) -> int | None:
 
 
 def _read_count(text: bytes) -> int:
+    """Parse a positive COUNT, and cap it at `_COUNT_MAX`."""
     return min(read_at_least(text, 1, errors.SYNTAX), _COUNT_MAX)

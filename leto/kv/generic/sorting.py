@@ -1,7 +1,7 @@
-"""SORT: the elements of a list, a set or a sorted set in another order.
+"""The SORT and SORT_RO commands, which sort the elements of a list, set or sorted set.
 
-Responsible for the order, and for the keys that patterns lead to: `weight_*` is for each element the
-key that has it in place of the star, `user_*->name` a field of such a hash.
+The patterns of BY and GET look up other keys. In `weight_*`, the star is replaced with each element
+to give a string key. `user_*->name` gives the field `name` of such a hash.
 """
 
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 command = CommandGroup("generic")
 
-_ELEMENT_PATTERN: Final = b"#"  # the pattern that leads to the element
+_ELEMENT_PATTERN: Final = b"#"  # the pattern that stands for the element itself
 _WHITESPACE: Final = b" \t\n\v\f\r"
 
 _Sortable: TypeAlias = List | Set | SortedSet
@@ -55,18 +55,18 @@ def sort(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incre
     if destination is None:
         return sort_ro(keyspace, arguments, stamp_ms)
 
-    def answer() -> Steps[Reply]:
-        found = yield from _sort(keyspace, value, options)
+    def sort_and_store() -> Steps[Reply]:
+        elements = yield from _sort(keyspace, value, options)
         stored = List()
-        for piece in iter_chunks(found):
-            stored.load([element or b"" for element in piece])
+        for chunk in iter_chunks(elements):
+            stored.load([element or b"" for element in chunk])
             yield
         keyspace.remove(destination)
-        if found:
+        if elements:
             keyspace.put(destination, stored)
-        return len(found)
+        return len(elements)
 
-    return keyspace.run_steps(answer(), 0 if value is None else len(value))
+    return keyspace.run_steps(sort_and_store(), 0 if value is None else len(value))
 
 
 @command(
@@ -79,13 +79,15 @@ def sort_ro(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     if not isinstance(value, _Sortable | None):
         return errors.WRONG_TYPE
     count = 0 if value is None else len(value)
-    seen = keyspace if count <= ELEMENTS_AT_ONCE else keyspace.view()  # by the patterns
-    return keyspace.run_steps(_sort(seen, value, options), count)
+    # Patterns must see a stable view between steps.
+    lookup_keyspace = keyspace if count <= ELEMENTS_AT_ONCE else keyspace.view()
+    return keyspace.run_steps(_sort(lookup_keyspace, value, options), count)
 
 
 def _sort(
     keyspace: Keyspace, value: _Sortable | None, options: Options
 ) -> Steps[tuple[bytes | None, ...]]:
+    """Sort a collection's elements in steps, apply LIMIT and GET, and return the result."""
     elements: list[bytes] = []
     match value:
         case None:
@@ -96,14 +98,14 @@ def _sort(
             elements = yield from collect(value.members)
         case SortedSet():
             elements = yield from collect(member for _, member in value.order)
-    yield  # to copy, to cut or to free a list of a million takes a while each time
-    by, descends = options.get_bytes("BY"), "DESC" in options
-    if by is None or b"*" in by:  # else it would be the same for all, and they keep their order
+    yield  # copying, slicing or freeing a million elements each deserves its own step
+    by_pattern, is_descending = options.get_bytes("BY"), "DESC" in options
+    if by_pattern is None or b"*" in by_pattern:  # a BY pattern without a star disables sorting
         elements = yield from _sort_by_weight(keyspace, elements, options)
     else:
         if isinstance(value, Set):  # a set has no order; Redis sorts it only for STORE and scripts
             elements = yield from sort_in_steps(elements)
-        if descends:
+        if is_descending:
             elements.reverse()
     yield
     start, count = max(0, options.get_int("LIMIT", 0)), options.get_int("count", -1)
@@ -111,60 +113,70 @@ def _sort(
         del elements[start + count :]
     del elements[:start]
     if "GET" not in options:
-        found = untrack_gc(tuple(elements))
+        result = untrack_gc(tuple(elements))
         yield
         elements.clear()
-        return found
+        return result
     patterns = [_Pattern.parse(pattern) for pattern in options.get_all("GET")]
-    looked_up = (pattern.look_up(keyspace, each) for each in elements for pattern in patterns)
+    looked_up = (pattern.look_up(keyspace, element) for element in elements for pattern in patterns)
     return tuple((yield from collect(looked_up)))
 
 
 def _sort_by_weight(
     keyspace: Keyspace, elements: list[bytes], options: Options
 ) -> Steps[list[bytes]]:
-    pattern, descends = _Pattern.parse(options.get_bytes("BY", _ELEMENT_PATTERN)), "DESC" in options
+    """Sort elements in steps by their weights: the BY pattern's values, or else themselves.
+
+    Weights are compared as bytes with ALPHA, and otherwise as numbers.
+
+    Raises:
+        CommandError: A weight is not a number, and ALPHA was not given.
+    """
+    pattern, is_descending = (
+        _Pattern.parse(options.get_bytes("BY", _ELEMENT_PATTERN)),
+        "DESC" in options,
+    )
     weights: Sequence[bytes | None] = elements
     if not pattern.is_element:
         weights = yield from collect(pattern.look_up(keyspace, element) for element in elements)
     if "ALPHA" in options:
-        # What has no weight comes first; among equals their order stays, whichever way it goes.
-        sign = -1 if descends else 1
-        texts = yield from sort_in_steps(
-            (weight is not None, weight or b"", sign * place)
-            for place, weight in enumerate(weights)
+        # Missing weights sort lowest. Equal weights keep their order, in both directions.
+        sign = -1 if is_descending else 1
+        sort_keys = yield from sort_in_steps(
+            (weight is not None, weight or b"", sign * index)
+            for index, weight in enumerate(weights)
         )
-        if descends:
-            texts.reverse()
-        return (yield from collect(elements[abs(place)] for _, _, place in release(texts)))
+        if is_descending:
+            sort_keys.reverse()
+        return (yield from collect(elements[abs(index)] for _, _, index in release(sort_keys)))
     scored: list[tuple[float, bytes]] = untrack_gc([])
     for pairs in iter_chunks(zip(elements, weights, strict=True)):
         for element, weight in pairs:
-            # Blanks may come before a number, but not after it.
+            # Leading whitespace is allowed, but trailing whitespace is not.
             score = parse_double(weight.lstrip(_WHITESPACE)) if weight else 0.0
             if score is None:
                 raise CommandError(errors.NOT_DOUBLES)
             scored.append((score, element))
         yield
     scored = yield from sort_in_steps(release(scored))
-    if descends:
+    if is_descending:
         scored.reverse()
     return (yield from collect(element for _, element in release(scored)))
 
 
 @attrs.frozen
 class _Pattern:
-    """What leads from an element to a value."""
+    """A parsed BY or GET pattern, which maps an element to the value of another key."""
 
-    prefix: bytes  # the star
+    prefix: bytes  # the text before the star
     suffix: bytes
-    field: bytes  # of a hash; empty: the value is a string
-    has_star: bool  # there is a star
+    field: bytes  # the hash field after `->`; empty for a string key
+    has_star: bool
     is_element: bool
 
     @classmethod
     def parse(cls, pattern: bytes) -> "_Pattern":
-        """Take a pattern of BY or GET apart."""
+        """Parse a BY or GET pattern."""
         before, star, rest = pattern.partition(b"*")
         after, _, field = rest.partition(b"->")
         return cls(before, after if field else rest, field, bool(star), pattern == _ELEMENT_PATTERN)

@@ -1,5 +1,9 @@
-"""What there is to a request beside its command.
+"""The handling of requests beyond their individual commands.
 
-It has an `envelope` in the log, may be one of `transactions` or `sessions`, may wait (`blocking`), or have so many
-arguments that it is done `chunked`; and `classify` tells what it would do.
+- `envelope`: the prefixes that the log puts before a command.
+- `transactions`: MULTI, EXEC and WATCH.
+- `sessions`: exactly-once execution.
+- `blocking`: commands that wait for data, such as BLPOP.
+- `chunked`: requests with very many arguments, which are executed in steps.
+- `classify`: properties of a request that the server needs before it is logged.
 """

@@ -1,8 +1,8 @@
-"""Commands that wait for what they take: BLPOP and its like.
+"""Blocking commands, such as BLPOP and XREAD BLOCK, without the waiting.
 
-Responsible for what they mean without the waiting: each is another command with a timeout.
-The log holds that other command, once there is something to take; who waits, and how long, is
-the business of the node that the client is connected to (`leto.server.keys.blocked_clients`).
+Each blocking command is parsed into an equivalent non-blocking command and a timeout. The
+non-blocking command is logged once there is data for it. The waiting happens on the node that the
+client is connected to (`leto.server.keys.blocked_clients`).
 """
 
 from collections.abc import Mapping
@@ -50,90 +50,100 @@ _UNDO_FUNCTIONS: Final = {b"LPUSH": lists.lpush, b"RPUSH": lists.rpush, b"ZADD":
 
 @attrs.frozen(kw_only=True)
 class BlockingCommand:
-    """A blocking command, taken apart."""
+    """A parsed blocking command, described by its non-blocking equivalent."""
 
-    keys: Request  # it takes from the first that has something
-    type_name: Simple  # of what it takes from
-    name: bytes  # of the command that does not wait
-    args: Request  # of that command, behind the keys
-    pops_one: bool = False  # and so is answered without an array around it
-    is_stream_read: bool = False  # from streams, where all who wait find the same
-    group: bytes | None = None  # of a stream, if its entries are shared out
+    keys: Request  # the keys to wait on; a pop uses the first that is not empty
+    type_name: Simple  # the type of value that the keys must hold
+    name: bytes  # the name of the non-blocking command
+    args: Request  # its arguments after the keys; for a stream read, all of them
+    pops_one: bool = False  # the reply is a single element, not an array of elements
+    is_stream_read: bool = False  # XREAD or XREADGROUP
+    group: bytes | None = None  # the consumer group of XREADGROUP
 
     @property
     def is_read_only(self) -> bool:
-        """Whether an attempt changes nothing, so that it can be repeated."""
+        """True if an attempt changes nothing, so that it can safely be repeated."""
         return self.is_stream_read and self.group is None
 
     def nonblocking_request(self, keys: Request) -> Request:
-        """The command that takes from these keys, or finds nothing."""
+        """Build the non-blocking request that makes one attempt on these keys."""
         if self.is_stream_read:
             return self.name, *self.args
-        counted = (b"%d" % len(keys),) if self.name.endswith(b"MPOP") else ()
-        return self.name, *counted, *keys, *self.args
+        numkeys = (b"%d" % len(keys),) if self.name.endswith(b"MPOP") else ()
+        return self.name, *numkeys, *keys, *self.args
 
-    def to_client_reply(self, found: Reply) -> Reply:
-        """What the client is told of what the attempt has answered."""
-        if not self.pops_one or not isinstance(found, tuple):
-            return found
-        key, taken = found
-        assert isinstance(taken, tuple), "a key, and what was taken"
-        return (key, *taken[0]) if isinstance(taken[0], tuple) else (key, *taken)
+    def to_client_reply(self, reply: Reply) -> Reply:
+        """Convert the reply to the non-blocking request into the blocking command's reply."""
+        if not self.pops_one or not isinstance(reply, tuple):
+            return reply
+        key, popped = reply
+        assert isinstance(popped, tuple), "a key, and what was taken"
+        return (key, *popped[0]) if isinstance(popped[0], tuple) else (key, *popped)
 
-    def undo_request(self, found: Reply) -> Request | None:
-        """The command that gives back what was taken; None if it is in another list."""
-        match found:
-            case (bytes(key), tuple(taken)) if self.name == b"LMPOP":
+    def undo_request(self, reply: Reply) -> Request | None:
+        """Build the request that puts back the elements in the reply to a pop.
+
+        Return None if nothing was popped, or if the element was moved to another list.
+        """
+        match reply:
+            case (bytes(key), tuple(popped)) if self.name == b"LMPOP":
                 push = b"LPUSH" if self.args[0].upper() == b"LEFT" else b"RPUSH"
-                return push, key, *[one for one in reversed(taken) if isinstance(one, bytes)]
-            case (bytes(key), tuple(taken)):
-                words: list[bytes] = []
-                for one in taken:
-                    match one:
+                return (
+                    push,
+                    key,
+                    *[element for element in reversed(popped) if isinstance(element, bytes)],
+                )
+            case (bytes(key), tuple(popped)):
+                zadd_args: list[bytes] = []
+                for element in popped:
+                    match element:
                         case (bytes(member), Double(number=score)):
-                            words += (format_double(score), member)
-                return b"ZADD", key, b"NX", *words
+                            zadd_args += (format_double(score), member)
+                return b"ZADD", key, b"NX", *zadd_args
             case _:
                 return None
 
 
-def undo_with_expiry(undo: Request, due_ms: int, command_level: int) -> Request:
-    """Rewrite `undo_request` for a key that was deleted with its last element, so that the key keeps its expiry.
+def undo_with_expiry(undo: Request, expires_at_ms: int, command_level: int) -> Request:
+    """Convert an undo request into a RESTORE that also restores the key's expiry time.
 
-    If the key is there again this changes nothing, and its answer is `BUSY_KEY`.
+    This is for a key that was deleted when its last element was popped. If the key exists again,
+    the RESTORE changes nothing and fails with `BUSY_KEY`.
     """
     name, key, *_ = undo
-    apart = Keyspace()
-    apart.command_level = command_level
-    _UNDO_FUNCTIONS[name](apart, undo, 0)
-    value = dump(apart, (b"DUMP", key), 0)
-    assert isinstance(value, bytes), "something was taken"
-    return b"RESTORE", key, b"%d" % due_ms, value, b"ABSTTL"
+    scratch = Keyspace()
+    scratch.command_level = command_level
+    _UNDO_FUNCTIONS[name](scratch, undo, 0)
+    payload = dump(scratch, (b"DUMP", key), 0)
+    assert isinstance(payload, bytes), "something was taken"
+    return b"RESTORE", key, b"%d" % expires_at_ms, payload, b"ABSTTL"
 
 
 def may_block(arguments: Request) -> bool:
-    """Whether a blocking command may wait: those on streams do only if BLOCK says so."""
+    """Return whether a blocking command can block. XREAD and XREADGROUP need the BLOCK option."""
     if not arguments[0].upper().startswith(b"XREAD"):
         return True
-    reading = XreadOptions()
+    options = XreadOptions()
     with suppress(CommandError):
-        reading.read(arguments, is_group=arguments[0].upper() == b"XREADGROUP")
-    return reading.block_ms is not None and bool(reading.streams)
+        options.read(arguments, is_group=arguments[0].upper() == b"XREADGROUP")
+    return options.block_ms is not None and bool(options.streams)
 
 
 def parse_blocking(keyspace: Keyspace, arguments: Request) -> tuple[BlockingCommand, int]:
-    """Read a blocking command and its timeout in milliseconds (0: it waits for ever).
+    """Parse a blocking command. Return it with its timeout in milliseconds, or 0 for none.
 
     Raises:
-        CommandError: it could never take anything.
+        CommandError: The arguments are invalid.
     """
     if arguments[0].upper().startswith(b"XREAD"):
         return _parse_blocking_xread(resolve_last_ids(keyspace, arguments))
     blocking = _parse_blocking_pop(arguments)
-    # What is wrong whatever the keys hold is found where they hold nothing.
-    mistake = _FUNCTIONS[blocking.name](Keyspace(), blocking.nonblocking_request(blocking.keys), 0)
-    if isinstance(mistake, ErrorReply):
-        raise CommandError(mistake)
+    # Validate the arguments with a dry run on an empty keyspace.
+    dry_run_reply = _FUNCTIONS[blocking.name](
+        Keyspace(), blocking.nonblocking_request(blocking.keys), 0
+    )
+    if isinstance(dry_run_reply, ErrorReply):
+        raise CommandError(dry_run_reply)
     return blocking, _parse_timeout_ms(arguments[1 if _has_timeout_first(arguments) else -1])
 
 
@@ -180,46 +190,52 @@ def parse_blocking(keyspace: Keyspace, arguments: Request) -> tuple[BlockingComm
 def pop_without_blocking(
     keyspace: Keyspace, arguments: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Make a single attempt at a blocking pop or move, as in a transaction or a script."""
     blocking, _ = parse_blocking(keyspace, arguments)
     attempt = blocking.nonblocking_request(blocking.keys)
-    found = _FUNCTIONS[blocking.name](keyspace, attempt, stamp_ms)
-    if isinstance(found, Incremental):  # of one that takes as many as its client wants
-        return found
-    return blocking.to_client_reply(found)
+    reply = _FUNCTIONS[blocking.name](keyspace, attempt, stamp_ms)
+    if isinstance(reply, Incremental):  # only BLMPOP and BZMPOP, whose replies need no conversion
+        return reply
+    return blocking.to_client_reply(reply)
 
 
 def _parse_blocking_xread(arguments: Request) -> tuple[BlockingCommand, int]:
-    reading, name = XreadOptions(), arguments[0].upper()
-    reading.read(arguments, is_group=name == b"XREADGROUP")
+    """Parse XREAD or XREADGROUP. Return it with its BLOCK timeout in milliseconds."""
+    options, name = XreadOptions(), arguments[0].upper()
+    options.read(arguments, is_group=name == b"XREADGROUP")
     blocking = BlockingCommand(
-        keys=tuple([key for key, _ in reading.streams]),
+        keys=tuple([key for key, _ in options.streams]),
         type_name=Stream.type_name,
         name=name,
-        group=reading.group,
+        group=options.group,
         args=arguments[1:],
         is_stream_read=True,
     )
-    return blocking, reading.block_ms or 0
+    return blocking, options.block_ms or 0
 
 
 def _has_timeout_first(arguments: Request) -> bool:
+    """Return whether the timeout is the first argument, as in BLMPOP and BZMPOP."""
     return arguments[0].upper().endswith(b"MPOP")
 
 
 def _parse_blocking_pop(arguments: Request) -> BlockingCommand:
+    """Translate a blocking pop or move into its non-blocking form, without validating it."""
     name = arguments[0].upper()
     if _has_timeout_first(arguments):  # BLMPOP and BZMPOP
-        count = parse_integer(arguments[2]) or 0
+        key_count = parse_integer(arguments[2]) or 0
         return BlockingCommand(
-            keys=arguments[3 : 3 + max(count, 0)],
+            keys=arguments[3 : 3 + max(key_count, 0)],
             type_name=_LIST if name == b"BLMPOP" else _SORTED_SET,
             name=name[1:],
-            args=arguments[3 + max(count, 0) :],
+            args=arguments[3 + max(key_count, 0) :],
         )
     if name in _POPS:
-        pop, type_name, end = _POPS[name]
+        pop_command, type_name, end = _POPS[name]
         keys = arguments[1:-1]
-        return BlockingCommand(keys=keys, type_name=type_name, name=pop, args=(end,), pops_one=True)
+        return BlockingCommand(
+            keys=keys, type_name=type_name, name=pop_command, args=(end,), pops_one=True
+        )
     # BLMOVE and BRPOPLPUSH
     return BlockingCommand(
         keys=arguments[1:2], type_name=_LIST, name=name[1:], args=arguments[2:-1]
@@ -227,6 +243,7 @@ def _parse_blocking_pop(arguments: Request) -> BlockingCommand:
 
 
 def _parse_timeout_ms(text: bytes) -> int:
+    """Parse a timeout in seconds and round it up to milliseconds, or raise `CommandError`."""
     seconds = required(parse_double(text), errors.TIMEOUT_NOT_A_FLOAT)
     if seconds < 0:
         raise CommandError(errors.TIMEOUT_NEGATIVE)

@@ -1,12 +1,12 @@
-"""Requests with very many arguments, done in steps.
+"""Execution in steps of requests with very many arguments.
 
-Responsible for which commands can be: such a request is the same as several with fewer arguments,
-one after the other, of which the replies make one.
+For commands such as DEL, MSET and SADD, a large request is equivalent to a sequence of smaller
+requests whose replies are merged. Each step executes one of them.
 
 Invariants:
-    1. Nothing is read or changed between the first step and the last but by these steps: a read
-       has a view for itself, and of the log no other request is applied meanwhile.
-    2. The state is as if the request had been done at once, on every node.
+    1. No other request interferes between the first step and the last: a read has its own view of
+       the keyspace, and nothing else from the log is applied during a write.
+    2. On every node, the resulting state is the same as if the request had run in one step.
 """
 
 from collections.abc import Callable, Iterable
@@ -21,7 +21,7 @@ from leto.resp import ErrorReply, Reply, Request, parse_double
 from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps
 
 ARGUMENTS_MAX: Final = 100_000
-"""Of the commands that can only be done at once."""
+"""The limit on the number of arguments for commands that cannot be split into steps."""
 
 _MergeReplies: TypeAlias = Callable[[list[Reply]], Reply]
 
@@ -39,8 +39,8 @@ def _last_reply(replies: list[Reply]) -> Reply:
 
 
 def _concatenate_replies(replies: list[Reply]) -> Reply:
-    listed: Iterable[tuple[Reply, ...]] = (one for one in replies if isinstance(one, tuple))
-    return tuple(chain.from_iterable(listed))
+    arrays: Iterable[tuple[Reply, ...]] = (reply for reply in replies if isinstance(reply, tuple))
+    return tuple(chain.from_iterable(arrays))
 
 
 _MERGE_BY_COMMAND: Final[dict[str, _MergeReplies]] = {
@@ -52,55 +52,70 @@ _MERGE_BY_COMMAND: Final[dict[str, _MergeReplies]] = {
     **dict.fromkeys(["hmget", "mget", "smismember", "zmscore"], _concatenate_replies),
     "pfadd": _any_reply_is_one,
 }
-"""By the command of which a request may be cut, what becomes of the replies."""
+"""The commands whose requests can be split, each with the function that merges the replies."""
 
 
 def execute_large_request(
     command: Command, keyspace: Keyspace, request: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    """Do a request with more than `ELEMENTS_AT_ONCE` words, or say how it is done in steps."""
+    """Execute a request that has more than `ELEMENTS_AT_ONCE` arguments.
+
+    Return an `Incremental` if the request can be split. Otherwise execute it immediately, or return
+    an error if it has more than `ARGUMENTS_MAX` arguments.
+    """
     function = command.function
     assert function is not None, "the machine has the others"
     if command.name in _MERGE_BY_COMMAND:
-        *others, repeated = command.arguments
-        head = 1 + sum(
-            [argument.min_arg_count for argument in others]
-        )  # words that each part begins with
+        *fixed_arguments, repeated = command.arguments
+        # The leading arguments that each chunk repeats.
+        prefix_length = 1 + sum([argument.min_arg_count for argument in fixed_arguments])
         if command.name == "zadd":
-            head += len(zadd_options(request))
-        size = max(len(repeated.parts), 1)  # of the arguments that belong together
-        if (len(request) - head) % size == 0:
+            prefix_length += len(zadd_options(request))
+        item_length = max(len(repeated.parts), 1)  # for example 2 for field-value pairs
+        if (len(request) - prefix_length) % item_length == 0:
             if command.kind is Kind.READ:
                 keyspace = keyspace.view()
-            return Incremental(_execute_in_chunks(command, keyspace, request, stamp_ms, head, size))
+            return Incremental(
+                _execute_in_chunks(command, keyspace, request, stamp_ms, prefix_length, item_length)
+            )
     if len(request) > ARGUMENTS_MAX:
         return errors.too_many_arguments(command.name, ARGUMENTS_MAX)
     return function(keyspace, request, stamp_ms)
 
 
 def _execute_in_chunks(
-    command: Command, keyspace: Keyspace, request: Request, stamp_ms: int, head: int, size: int
+    command: Command,
+    keyspace: Keyspace,
+    request: Request,
+    stamp_ms: int,
+    prefix_length: int,
+    item_length: int,
 ) -> Steps[Reply]:
+    """Execute a large request as a sequence of smaller ones, and merge their replies.
+
+    Each smaller request repeats the first `prefix_length` arguments. The remaining arguments are
+    items of `item_length` arguments each, such as score-member pairs.
+    """
     function = command.function
     assert function is not None, "`execute_large_request` has looked"
-    places = range(head, len(request), ELEMENTS_PER_STEP)
-    if command.name == "zadd":  # an error has changed nothing, so it is looked for first
-        for at in places:
-            if None in map(parse_double, request[at : at + ELEMENTS_PER_STEP : size]):
+    chunk_starts = range(prefix_length, len(request), ELEMENTS_PER_STEP)
+    if command.name == "zadd":  # validate all scores first, because an error must change nothing
+        for start in chunk_starts:
+            if None in map(parse_double, request[start : start + ELEMENTS_PER_STEP : item_length]):
                 return errors.NOT_A_FLOAT
             yield
     replies: list[Reply] = []
-    before = after = keyspace.change_count
-    for at in places:
-        keyspace.change_count = before  # all parts are one change
-        part = (*request[:head], *request[at : at + ELEMENTS_PER_STEP])
-        reply = function(keyspace, part, stamp_ms)
+    old_change_count = new_change_count = keyspace.change_count
+    for start in chunk_starts:
+        keyspace.change_count = old_change_count  # all chunks together count as one change
+        chunk_request = (*request[:prefix_length], *request[start : start + ELEMENTS_PER_STEP])
+        reply = function(keyspace, chunk_request, stamp_ms)
         assert not isinstance(reply, Incremental), "a part is short"
-        after = keyspace.change_count = max(after, keyspace.change_count)
-        if isinstance(reply, ErrorReply):  # of the first part, then
+        new_change_count = keyspace.change_count = max(new_change_count, keyspace.change_count)
+        if isinstance(reply, ErrorReply):  # only the first chunk can fail
             return reply
         replies.append(reply)
         yield
     if keyspace.get(request[1]) is None:
-        keyspace.change_count = before  # the value has gone with its last element
+        keyspace.change_count = old_change_count  # the key was deleted with its last element
     return _MERGE_BY_COMMAND[command.name](replies)

@@ -1,6 +1,6 @@
-"""What a request would do, beside what its command says: needed before it is in the log.
+"""Properties of a request that the server needs before it appends the request to the log.
 
-Responsible for looking into requests that have another one inside.
+These functions also look inside requests that wrap another one, such as SESSION PERFORM.
 """
 
 from itertools import pairwise
@@ -21,34 +21,37 @@ _LENGTHS_WITH_KEY: Final = {b"REGISTER": 4, b"CLOSE": 5}
 
 
 def session_inner_request(request: Request) -> Request:
-    """The command that SESSION PERFORM is to perform; empty for other subcommands."""
+    """Return the command inside SESSION PERFORM. It is empty for other subcommands."""
     return request[len(("SESSION", "PERFORM", "session", "number", "waiting-from")) :]
 
 
 def session_routing_key(request: Request) -> bytes | None:
-    """The key after FOR in SESSION REGISTER and SESSION CLOSE, if there is one."""
+    """Return the key after FOR in SESSION REGISTER or SESSION CLOSE, or None if there is none."""
     length = _LENGTHS_WITH_KEY.get(request[1].upper())
     return request[-1] if len(request) == length and request[-2].upper() == b"FOR" else None
 
 
 def required_command_level(request: Request) -> int:
-    """The command level of the nodes that may find this request in their log."""
+    """Return the command level that all nodes must support before this request may be logged.
+
+    The level depends on the command, and for some commands on their options.
+    """
     if request[0] == AS_USER:
         return CONTROL_COMMANDS_LEVEL
     command = command_for(request)
     if isinstance(command, ErrorReply):
         return 1
-    asked = command.subcommand_of(request)
-    match asked.name, request:
-        case "session|perform", _ if performed := session_inner_request(request):
-            return required_command_level(performed)
+    subcommand = command.subcommand_of(request)
+    match subcommand.name, request:
+        case "session|perform", _ if inner_request := session_inner_request(request):
+            return required_command_level(inner_request)
         case "session|register" | "session|close", _ if session_routing_key(request) is not None:
             return SHARDING_LEVEL
         case ("restore", (_, _, _, dump, *_)) | ("function|restore", (_, _, dump, *_)):
             return max(command.level, level_of_dump(dump))
-        case "set", _ if len(request) > 3:  # noqa: PLR2004 - with options
-            words = {word.upper() for word in request[3:]}
-            return 1 if words.isdisjoint(VALUE_CONDITIONS) else 2 if b"IFEQ" in words else 4
+        case "set", _ if len(request) > 3:  # noqa: PLR2004 - SET has options
+            options = {arg.upper() for arg in request[3:]}
+            return 1 if options.isdisjoint(VALUE_CONDITIONS) else 2 if b"IFEQ" in options else 4
         case "xadd" | "xtrim", _ if has_newest_options(request):
             return NEWEST_OPTIONS_LEVEL
         case "xreadgroup", _ if has_claim_option(request):
@@ -61,33 +64,33 @@ def required_command_level(request: Request) -> int:
             map(bytes.upper, request[4:])
         ):
             return NEWEST_OPTIONS_LEVEL
-    return max(command.level, asked.level)
+    return max(command.level, subcommand.level)
 
 
 def restore_payload_of(request: Request) -> bytes | None:
-    """The dump that a request restores, if it does."""
+    """Return the payload of a RESTORE request, also inside SESSION PERFORM, or else None."""
     request = unwrap_envelope(request)
     command = command_for(request)
     if isinstance(command, ErrorReply):
         return None
-    if command.name == "session" and (performed := session_inner_request(request)):
-        return restore_payload_of(performed)
+    if command.name == "session" and (inner_request := session_inner_request(request)):
+        return restore_payload_of(inner_request)
     return request[3] if command.name == "restore" else None
 
 
 def runs_script(request: Request) -> bool:
-    """Whether it is a script or function, or a session's command that is one."""
+    """Return whether a request is a scripting command, or a SESSION PERFORM of one."""
     command = command_for(request)
     if isinstance(command, Command) and command.name == "session":
-        performed = session_inner_request(request)
-        return bool(performed) and runs_script(performed)
+        inner_request = session_inner_request(request)
+        return bool(inner_request) and runs_script(inner_request)
     return isinstance(command, Command) and command.group == "scripting"
 
 
 def may_grow(request: Request) -> bool:
-    """Whether it may make the data larger, by what Redis's flag `denyoom` says of its command.
+    """Return whether a request can add data, according to its command's `denyoom` flag.
 
-    Scripts have no such flag: their commands do, one by one.
+    Scripts do not have this flag. Each command that they call is checked instead.
     """
     request = unwrap_envelope(request)
     command = command_for(request)
@@ -95,6 +98,6 @@ def may_grow(request: Request) -> bool:
         return False
     if command.subcommands:
         command = command.subcommand_of(request)
-        if command.name == "session|perform" and (performed := session_inner_request(request)):
-            return may_grow(performed)
+        if command.name == "session|perform" and (inner_request := session_inner_request(request)):
+            return may_grow(inner_request)
     return "denyoom" in command.flags

@@ -1,12 +1,12 @@
-"""What stands before a client's command in the log, two words each.
+"""The envelope of a request in the log: prefixes of two arguments each, before the command.
 
-    DATABASE number    it is for another database than 0; the server writes it after SELECT
-    FORWARDED ticket   a node of an earlier version has passed it on, and knows it by the ticket
-    LEAN refusal       in this script, commands that may make the data larger get that error
-    AS user            this user sent the script or SESSION command; a script obeys the user's rules
+    DATABASE index     the database that the client has selected, if it is not 0
+    FORWARDED ticket   forwarded by a node of an earlier release, which identifies it by the ticket
+    LEAN error         commands in this script that can add data fail with this error
+    AS user            the sender of a script or SESSION command; a script obeys the user's rules
 
-They stand in this order. None is a client's command, nor are the words behind `DATABASE 0` with which
-the server has the machine do something by itself, which are here, too.
+The prefixes appear in this order. This module also defines control commands, which the server
+writes after `DATABASE 0`. Neither the prefixes nor the control commands are commands for clients.
 """
 
 from typing import Final
@@ -19,28 +19,46 @@ DENY_GROWTH: Final = b"LEAN"
 AS_USER: Final = b"AS"
 
 OUTCOME: Final = b"OUTCOME"
-"""`DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]`: see `leto.kv.script_effects`."""
+"""The effects of a script: see `leto.kv.script_effects`.
+
+`DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]`
+"""
 
 COMPARE: Final = b"COMPARE"
-"""`DATABASE 0 COMPARE number [node-id ...]`: nodes compare what they hold here, or take it over."""
+"""A consistency check at this point in the log, which repairs the listed nodes.
+
+`DATABASE 0 COMPARE check-id [node-id ...]`
+"""
 
 WATCH: Final = b"WATCH"
-"""`DATABASE number WATCH key [key ...]`, as a read: the keys' tokens for the server to keep."""
+"""A read that returns the WATCH tokens of keys, which the server keeps until EXEC.
+
+`DATABASE index WATCH key [key ...]`
+"""
 
 CHANGE_USERS: Final = b"USERS"
-"""`DATABASE 0 USERS SETUSER name rule ...` or `... DELUSER name ...`: see `leto.kv.acl`."""
+"""A change of ACL users: see `leto.kv.acl`.
+
+`DATABASE 0 USERS SETUSER name rule ...` or `DATABASE 0 USERS DELUSER name ...`
+"""
 
 CHANGE_SETTINGS: Final = b"SETTINGS"
-"""`DATABASE 0 SETTINGS name value [name value ...]`: what CONFIG SET sets for all nodes; of level 3."""
+"""A cluster-wide CONFIG SET. It requires command level 3.
+
+`DATABASE 0 SETTINGS name value [name value ...]`
+"""
 
 RELAYED: Final = b"RELAYED"
-"""`DATABASE 0 RELAYED (PUBLISH | SPUBLISH) channel message`: a message of another group's client; of level 5."""
+"""A Pub/Sub message that was published on another shard. It requires command level 5.
+
+`DATABASE 0 RELAYED (PUBLISH | SPUBLISH) channel message`
+"""
 
 _ENVELOPE_PREFIXES: Final = frozenset([DATABASE, FORWARDED, DENY_GROWTH, AS_USER])
 
 
 def unwrap_envelope(request: Request) -> Request:
-    """The command itself."""
+    """Return the request without its envelope prefixes."""
     while request[0] in _ENVELOPE_PREFIXES:
         request = request[2:]
     return request
@@ -55,6 +73,6 @@ def user_in(request: Request) -> bytes | None:
     return None
 
 
-def in_database(number: int, request: Request) -> Request:
-    """Wrap a request so that the machine executes it in the database of this number."""
-    return (DATABASE, b"%d" % number, *request) if number else request
+def in_database(db_index: int, request: Request) -> Request:
+    """Add a `DATABASE` prefix to a request, unless the database index is 0."""
+    return (DATABASE, b"%d" % db_index, *request) if db_index else request

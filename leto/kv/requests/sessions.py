@@ -1,19 +1,18 @@
-"""SESSION: commands that are performed once, however often they come (§6.3).
+"""The SESSION command, which executes a write exactly once even if it is retried (§6.3).
 
-Responsible for the command's words and its errors. The rules are those of
-`leto.sessions.table`, which the machine holds beside the keyspace; executing a command
-is the machine's business too.
+This module parses the command and builds its replies. `leto.sessions.table` implements the
+deduplication, and the machine holds that table and executes the inner command.
 
-A command says itself whose it is and which one, so it may come again on any connection, at
-any node that leads by then: clients that keep a pool of connections need not know which one
-they get. A result is remembered as its bytes in RESP3, which say exactly what it was.
+Each request carries its session id and sequence number, so a client can retry it on any connection
+and after a change of leader. That suits clients with connection pools. Replies are cached in RESP3,
+which preserves their exact type.
 
 From command level 6 on, a new session belongs to the user who opens it, and other users get
 NOSESSION. Older sessions have no owner. The log names the user with `AS`, and a request without
 `AS` is from the default user.
 
-Servers put `AS` before SESSION at every level, although it decides nothing before level 6: a
-follower cannot know which level the log will have when its request arrives there.
+Servers put `AS` before SESSION at every level, although it has no effect before level 6: a follower
+cannot know which level the log will have when its request is appended.
 """
 
 from collections.abc import Callable, Sequence
@@ -41,7 +40,7 @@ from leto.sessions import Reply as SessionReply
 from leto.sessions import SessionTable, Verdict
 
 Execute: TypeAlias = Callable[[Request], Reply]
-"""Executes a write of keys in the client's database, at the log's time."""
+"""A function that executes a session's write in the client's database, at the log's time."""
 
 command = CommandGroup("session", level=1)
 command("SESSION", "write; 0.1.0", "Perform commands exactly once")
@@ -72,7 +71,7 @@ def with_user(user: bytes, request: Request) -> Request:
 
 
 def sender_of(request: Request) -> bytes:
-    """Return the user who sent a SESSION command or a script, given as the log has it."""
+    """Return the user who sent a SESSION command or a script, from the request's envelope."""
     user = user_in(request)
     return DEFAULT_USER if user is None else user
 
@@ -80,11 +79,11 @@ def sender_of(request: Request) -> bytes:
 def session_reply(
     table: SessionTable, arguments: Request, execute: Execute, user: bytes, command_level: int
 ) -> Reply:
-    """Execute a SESSION command of this user, at the log's command level."""
+    """Execute SESSION REGISTER, PERFORM or CLOSE for this user, and return the reply."""
     match arguments[1].upper(), len(arguments):
         case b"REGISTER", 2:
             return table.register(owner=user if command_level >= SESSION_OWNERS_LEVEL else None)
-        case b"PERFORM", count if count >= 6:  # noqa: PLR2004 - see its syntax
+        case b"PERFORM", count if count >= 6:  # noqa: PLR2004 - the minimum length of SESSION PERFORM
             reply = _perform(table, arguments, execute, user)
             return reply if command_level >= EXACT_SESSION_REPLIES_LEVEL else _rounded(reply)
         case b"CLOSE", 3:
@@ -94,35 +93,37 @@ def session_reply(
 
 
 def strip_routing_key(arguments: Request) -> Request:
-    """SESSION REGISTER or CLOSE without `FOR key`, which only chooses the group."""
+    """Remove `FOR key`, which only selects the shard, from SESSION REGISTER or CLOSE."""
     return arguments[:-2] if session_routing_key(arguments) is not None else arguments
 
 
 def parse_session_position(arguments: Request) -> tuple[int, int, int] | ErrorReply:
-    """The session of SESSION PERFORM, the command's number, and the one that it still waits for.
+    """Validate SESSION PERFORM, and return its session id, sequence number and waiting-from.
 
-    An error if the command is none for sessions, or these are no such numbers.
+    Waiting-from is the lowest sequence number whose reply the client still needs. Return an error
+    if the numbers are invalid, or if the inner command is not a write that sessions support.
     """
-    session_id, number, waiting_from = map(parse_integer, arguments[2:5])
-    if session_id is None or number is None or waiting_from is None:
+    session_id, sequence_number, waiting_from = map(parse_integer, arguments[2:5])
+    if session_id is None or sequence_number is None or waiting_from is None:
         return errors.NOT_AN_INTEGER
-    if not 1 <= waiting_from <= number:
+    if not 1 <= waiting_from <= sequence_number:
         return errors.INVALID_SESSION_NUMBERS
-    performed = command_for(session_inner_request(arguments))
-    if isinstance(performed, ErrorReply):
-        return performed
-    if performed.kind is not Kind.WRITE or performed.name in {"session", "forwarded"}:
-        return errors.not_a_session_write(performed.name)
-    return session_id, number, waiting_from
+    inner_command = command_for(session_inner_request(arguments))
+    if isinstance(inner_command, ErrorReply):
+        return inner_command
+    if inner_command.kind is not Kind.WRITE or inner_command.name in {"session", "forwarded"}:
+        return errors.not_a_session_write(inner_command.name)
+    return session_id, sequence_number, waiting_from
 
 
 def _perform(table: SessionTable, arguments: Request, execute: Execute, user: bytes) -> Reply:
-    place = parse_session_position(arguments)
-    if isinstance(place, ErrorReply):
-        return place
+    """Execute SESSION PERFORM: run the inner command, or return its cached reply on a retry."""
+    position = parse_session_position(arguments)
+    if isinstance(position, ErrorReply):
+        return position
     request = session_inner_request(arguments)
-    said = table.perform(*place, lambda: encode_reply(execute(request), RESP3), user=user)
-    return _to_redis_reply(said, *place[:2])
+    outcome = table.perform(*position, lambda: encode_reply(execute(request), RESP3), user=user)
+    return _to_redis_reply(outcome, *position[:2])
 
 
 def _rounded(reply: Reply) -> Reply:
@@ -130,9 +131,8 @@ def _rounded(reply: Reply) -> Reply:
 
     A number beyond the range of a double keeps its digits.
     """
-    if (
-        isinstance(reply, tuple) and reply and isinstance(reply[0], Double)
-    ):  # only INCREX has more digits
+    if isinstance(reply, tuple) and reply and isinstance(reply[0], Double):
+        # Only INCREX returns more digits than a double has.
         return tuple([_rounded(member) for member in reply])
     if isinstance(reply, Double) and parse_double(reply.text or b"") is not None:
         return Double(reply.number)
@@ -140,25 +140,32 @@ def _rounded(reply: Reply) -> Reply:
 
 
 def apply_effects_in_session(
-    table: SessionTable, words: Sequence[bytes], do: Callable[[], None], reply: bytes
+    table: SessionTable,
+    session_args: Sequence[bytes],
+    apply_writes: Callable[[], None],
+    reply: bytes,
 ) -> Reply:
-    """Do what a script of a session has done at the leader, unless that is done: see `outcomes`.
+    """Apply a script's effects by calling `apply_writes`, unless its session already has.
 
-    `words` are those of its `parse_session_position`, followed by the user unless that is the default user.
+    `session_args` are the three numbers from `parse_session_position`, followed by the user unless
+    that is the default user. `reply` is the script's encoded reply. See `leto.kv.script_effects`.
     """
-    session_id, number, waiting_from = map(int, words[:3])
-    (user,) = words[3:] or (DEFAULT_USER,)
+    session_id, sequence_number, waiting_from = map(int, session_args[:3])
+    (user,) = session_args[3:] or (DEFAULT_USER,)
 
     def perform() -> bytes:
-        do()
+        apply_writes()
         return reply
 
     return _to_redis_reply(
-        table.perform(session_id, number, waiting_from, perform, user=user), session_id, number
+        table.perform(session_id, sequence_number, waiting_from, perform, user=user),
+        session_id,
+        sequence_number,
     )
 
 
 def _close(table: SessionTable, argument: bytes, user: bytes) -> Reply:
+    """Execute SESSION CLOSE for the session id in `argument`."""
     session_id = parse_integer(argument)
     if session_id is None:
         return errors.NOT_AN_INTEGER
@@ -166,14 +173,15 @@ def _close(table: SessionTable, argument: bytes, user: bytes) -> Reply:
     return OK if verdict is Verdict.DONE else errors.no_session(session_id)
 
 
-def _to_redis_reply(said: SessionReply, session_id: int, number: int) -> Reply:
-    match said.verdict:
+def _to_redis_reply(outcome: SessionReply, session_id: int, sequence_number: int) -> Reply:
+    """Convert the session table's verdict into the command's reply or a session error."""
+    match outcome.verdict:
         case Verdict.DONE:
-            return decode_reply(said.result)
+            return decode_reply(outcome.result)
         case Verdict.NO_SESSION:
             return errors.no_session(session_id)
         case Verdict.FORGOTTEN:
-            return errors.reply_forgotten(number)
+            return errors.reply_forgotten(sequence_number)
         case _:
-            assert said.verdict is Verdict.TOO_MANY, "MALFORMED is said of bytes alone"
+            assert outcome.verdict is Verdict.TOO_MANY, "MALFORMED is said of bytes alone"
             return errors.too_many_unanswered(session_id)

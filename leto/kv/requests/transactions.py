@@ -1,8 +1,9 @@
-"""Transactions: the commands between MULTI and EXEC as one request, and what WATCH has seen.
+"""The log format of transactions, and the tokens that implement WATCH.
 
-Responsible for the bytes of that request, and for the token by which a key is known again: equal
-as long as its value and the time when it expires are. What is watched is compared when the
-request is applied, so it does not matter which node has answered WATCH, nor who leads by then.
+The commands between MULTI and EXEC are encoded as a single request. WATCH gives each key a token,
+which stays the same as long as the key's value and expiry time do. The tokens are compared when the
+transaction is applied, so it does not matter which node served WATCH, or whether the leader has
+changed since.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -18,10 +19,10 @@ from leto.ropes import Body, Rope
 from leto.steps import ELEMENTS_AT_ONCE, Steps, run_steps
 
 TRANSACTION: Final = b"TRANSACTION"
-"""`DATABASE 0 TRANSACTION watched requests`: a whole transaction. No client's command."""
+"""The control command for a whole transaction: `DATABASE 0 TRANSACTION watched requests`."""
 
 WatchTokens: TypeAlias = Mapping[tuple[int, bytes], bytes]
-"""The tokens of what is watched, by number of the database and key."""
+"""The tokens of the watched keys, by database index and key."""
 
 _NO_KEY: Final = b""
 _DIGEST_BYTES: Final = 16
@@ -30,59 +31,70 @@ CHUNK_BYTES: Final = 64 * 1024
 
 
 def watch_token_of(keyspace: Keyspace, key: bytes) -> bytes:
-    """What a key's value is known by."""
+    """Return a key's WATCH token, which changes when its value or expiry time changes.
+
+    The token contains a hash of a string, or the version of a collection.
+    """
     value = keyspace.get(key)
     if value is None:
         return _NO_KEY
-    due_ms = keyspace.expires_at_ms(key) or 0
+    expires_at_ms = keyspace.expires_at_ms(key) or 0
     if isinstance(value, bytes):
-        return b"%d %b" % (due_ms, blake2b(value, digest_size=_DIGEST_BYTES).digest())
-    return b"%d %d" % (due_ms, value.version)
+        return b"%d %b" % (expires_at_ms, blake2b(value, digest_size=_DIGEST_BYTES).digest())
+    return b"%d %d" % (expires_at_ms, value.version)
 
 
 def encode_transaction(watched: WatchTokens, requests: Sequence[Request]) -> tuple[bytes, bytes]:
-    """The arguments of TRANSACTION; each request as the log has it by itself."""
+    """Encode the two arguments of TRANSACTION: the WATCH tokens and the commands.
+
+    Each request must already have the envelope that it would have in the log on its own.
+    """
     return run_steps(encode_transaction_in_steps(watched, requests))
 
 
 def encode_transaction_in_steps(
     watched: WatchTokens, requests: Sequence[Request]
 ) -> Steps[tuple[bytes, bytes]]:
-    """Encode a long transaction in steps."""
-    tokens = [(b"%d" % number, key, token) for (number, key), token in watched.items()]
+    """Encode the two arguments of TRANSACTION in steps, for a large transaction."""
+    tokens = [(b"%d" % db_index, key, token) for (db_index, key), token in watched.items()]
     return (yield from _encode_requests_in_steps(tokens)), (
         yield from _encode_requests_in_steps(requests)
     )
 
 
 def _encode_requests_in_steps(requests: Sequence[Request]) -> Steps[bytes]:
+    """Encode requests as one RESP pipeline, and yield after each batch of arguments."""
     encoded: list[Body] = []
-    words = 0  # since the last step
+    arg_count = 0  # since the last yield
     for request in requests:
         if len(request) > ELEMENTS_AT_ONCE:
             encoded.append((yield from encode_request_in_steps(request)))
             continue
         encoded.append(encode_request(request))
-        words += len(request)
-        if words > ELEMENTS_AT_ONCE:
-            words = 0
+        arg_count += len(request)
+        if arg_count > ELEMENTS_AT_ONCE:
+            arg_count = 0
             yield
     return Rope(encoded).joined()
 
 
-def decode_requests(argument: bytes) -> Iterator[Request]:
-    """Undo one of the two."""
-    if len(argument) <= WINDOW_BYTES:  # as the writes of most scripts are: these need no parser
+def decode_requests(encoded: bytes) -> Iterator[Request]:
+    """Iterate over the requests in an encoded pipeline, such as an argument of TRANSACTION."""
+    # Fast path without a parser, as for the writes of most scripts.
+    if len(encoded) <= WINDOW_BYTES:
         requests: list[Request] = []
-        if take_plain(argument, 0, _NO_LIMIT, requests) == len(argument):
+        if take_plain(encoded, 0, _NO_LIMIT, requests) == len(encoded):
             return iter(requests)
-    return chain.from_iterable(decode_request_chunks(argument))
+    return chain.from_iterable(decode_request_chunks(encoded))
 
 
-def decode_request_chunks(argument: bytes) -> Iterator[list[Request]]:
-    """Decode an argument of TRANSACTION a piece at a time; a piece may complete no request."""
+def decode_request_chunks(encoded: bytes) -> Iterator[list[Request]]:
+    """Decode an encoded pipeline chunk by chunk, and yield the requests that each completes.
+
+    A list may be empty, if a request is longer than a chunk.
+    """
     parser = RequestParser()
-    for at in range(0, len(argument), CHUNK_BYTES):
-        parser.feed(argument[at : at + CHUNK_BYTES])
+    for offset in range(0, len(encoded), CHUNK_BYTES):
+        parser.feed(encoded[offset : offset + CHUNK_BYTES])
         yield parser.take(_NO_LIMIT)
         assert parser.error is None, parser.error

@@ -1,5 +1,10 @@
-"""Several groups of nodes share the keys: which group owns which key.
+"""Sharding in the state machine: which shard owns which keys.
 
-Reading order: `slots` (the slot of a key and of a request), `shard_map` (the groups and their slots), `changes` (the requests of the
-log that change the table). `leto.server.sharding` decides when these requests are written.
+Reading order:
+
+- `slots`: the hash slot of a key or a request.
+- `shard_map`: the shards and their slots.
+- `changes`: the log requests that change the shard map.
+
+`leto.server.sharding` decides when to write these requests.
 """

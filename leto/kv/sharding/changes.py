@@ -1,18 +1,22 @@
-"""The requests of the log that change the table of groups, and the place where a group keeps its table.
+"""The log requests that change the shard map, and the storage of that map.
 
-    DATABASE 0 GROUPS DIVIDE us first-slot rows   the slots from that one on belong to a new group
-    DATABASE 0 GROUPS BEGIN us                    the first command in the log of the new group
-    DATABASE 0 GROUPS LEARN us rows               news from other groups, or new nodes of this one
-    DATABASE 0 GROUPS SWEEP from to               delete the keys of other groups in these shards
-    DATABASE 0 GROUPS RESTORED us unix-ms         the first command in the log of a restored group
+Each request starts with `DATABASE 0 GROUPS`. `own-id` is the id of the shard that owns the log.
 
-Responsible for writing and for applying these requests. The table is in a database that clients cannot select, so snapshots,
-backups and comparisons include it. While there is one group, that database is empty.
+    DIVIDE own-id first-slot rows   split: the slots from first-slot on belong to a new shard
+    BEGIN own-id                    the first command in the new shard's log
+    LEARN own-id rows               updates from other shards, or new nodes of this one
+    SWEEP from to                   delete other shards' keys from these keyspace buckets
+    RESTORED own-id unix-ms         the first command in the log of a restored shard
+
+The map is stored in an internal database, so snapshots, backups and consistency checks include it.
+That database is empty while the cluster has only one shard.
 
 Invariants:
-    1. Whether this group executes a request follows from the log before the request, and from nothing else.
-    2. From a division until the end of the sweep, the keys of other groups are still there, and no client sees them.
-    3. The sweep begins only when the new group has a majority. Until then, an operator can cancel the division.
+    1. Whether this shard executes a request depends only on the log before that request.
+    2. From a split until the end of the sweep, other shards' keys are still stored, but hidden from
+       clients.
+    3. The sweep starts only when the new shard has a majority. Until then, an operator can cancel
+       the split.
 """
 
 from collections.abc import Iterable
@@ -33,111 +37,122 @@ _LEARN: Final = b"LEARN"
 _SWEEP: Final = b"SWEEP"
 _RESTORED: Final = b"RESTORED"
 
-# The keys in the database `GROUPS`.
+# The keys in the database `SHARD_MAP_DB`.
 _OWN_SHARD_ID_KEY: Final = b"us"
 _ROWS_KEY: Final = b"rows"
-_PENDING_SPLIT_SLOT_KEY: Final = (
-    b"awaited"  # the first slot of the new group, until the sweep begins
-)
-_SWEPT_BUCKETS_KEY: Final = (
-    b"swept"  # the number of shards without keys of other groups, until the sweep ends
-)
+# The first slot of the new shard, until the sweep starts.
+_PENDING_SPLIT_SLOT_KEY: Final = b"awaited"
+_SWEPT_BUCKETS_KEY: Final = b"swept"  # the number of buckets swept so far, until the sweep ends
 
 
 def split_command(own_shard_id: int, first_slot: int, rows: Iterable[Shard]) -> Request:
-    """Give the slots from `first_slot` on to the group that `rows` have there."""
+    """Build the request that gives the slots from `first_slot` on to a new shard in `rows`."""
     return control_command(
         CHANGE_SHARD_MAP, SPLIT, b"%d" % own_shard_id, b"%d" % first_slot, encode_shards(rows)
     )
 
 
 def begin_shard_command(own_shard_id: int) -> Request:
-    """From here on, the log belongs to this new group."""
+    """Build the request that starts the log of a new shard after a split."""
     return control_command(CHANGE_SHARD_MAP, BEGIN, b"%d" % own_shard_id)
 
 
 def merge_rows_command(own_shard_id: int, rows: Iterable[Shard]) -> Request:
-    """Merge these rows into the table."""
+    """Build the request that merges these rows into the shard map."""
     return control_command(CHANGE_SHARD_MAP, _LEARN, b"%d" % own_shard_id, encode_shards(rows))
 
 
 def sweep_command(buckets: range) -> Request:
-    """Delete the keys of other groups in these shards."""
+    """Build the request that deletes other shards' keys from these keyspace buckets."""
     return control_command(CHANGE_SHARD_MAP, _SWEEP, b"%d" % buckets.start, b"%d" % buckets.stop)
 
 
-def is_last_sweep_command(words: Request) -> bool:
-    """Whether a request, without its first word, is the last part of a sweep."""
-    return words[0] == _SWEEP and int(words[2]) == BUCKET_COUNT
+def is_last_sweep_command(args: Request) -> bool:
+    """Return whether the arguments after `CHANGE_SHARD_MAP` are the last request of a sweep."""
+    return args[0] == _SWEEP and int(args[2]) == BUCKET_COUNT
 
 
 def restored_shard_command(own_shard_id: int, unix_ms: int) -> Request:
-    """From here on, the log belongs to a group that was restored from a backup at that time."""
+    """Build the request that starts the log of a shard restored from a backup at this time."""
     return control_command(CHANGE_SHARD_MAP, _RESTORED, b"%d" % own_shard_id, b"%d" % unix_ms)
 
 
 class StoredShardMap:
-    """The table of groups in a machine's databases."""
+    """The shard map and the progress of a split, as stored in a machine's databases."""
 
     def __init__(self, databases: Databases) -> None:
         self._databases = databases
 
     @property
     def pending_split_slot(self) -> int | None:
-        """The first slot of the new group, while that group is not known to have a majority."""
+        """The new shard's first slot, until that shard is known to have a majority; else None."""
         return self._get_int(_PENDING_SPLIT_SLOT_KEY)
 
     @property
     def swept_bucket_count(self) -> int | None:
-        """How many shards are free of other groups' keys; None if all are."""
+        """The number of buckets cleared of other shards' keys; None if no sweep is pending."""
         return self._get_int(_SWEPT_BUCKETS_KEY)
 
     def load(self) -> ShardMap | None:
-        """Read the table, and hide the keys of other groups; None while there is one group."""
-        us = self._get_int(_OWN_SHARD_ID_KEY)
-        table = (
-            None if us is None else ShardMap(_decode_logged_rows(self._get_bytes(_ROWS_KEY)), us)
+        """Load the shard map, and hide other shards' keys if they have not been swept yet.
+
+        Return None if the cluster has only one shard.
+        """
+        own_shard_id = self._get_int(_OWN_SHARD_ID_KEY)
+        shard_map = (
+            None
+            if own_shard_id is None
+            else ShardMap(_decode_logged_rows(self._get_bytes(_ROWS_KEY)), own_shard_id)
         )
         is_swept = self.swept_bucket_count is None
-        self._databases.set_key_filter(None if table is None or is_swept else table.owns_key)
-        return table
+        self._databases.set_key_filter(
+            None if shard_map is None or is_swept else shard_map.owns_key
+        )
+        return shard_map
 
-    def apply(self, table: ShardMap | None, words: Request) -> None:
-        """Apply a request, without its first word."""
-        name, number = words[0], int(words[1])
-        if name == _SWEEP:
-            self._sweep(range(number, int(words[2])))
+    def apply(self, shard_map: ShardMap | None, args: Request) -> None:
+        """Apply a shard map change, given the current map and the request's arguments.
+
+        Store the updated map, restart the sweep if this shard's slots have changed, and set or
+        clear the pending split.
+        """
+        subcommand, number = args[0], int(args[1])
+        if subcommand == _SWEEP:
+            self._sweep(range(number, int(args[2])))
             return
-        rows = () if table is None else table.rows
-        if name in {SPLIT, _LEARN}:
-            rows += _decode_logged_rows(words[-1])
-        elif name == _RESTORED and table is not None:
-            rows = tuple([_row_after_restore(row, table, number, int(words[2])) for row in rows])
+        rows = () if shard_map is None else shard_map.rows
+        if subcommand in {SPLIT, _LEARN}:
+            rows += _decode_logged_rows(args[-1])
+        elif subcommand == _RESTORED and shard_map is not None:
+            rows = tuple([_row_after_restore(row, shard_map, number, int(args[2])) for row in rows])
         if not rows:
-            return  # the backup of a cluster that has never divided
-        changed, stored = ShardMap(rows, number), self._databases[SHARD_MAP_DB]
-        stored.put(_OWN_SHARD_ID_KEY, words[1])
-        stored.put(_ROWS_KEY, encode_shards(changed.rows))
-        if changed.own_shard is None:
-            # A restored group has replaced this one, whose keys the operator may want.
+            return  # a restored backup of a cluster that was never split
+        new_map, stored = ShardMap(rows, number), self._databases[SHARD_MAP_DB]
+        stored.put(_OWN_SHARD_ID_KEY, args[1])
+        stored.put(_ROWS_KEY, encode_shards(new_map.rows))
+        if new_map.own_shard is None:
+            # A restored shard has replaced this one. Keep the keys: the operator may want them.
             stored.remove(_SWEPT_BUCKETS_KEY)
-        elif table is None or changed.own_slots != table.own_slots:
+        elif shard_map is None or new_map.own_slots != shard_map.own_slots:
             stored.put(_SWEPT_BUCKETS_KEY, b"0")
-        awaited = self.pending_split_slot
-        if name == SPLIT:
-            stored.put(_PENDING_SPLIT_SLOT_KEY, words[2])
-        elif awaited is not None and (name != _LEARN or awaited in changed.own_slots):
+        pending_slot = self.pending_split_slot
+        if subcommand == SPLIT:
+            stored.put(_PENDING_SPLIT_SLOT_KEY, args[2])
+        elif pending_slot is not None and (
+            subcommand != _LEARN or pending_slot in new_map.own_slots
+        ):
             stored.remove(_PENDING_SPLIT_SLOT_KEY)
 
-    def _sweep(self, shards: range) -> None:
-        if shards.start != self.swept_bucket_count:
-            return  # an earlier leader has written the same request
+    def _sweep(self, buckets: range) -> None:
+        """Delete other shards' keys from the next range of buckets, and store the progress."""
+        if buckets.start != self.swept_bucket_count:
+            return  # a duplicate of a request from an earlier leader
         stored = self._databases[SHARD_MAP_DB]
         stored.remove(_PENDING_SPLIT_SLOT_KEY)
         for keyspace in self._databases:
-            keyspace.remove_hidden(shards)
-        if shards.stop < BUCKET_COUNT:
-            stored.put(_SWEPT_BUCKETS_KEY, b"%d" % shards.stop)
+            keyspace.remove_hidden(buckets)
+        if buckets.stop < BUCKET_COUNT:
+            stored.put(_SWEPT_BUCKETS_KEY, b"%d" % buckets.stop)
         else:
             stored.remove(_SWEPT_BUCKETS_KEY)
 
@@ -156,10 +171,17 @@ def _decode_logged_rows(data: bytes) -> tuple[Shard, ...]:
     return rows
 
 
-def _row_after_restore(row: Shard, table: ShardMap, us: int, unix_ms: int) -> Shard:
-    """A row without nodes: a backup that is restored for a test must not disturb the groups that serve."""
-    if row.shard_id != table.own_shard_id:
+def _row_after_restore(row: Shard, shard_map: ShardMap, new_shard_id: int, unix_ms: int) -> Shard:
+    """Return a row of the shard map as it must be after a restore from a backup.
+
+    This shard's row gets the new id and a later creation time, so that it replaces the old row. All
+    rows lose their nodes, so that a backup that is restored for a test cannot disturb the live
+    shards.
+    """
+    if row.shard_id != shard_map.own_shard_id:
         return attrs.evolve(row, nodes=(), initial_nodes=())
     return Shard(
-        first_slot=row.first_slot, shard_id=us, created_at_ms=max(unix_ms, row.created_at_ms + 1)
+        first_slot=row.first_slot,
+        shard_id=new_shard_id,
+        created_at_ms=max(unix_ms, row.created_at_ms + 1),
     )

@@ -1,6 +1,7 @@
-"""Hash slots, as Redis Cluster defines them: each key belongs to one of 16,384 slots.
+"""Hash slots as in Redis Cluster: each key belongs to one of 16,384 slots.
 
-Responsible for the slot of a key, and for the slot of a request, which may have no key, or keys of several slots.
+This module computes the slot of a key and of a request. A request may have no keys (`NO_SLOT`), or
+keys in different slots (`SEVERAL_SLOTS`).
 """
 
 from binascii import crc_hqx
@@ -22,48 +23,51 @@ NO_SLOT: Final = -1
 SEVERAL_SLOTS: Final = -2
 """The slot of a request whose keys belong to more than one slot."""
 
-_SESSION_BITS: Final = 39  # all ids fit into the doubles of JavaScript and Lua
+_SESSION_BITS: Final = 39  # keeps session ids exact in the doubles of JavaScript and Lua
 _BRACE: Final = ord("{")
 _SORT_COMMANDS: Final = frozenset({"sort", "sort_ro"})
 _SORT_PATTERN_OPTIONS: Final = frozenset({b"BY", b"GET"})
 
 
 def slot_of(key: bytes) -> int:
-    """The slot of a key: that of its hash tag, if it has one."""
+    """Return the hash slot of a key. If the key has a hash tag, only the tag is hashed."""
     return crc_hqx(_hash_tag_of(key) or key if _BRACE in key else key, 0) & (SLOT_COUNT - 1)
 
 
 def _hash_tag_of(key: bytes) -> bytes:
-    """The text between the first `{` and the next `}`; empty if there is none."""
+    """Return the text between the first `{` and the next `}`, which is empty if there is none."""
     start = key.find(b"{") + 1
     end = key.find(b"}", start)
     return key[start:end] if 0 < start < end else b""
 
 
 def first_session_id(first_slot: int) -> int:
-    """The id from which a group numbers its sessions. No other group has this first slot, so no two give out the same id."""
+    """Return the base of a shard's session ids. It is unique, because each first slot is."""
     return first_slot << _SESSION_BITS
 
 
 def shard_first_slot_of_session(session_id: int) -> int:
-    """The first slot of the group that has opened a session."""
+    """Return the first slot of the shard that created this session."""
     return session_id >> _SESSION_BITS
 
 
 def format_slot_range(slots: range) -> str:
-    """Slots as operators read them, such as `0-8191`; empty if there are none."""
+    """Format a range of slots like `0-8191`, or as an empty string if the range is empty."""
     return f"{slots[0]}-{slots[-1]}" if slots else ""
 
 
 def has_one_key(command: Command) -> bool:
-    """Whether the word after the command's name is always its only key."""
+    """Return whether a command's first argument is always its only key."""
     return command.last_key == 1 and "movablekeys" not in command.flags
 
 
 def slot_of_request(request: Request) -> int:
-    """The slot of a request's keys, `NO_SLOT`, or `SEVERAL_SLOTS`. For transactions, see `slot_of_transaction`."""
+    """Return the slot of a request's keys, or `NO_SLOT` or `SEVERAL_SLOTS`.
+
+    For a transaction, use `slot_of_transaction`.
+    """
     command = command_for(request)
-    if isinstance(command, Command) and has_one_key(command):  # as most requests do
+    if isinstance(command, Command) and has_one_key(command):  # the fast path for most requests
         return slot_of(request[1])
     inner = unwrap_envelope(request)
     if inner is not request:
@@ -74,12 +78,14 @@ def slot_of_request(request: Request) -> int:
 
 
 def slot_of_first_key(request: Request) -> int:
-    """The slot of a request's first key, for `MOVED` to the leader; 0 for requests without keys."""
+    """Return the slot of a request's first key, or 0 if it has none, for a MOVED to the leader."""
     request = unwrap_envelope(request)
     command = command_for(request)
     if isinstance(command, Command) and command.name == "session":
-        performed = session_inner_request(request)
-        return slot_of_first_key(performed) if performed else max(slot_of_request(request), 0)
+        inner_request = session_inner_request(request)
+        return (
+            slot_of_first_key(inner_request) if inner_request else max(slot_of_request(request), 0)
+        )
     if request[0] == TRANSACTION:
         slots = (slot for slot in map(slot_of_request, decode_requests(request[2])) if slot >= 0)
         return next(slots, 0)
@@ -88,14 +94,15 @@ def slot_of_first_key(request: Request) -> int:
 
 
 def _slot_of_keys(command: Command, request: Request) -> int:
+    """Return the common slot of all keys that a command uses, including movable keys."""
     if command.name == "session":
         return _slot_of_session(request)
     if command.group == "pubsub":
-        return NO_SLOT  # messages reach all groups, also those of shard channels
+        return NO_SLOT  # messages reach all shards, even on shard channels
     if command.subcommands or "movablekeys" in command.flags:
-        is_complete = command.subcommand_of(request).accepts_arg_count(len(request))
-        found = keys_with_access(command, request) if is_complete else None
-        slots = [slot_of(key) for key, _ in found or ()]
+        has_valid_arity = command.subcommand_of(request).accepts_arg_count(len(request))
+        keys = keys_with_access(command, request) if has_valid_arity else None
+        slots = [slot_of(key) for key, _ in keys or ()]
         return common_slot(
             slots + _slots_of_patterns(request) if command.name in _SORT_COMMANDS else slots
         )
@@ -103,42 +110,51 @@ def _slot_of_keys(command: Command, request: Request) -> int:
 
 
 def _slot_of_session(request: Request) -> int:
-    """The slot of the command that a session performs, or of the key that SESSION REGISTER or CLOSE names."""
+    """Return the slot of SESSION PERFORM's inner command, or of the key in `FOR key`.
+
+    Return `NO_SLOT` if the request has neither.
+    """
     if request[1].upper() == b"PERFORM":
-        performed = session_inner_request(request)
-        command = command_for(performed) if performed else None
+        inner_request = session_inner_request(request)
+        command = command_for(inner_request) if inner_request else None
         is_valid = isinstance(command, Command) and command.name != "session"
-        return slot_of_request(performed) if is_valid else NO_SLOT
+        return slot_of_request(inner_request) if is_valid else NO_SLOT
     key = session_routing_key(request)
     return NO_SLOT if key is None else slot_of(key)
 
 
 def _slots_of_patterns(request: Request) -> list[int]:
-    """The slots of the keys that SORT finds by patterns. Only a hash tag before the star keeps them in one slot."""
+    """Return the slot of each BY or GET pattern in a SORT request.
+
+    A pattern gives `SEVERAL_SLOTS` unless it has a hash tag before its star.
+    """
     slots: list[int] = []
-    for at in range(3, len(request)):
-        before, star, _ = request[at].partition(b"*")
-        if star and request[at - 1].upper() in _SORT_PATTERN_OPTIONS:
-            slots.append(slot_of(before) if _hash_tag_of(before) else SEVERAL_SLOTS)
+    for index in range(3, len(request)):
+        prefix, star, _ = request[index].partition(b"*")
+        if star and request[index - 1].upper() in _SORT_PATTERN_OPTIONS:
+            slots.append(slot_of(prefix) if _hash_tag_of(prefix) else SEVERAL_SLOTS)
     return slots
 
 
 def slot_of_transaction(watched: bytes, requests: bytes) -> Steps[int]:
-    """The slot of a transaction's commands and watched keys, from the arguments of TRANSACTION."""
+    """Compute the common slot of a transaction's encoded watched keys and commands, in steps."""
     slot = NO_SLOT
-    for number, tokens in enumerate(decode_request_chunks(watched)):
-        if number:
+    for chunk_index, tokens in enumerate(decode_request_chunks(watched)):
+        if chunk_index:
             yield
         slot = common_slot([slot, *[slot_of(key) for _, key, _ in tokens]])
-    for number, part in enumerate(decode_request_chunks(requests)):
-        if number:
+    for chunk_index, chunk in enumerate(decode_request_chunks(requests)):
+        if chunk_index:
             yield
-        slot = common_slot([slot, *map(slot_of_request, part)])
+        slot = common_slot([slot, *map(slot_of_request, chunk)])
     return slot
 
 
 def common_slot(slots: Iterable[int]) -> int:
-    """The slot of something whose parts have these slots."""
+    """Return the one slot that all these share, ignoring `NO_SLOT`.
+
+    Return `SEVERAL_SLOTS` if they differ, and `NO_SLOT` if there are no real slots.
+    """
     common = NO_SLOT
     for slot in slots:
         if common == NO_SLOT:

@@ -1,7 +1,16 @@
-"""Where the data is: values by key in sixteen databases, and time.
+"""The storage layer: sixteen databases of keys and values, with expiry and snapshots.
 
-Reading order: `keyspace`, `databases`, `collection` (what values of many elements have in common), `buckets`
-(where hashes and sets keep theirs), `chunked_list` (the same for lists), `cow_sorted_list` (for sorted sets), `undo`,
-`snapshot` (all of it as bytes), `frozen_state` (the same, for nodes to compare), `prng`,
-`admission` (which writes a script may do while memory or a disk is full).
+Reading order:
+
+- `keyspace`: the keys of one database.
+- `databases`: all databases of a machine.
+- `collection`: the base class of values that have elements.
+- `buckets`: the container for hashes and sets.
+- `chunked_list`: the container for lists.
+- `cow_sorted_list`: the container for sorted sets and expiry times.
+- `undo`: an undo log.
+- `snapshot`: the snapshot format.
+- `frozen_state`: a frozen view with digests, for consistency checks.
+- `prng`: deterministic random numbers.
+- `admission`: which writes a script may do while memory or a disk is full.
 """

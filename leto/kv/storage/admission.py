@@ -1,11 +1,12 @@
-"""The rules for the writes of a script while memory or a disk is full.
+"""Admission control for a script's writes while memory or a disk is full.
 
-Full memory follows Redis. A script may not start with a write that can add data, but after its
-first write it runs to its end. A script with a shebang, or a function, does not start at all unless
-it has the flag `no-writes` or `allow-oom`.
+When memory is full, Leto behaves like Redis. A script's first write is rejected if it can add data,
+but once the script has written anything, it may run to its end. A script with a shebang, or a
+function, does not start at all unless it has the flag `no-writes` or `allow-oom`.
 
-The reserve of a full disk is needed for deletions, so there an earlier write does not help. If a
-script has one write rejected and another one accepted, `leto.kv.script_effects` undoes the script.
+When a disk is full, its reserve is needed for deletions, so an earlier write does not permit later
+ones. If one write is accepted and another is rejected, `leto.kv.script_effects` rolls the script
+back.
 """
 
 from collections.abc import Sequence
@@ -15,10 +16,10 @@ from leto.resp import ErrorReply, Reply
 
 
 class Admission:
-    """The decisions about the writes of one run of a script.
+    """The admission decisions for one run of a script while memory or a disk is full.
 
     Args:
-        error: the reply to commands that can add data: `OOM`, or `MISCONF` for a full disk.
+        error: The reply to commands that can add data: `OOM`, or `MISCONF` for a full disk.
     """
 
     def __init__(self, error: ErrorReply) -> None:
@@ -33,7 +34,7 @@ class Admission:
         """Check whether a script that declares these flags may start.
 
         Raises:
-            CommandError: it may not.
+            CommandError: The flags include neither `allow-oom` nor `no-writes`.
         """
         self._allows_oom = b"allow-oom" in flags
         if not self._allows_oom and b"no-writes" not in flags:
@@ -41,7 +42,7 @@ class Admission:
             raise CommandError(self.error)
 
     def admit_write(self, *, may_grow: bool) -> bool:
-        """Decide whether the script may execute its next write."""
+        """Return whether the script may execute its next write, and record the decision."""
         must_finish = self._has_written and not self._is_disk_full
         if may_grow and not self._allows_oom and not must_finish:
             self._has_rejected_write = True
@@ -50,7 +51,10 @@ class Admission:
         return True
 
     def rejection(self, reply: Reply) -> ErrorReply | None:
-        """Return the client's error if the script, which ended with `reply`, must not be applied."""
+        """Return the error for the client if the finished script must not be applied, or None.
+
+        `reply` is the reply with which the script ended.
+        """
         if self._has_rejected_start:
             return self.error
         if not self._has_rejected_write:
@@ -63,7 +67,7 @@ class Admission:
 
     @property
     def discards_transaction(self) -> bool:
-        """Whether a rejection also discards the transaction that contains the script.
+        """True if a rejection also discards the transaction that contains the script.
 
         In Redis, `OOM` for a script's first write is an ordinary error inside the reply to EXEC.
         """

@@ -1,20 +1,18 @@
-"""A dict in buckets: what hashes and sets keep their elements in, however many.
+"""A copy-on-write dictionary with linear hashing, which stores the elements of hashes and sets.
 
-Responsible for the cost of a large one: no call but a listing of all takes longer because there
-are more elements. It is copied without copying its elements, scanned a few at a time, and
-gives any of them by chance.
+It keeps operations on very large values short: it can be copied without copying its elements,
+scanned with a cursor, and sampled at random.
+
+The high bits of a key's CRC-32 select its bucket. Whenever the dictionary grows by 64 elements, the
+next bucket in turn is split in two, and whenever it shrinks by 64, the last split is undone. The
+number of buckets therefore depends only on the number of elements, and a small dictionary is a
+single bucket in insertion order. Copies share each bucket until one of them changes it.
 
 Invariants:
-    1. What is listed, and in which order, follows from the changes alone. A copy that was made by
-       setting all elements in this order is the same, also in what later changes do.
-    2. A scan from cursor 0 to cursor 0 lists each element that was there all the while, at
-       whichever node each part is asked for.
-
-An element belongs to the bucket of its checksum's first bits: few bits while there are
-few elements. With each 64 elements more, the next bucket in turn is split into two, and with 64
-fewer they are joined (linear hashing). So the number of buckets follows from the number of
-elements, and a small dict is a single bucket, which lists its elements in the order in which they
-came. Buckets are shared between a dict and its copies until one of them changes one.
+    1. The iteration order depends only on the sequence of changes. A dictionary that is rebuilt by
+       inserting all elements in that order is identical, and stays so under later changes.
+    2. A scan from cursor 0 back to cursor 0 returns every element that was present throughout, even
+       if different nodes serve its calls.
 """
 
 from collections.abc import Iterator
@@ -25,49 +23,49 @@ from zlib import crc32
 from leto.kv.storage.prng import Prng
 from leto.steps import ELEMENTS_PER_STEP, Steps, collect, iter_chunks
 
-BUCKET_SIZE: Final = 64  # on average
+BUCKET_SIZE: Final = 64  # the average number of elements in a bucket
 _CHECKSUM_BITS: Final = 32
-_CAPACITY_FACTOR: Final = 4  # times that size: more than a bucket ever has, by chance
-_DRAWS_MAX: Final = 100  # each finds an element in one of four cases
-_RANDOM_PICK_COST: Final = 4  # choosing a key takes as long as listing so many
+_CAPACITY_FACTOR: Final = 4  # in practice, no bucket exceeds this multiple of `BUCKET_SIZE`
+_DRAWS_MAX: Final = 100  # each draw succeeds with a probability of about 1/4
+_RANDOM_PICK_COST: Final = 4  # one random pick costs as much as iterating over this many keys
 
 Value = TypeVar("Value")
 
 
 class BucketedDict(Generic[Value]):
-    """Values by key; None is not a value."""
+    """A copy-on-write mapping from bytes to values, in hash buckets. Values must not be None."""
 
     __slots__ = ("_buckets", "_count", "_is_unshared", "_shift", "_split_count")
 
     def __init__(self) -> None:
         self._buckets: list[dict[bytes, Value]] = [{}]
-        self._is_unshared = b"\1"  # by bucket: whether no copy has it, too
+        self._is_unshared = b"\1"  # a flag for each bucket: set if no copy shares it
         self._count = 0
-        self._shift = _CHECKSUM_BITS  # of a checksum: what is left tells buckets apart,
-        self._split_count = 0  # but the first so many, which are split by one bit more
+        self._shift = _CHECKSUM_BITS  # shifting a checksum right by this gives its unsplit bucket
+        self._split_count = 0  # the leading buckets that are split by one more bit
 
     def __len__(self) -> int:
-        """How many elements there are."""
+        """Return the number of elements."""
         return self._count
 
     def __iter__(self) -> Iterator[bytes]:
-        """List the keys."""
+        """Iterate over the keys."""
         return chain.from_iterable(self._buckets)
 
     def __contains__(self, key: bytes) -> bool:
-        """Tell if a key has a value."""
+        """Return whether the key is present."""
         return key in self._buckets[self._bucket_index_of_key(key)]
 
     def items(self) -> Iterator[tuple[bytes, Value]]:
-        """List the keys with their values."""
+        """Iterate over the keys and their values."""
         return chain.from_iterable([bucket.items() for bucket in self._buckets])
 
     def get(self, key: bytes) -> Value | None:
-        """Return the value of a key."""
+        """Return the value of a key, or None if it is missing."""
         return self._buckets[self._bucket_index_of_key(key)].get(key)
 
     def set(self, key: bytes, value: Value) -> Value | None:
-        """Give a key a value; return the one before."""
+        """Set the value of a key. Return the previous value, or None if the key is new."""
         bucket = self._writable_bucket(self._bucket_index_of_key(key))
         old = bucket.get(key)
         bucket[key] = value
@@ -78,70 +76,77 @@ class BucketedDict(Generic[Value]):
         return old
 
     def pop(self, key: bytes) -> Value | None:
-        """Take a key away; return its value."""
-        number = self._bucket_index_of_key(key)
-        if key not in self._buckets[number]:
+        """Remove a key. Return its value, or None if it was missing."""
+        bucket_index = self._bucket_index_of_key(key)
+        if key not in self._buckets[bucket_index]:
             return None
-        value = self._writable_bucket(number).pop(key)
+        value = self._writable_bucket(bucket_index).pop(key)
         self._count -= 1
         if self._count // BUCKET_SIZE < len(self._buckets) > 1:
             self._merge_last_split()
         return value
 
-    def random_key(self, chance: Prng) -> bytes:
-        """Choose one of the keys, each as likely; there must be one."""
+    def random_key(self, prng: Prng) -> bytes:
+        """Return a uniformly random key. The dictionary must not be empty."""
         if len(self._buckets) > 1:
-            # As if each bucket had as many places, of which some are empty: then draw again.
+            # Rejection sampling: treat all buckets as equally large, and draw again if the position
+            # is past the end of the bucket.
             for _ in range(_DRAWS_MAX):
-                bucket = self._buckets[chance.randrange(len(self._buckets))]
-                place = chance.randrange(_CAPACITY_FACTOR * BUCKET_SIZE)
-                if place < len(bucket):
-                    return next(islice(bucket, place, None))
-        return next(islice(self, chance.randrange(self._count), None))
+                bucket = self._buckets[prng.randrange(len(self._buckets))]
+                position = prng.randrange(_CAPACITY_FACTOR * BUCKET_SIZE)
+                if position < len(bucket):
+                    return next(islice(bucket, position, None))
+        return next(islice(self, prng.randrange(self._count), None))
 
-    def sample(self, count: int, chance: Prng) -> Steps[list[bytes]]:
-        """Choose so many different keys, or all; with a negative count, a key may come again."""
+    def sample(self, count: int, prng: Prng) -> Steps[list[bytes]]:
+        """Choose random keys in steps, with the `count` semantics of SRANDMEMBER.
+
+        A positive count gives that many distinct keys, or all keys if there are fewer. A negative
+        count gives `-count` keys, which may repeat. A small sample is drawn key by key, and a large
+        one with a partial Fisher-Yates shuffle.
+        """
         if count < 0:
-            times = -count if self._count else 0
-            return (yield from collect(self.random_key(chance) for _ in range(times)))
+            draw_count = -count if self._count else 0
+            return (yield from collect(self.random_key(prng) for _ in range(draw_count)))
         if count * _RANDOM_PICK_COST < self._count:
             chosen: dict[bytes, None] = {}
             while len(chosen) < count:
-                chosen[self.random_key(chance)] = None
+                chosen[self.random_key(prng)] = None
                 if len(chosen) % ELEMENTS_PER_STEP == 0:
                     yield
             return list(chosen)
         keys = yield from collect(iter(self))
         if count < self._count:
-            for places in iter_chunks(range(count)):
-                for place in places:
-                    other = place + chance.randrange(self._count - place)
-                    keys[place], keys[other] = keys[other], keys[place]
+            for positions in iter_chunks(range(count)):
+                for position in positions:
+                    other = position + prng.randrange(self._count - position)
+                    keys[position], keys[other] = keys[other], keys[position]
                 yield
             del keys[count:]
         return keys
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
-        """List some elements, `count` or more while there are as many, and all of a small dict.
+        """Return whole buckets from `cursor` on, until there are at least `count` elements.
 
         Returns:
-            The cursor to go on from, 0 at the end, and the elements. A cursor is a checksum:
-            buckets may be split and joined meanwhile.
+            The next cursor, which is 0 at the end, and the elements. A cursor is the lowest
+            checksum that has not been visited, so it stays valid when buckets are split or merged.
         """
-        found: list[tuple[bytes, Value]] = []
+        elements: list[tuple[bytes, Value]] = []
         while cursor < 1 << _CHECKSUM_BITS:
-            number = self._bucket_index_of_checksum(cursor)
-            found += self._buckets[number].items()
-            if number < 2 * self._split_count:
-                cursor = number + 1 << self._shift - 1
+            bucket_index = self._bucket_index_of_checksum(cursor)
+            elements += self._buckets[bucket_index].items()
+            # Move to the lowest checksum of the next bucket. A split bucket covers half as many.
+            if bucket_index < 2 * self._split_count:
+                cursor = bucket_index + 1 << self._shift - 1
             else:
-                cursor = number + 1 - self._split_count << self._shift
-            if len(found) >= count:
-                return cursor % (1 << _CHECKSUM_BITS), found
-        return 0, found
+                cursor = bucket_index + 1 - self._split_count << self._shift
+            if len(elements) >= count:
+                return cursor % (1 << _CHECKSUM_BITS), elements
+        return 0, elements
 
     def copy(self) -> "BucketedDict[Value]":
-        """Return an independent copy, with the elements in their order."""
+        """Return a copy-on-write copy with the same iteration order."""
         copy: BucketedDict[Value] = BucketedDict()
         copy._buckets = self._buckets.copy()
         copy._count = self._count
@@ -150,7 +155,10 @@ class BucketedDict(Generic[Value]):
         return copy
 
     def shrink(self, count: int) -> None:
-        """Let go of about so many elements; after that, only `len` and this still work."""
+        """Free about `count` elements of a dictionary that is being discarded.
+
+        Afterwards, only `len` and `shrink` may be used.
+        """
         while count > 0 and self._buckets:
             size = len(self._buckets.pop())
             self._count -= size
@@ -160,18 +168,20 @@ class BucketedDict(Generic[Value]):
         return self._bucket_index_of_checksum(crc32(key)) if len(self._buckets) > 1 else 0
 
     def _bucket_index_of_checksum(self, checksum: int) -> int:
-        number = checksum >> self._shift
-        if number < self._split_count:
-            return checksum >> self._shift - 1
-        return number + self._split_count
+        """Return the index of a checksum's bucket, by linear hashing on its high bits."""
+        bucket_index = checksum >> self._shift
+        if bucket_index < self._split_count:
+            return checksum >> self._shift - 1  # already split: one more bit selects the half
+        return bucket_index + self._split_count  # each earlier split has moved this bucket up
 
-    def _writable_bucket(self, number: int) -> dict[bytes, Value]:
-        """Return a bucket to be changed."""
-        if not self._is_unshared[number]:
-            self._replace_buckets(number, 1, [self._buckets[number].copy()])
-        return self._buckets[number]
+    def _writable_bucket(self, bucket_index: int) -> dict[bytes, Value]:
+        """Return the bucket at this index, after copying it if it is shared."""
+        if not self._is_unshared[bucket_index]:
+            self._replace_buckets(bucket_index, 1, [self._buckets[bucket_index].copy()])
+        return self._buckets[bucket_index]
 
     def _split_next_bucket(self) -> None:
+        """Split the next unsplit bucket in two, by the next bit of each key's checksum."""
         next_bit = 1 << self._shift - 1
         first: dict[bytes, Value] = {}
         second: dict[bytes, Value] = {}
@@ -183,14 +193,20 @@ class BucketedDict(Generic[Value]):
         self._replace_buckets(2 * self._split_count, 1, [first, second])
 
     def _merge_last_split(self) -> None:
-        """Undo the last split."""
+        """Merge the two buckets that were split most recently."""
         bits = (len(self._buckets) - 1).bit_length() - 1
         first = 2 * (len(self._buckets) - 1 - (1 << bits))
         self._replace_buckets(first, 2, [self._buckets[first] | self._buckets[first + 1]])
 
-    def _replace_buckets(self, first: int, count: int, new: list[dict[bytes, Value]]) -> None:
-        self._buckets[first : first + count] = new
+    def _replace_buckets(
+        self, first: int, count: int, new_buckets: list[dict[bytes, Value]]
+    ) -> None:
+        """Replace `count` buckets from index `first` on, and update the linear hashing state.
+
+        The new buckets are marked as unshared.
+        """
+        self._buckets[first : first + count] = new_buckets
         before, after = self._is_unshared[:first], self._is_unshared[first + count :]
-        self._is_unshared = b"%b%b%b" % (before, b"\1" * len(new), after)
+        self._is_unshared = b"%b%b%b" % (before, b"\1" * len(new_buckets), after)
         bits = len(self._buckets).bit_length() - 1
         self._shift, self._split_count = _CHECKSUM_BITS - bits, len(self._buckets) - (1 << bits)

@@ -1,10 +1,10 @@
-"""A list in runs: what a list keeps its elements in, however many.
+"""A copy-on-write list that is stored in chunks, which holds the elements of Redis lists.
 
-Responsible for the cost of a long one: it is copied without copying its elements, and whichever of the
-two changes a run first takes a copy of that. An element at an end is reached at once, any other by
-going from the nearer end, run by run.
+A copy shares all chunks with the original, and each side copies a chunk before it first changes it.
+Access at either end takes constant time. Other elements are found by walking over the chunks from
+the nearer end.
 
-Invariant: no run is empty, or longer than `CHUNK_LENGTH`.
+Invariant: no chunk is empty or longer than `CHUNK_LENGTH`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,101 +13,100 @@ from typing import Final
 
 from leto.steps import untrack_gc
 
-CHUNK_LENGTH: Final = 512  # elements, at the most
-_MERGE_DIVISOR: Final = 4  # a run of so small a part of that is joined to a neighbour that has room
+CHUNK_LENGTH: Final = 512  # the maximum number of elements in a chunk
+_MERGE_DIVISOR: Final = 4  # a chunk that is at most a quarter full may be merged with a neighbour
 
 
 class ChunkedList:
-    """Byte strings by their index, the first one's 0."""
+    """A copy-on-write list of byte strings, stored in chunks of bounded length."""
 
     __slots__ = ("_chunks", "_count", "_is_unshared")
 
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
-        self._is_unshared: list[bool] | None = (
-            None  # by run: whether no copy has it, too; None: all
-        )
+        # A flag for each chunk: true if no copy shares it. None means that no chunk is shared.
+        self._is_unshared: list[bool] | None = None
         self._count = 0
 
     def __len__(self) -> int:
-        """How many elements there are."""
+        """Return the number of elements."""
         return self._count
 
     def __iter__(self) -> Iterator[bytes]:
-        """List the elements."""
+        """Iterate over the elements from first to last."""
         return chain.from_iterable(self._chunks)
 
     def __reversed__(self) -> Iterator[bytes]:
-        """List the elements, the last one first."""
+        """Iterate over the elements from last to first."""
         return chain.from_iterable(map(reversed, reversed(self._chunks)))
 
     def get(self, index: int) -> bytes:
-        """Return the element of an index."""
-        number, place = self._locate(index)
-        return self._chunks[number][place]
+        """Return the element at this index."""
+        chunk_index, offset = self._locate(index)
+        return self._chunks[chunk_index][offset]
 
     def iter_range(self, start: int, stop: int) -> Iterator[bytes]:
-        """List the elements from one index up to another."""
+        """Iterate over the elements from index `start` up to, but not including, `stop`."""
         if start >= stop:
             return iter(())
-        number, place = self._locate(start)
-        run = self._chunks[number]
-        if place + stop - start <= len(run):
-            return iter(run[place : place + stop - start])
-        rest = chain.from_iterable(islice(self._chunks, number + 1, None))
-        return islice(chain(run[place:], rest), stop - start)
+        chunk_index, offset = self._locate(start)
+        chunk = self._chunks[chunk_index]
+        if offset + stop - start <= len(chunk):
+            return iter(chunk[offset : offset + stop - start])
+        rest = chain.from_iterable(islice(self._chunks, chunk_index + 1, None))
+        return islice(chain(chunk[offset:], rest), stop - start)
 
     def insert(self, index: int, element: bytes) -> None:
-        """Put an element before the one of that index; last, if the index is the length."""
-        runs = self._chunks
+        """Insert an element before this index, or append it if the index equals the length."""
+        chunks = self._chunks
         if index == self._count:
-            if not runs or len(runs[-1]) == CHUNK_LENGTH:
-                self._insert_chunk(len(runs), [])
-            self._writable_chunk(len(runs) - 1).append(element)
+            if not chunks or len(chunks[-1]) == CHUNK_LENGTH:
+                self._insert_chunk(len(chunks), [])
+            self._writable_chunk(len(chunks) - 1).append(element)
         elif index == 0:
-            if len(runs[0]) == CHUNK_LENGTH:
+            if len(chunks[0]) == CHUNK_LENGTH:
                 self._insert_chunk(0, [])
             self._writable_chunk(0).insert(0, element)
         else:
-            number, place = self._locate(index)
-            run = self._writable_chunk(number)
-            run.insert(place, element)
-            if len(run) > CHUNK_LENGTH:
-                half = len(run) // 2
-                self._insert_chunk(number + 1, run[half:])
-                del run[half:]
+            chunk_index, offset = self._locate(index)
+            chunk = self._writable_chunk(chunk_index)
+            chunk.insert(offset, element)
+            if len(chunk) > CHUNK_LENGTH:
+                half = len(chunk) // 2
+                self._insert_chunk(chunk_index + 1, chunk[half:])
+                del chunk[half:]
         self._count += 1
 
     def pop(self, index: int) -> bytes:
-        """Take out the element of an index, and return it."""
-        number, place = self._locate(index)
-        run = self._writable_chunk(number)
-        element = run.pop(place)
+        """Remove and return the element at this index."""
+        chunk_index, offset = self._locate(index)
+        chunk = self._writable_chunk(chunk_index)
+        element = chunk.pop(offset)
         self._count -= 1
-        if len(run) * _MERGE_DIVISOR <= CHUNK_LENGTH:
-            self._merge_short_chunk(number)
+        if len(chunk) * _MERGE_DIVISOR <= CHUNK_LENGTH:
+            self._merge_short_chunk(chunk_index)
         return element
 
     def replace(self, index: int, element: bytes) -> bytes:
-        """Put an element in the place of the one that an index has, and return that."""
-        number, place = self._locate(index)
-        run = self._writable_chunk(number)
-        old, run[place] = run[place], element
+        """Replace the element at this index, and return the old element."""
+        chunk_index, offset = self._locate(index)
+        chunk = self._writable_chunk(chunk_index)
+        old, chunk[offset] = chunk[offset], element
         return old
 
     def extend(self, elements: Sequence[bytes]) -> None:
-        """Take in elements behind the last one."""
-        runs, taken = self._chunks, 0
-        if runs and len(runs[-1]) < CHUNK_LENGTH:
-            run = self._writable_chunk(len(runs) - 1)
-            taken = CHUNK_LENGTH - len(run)
-            run += elements[:taken]
-        for at in range(taken, len(elements), CHUNK_LENGTH):
-            self._insert_chunk(len(runs), list(elements[at : at + CHUNK_LENGTH]))
+        """Append the elements to the end of the list."""
+        chunks, topped_up_count = self._chunks, 0
+        if chunks and len(chunks[-1]) < CHUNK_LENGTH:
+            chunk = self._writable_chunk(len(chunks) - 1)
+            topped_up_count = CHUNK_LENGTH - len(chunk)
+            chunk += elements[:topped_up_count]
+        for start in range(topped_up_count, len(elements), CHUNK_LENGTH):
+            self._insert_chunk(len(chunks), list(elements[start : start + CHUNK_LENGTH]))
         self._count += len(elements)
 
     def copy(self) -> "ChunkedList":
-        """Return an independent copy."""
+        """Return a copy-on-write copy."""
         copy = ChunkedList()
         copy._chunks, copy._count = self._chunks.copy(), self._count
         if self._chunks:
@@ -116,7 +115,7 @@ class ChunkedList:
         return copy
 
     def shrink(self, count: int) -> None:
-        """Let go of about so many of the last elements."""
+        """Free about `count` elements from the end, in whole chunks, when the list is discarded."""
         while count > 0 and self._chunks:
             size = len(self._chunks.pop())
             if self._is_unshared is not None:
@@ -125,51 +124,55 @@ class ChunkedList:
             count -= size
 
     def _locate(self, index: int) -> tuple[int, int]:
-        """The number of the run that has an element, and its place there."""
-        runs = self._chunks
+        """Return the index of the chunk that holds an element, and the offset within that chunk."""
+        chunks = self._chunks
         if index < 0:
             index += self._count
         if index * 2 < self._count:
-            number = 0
-            while index >= len(runs[number]):
-                index -= len(runs[number])
-                number += 1
-            return number, index
-        number, behind = len(runs) - 1, self._count - index  # elements from this one on
-        while behind > len(runs[number]):
-            behind -= len(runs[number])
-            number -= 1
-        return number, len(runs[number]) - behind
+            chunk_index = 0
+            while index >= len(chunks[chunk_index]):
+                index -= len(chunks[chunk_index])
+                chunk_index += 1
+            return chunk_index, index
+        # The distance counts the element itself and all elements after it.
+        chunk_index, distance_from_end = (len(chunks) - 1, self._count - index)
+        while distance_from_end > len(chunks[chunk_index]):
+            distance_from_end -= len(chunks[chunk_index])
+            chunk_index -= 1
+        return chunk_index, len(chunks[chunk_index]) - distance_from_end
 
-    def _writable_chunk(self, number: int) -> list[bytes]:
-        """Return a run to be changed."""
-        run = self._chunks[number]
-        if self._is_unshared is not None and not self._is_unshared[number]:
-            run = self._chunks[number] = untrack_gc(run.copy())
-            self._is_unshared[number] = True
-        return run
+    def _writable_chunk(self, chunk_index: int) -> list[bytes]:
+        """Return the chunk at this index, after copying it if it is shared."""
+        chunk = self._chunks[chunk_index]
+        if self._is_unshared is not None and not self._is_unshared[chunk_index]:
+            chunk = self._chunks[chunk_index] = untrack_gc(chunk.copy())
+            self._is_unshared[chunk_index] = True
+        return chunk
 
-    def _insert_chunk(self, number: int, run: list[bytes]) -> None:
-        self._chunks.insert(number, untrack_gc(run))
+    def _insert_chunk(self, chunk_index: int, chunk: list[bytes]) -> None:
+        self._chunks.insert(chunk_index, untrack_gc(chunk))
         if self._is_unshared is not None:
-            self._is_unshared.insert(number, True)
+            self._is_unshared.insert(chunk_index, True)
 
-    def _remove_chunk(self, number: int) -> None:
-        del self._chunks[number]
+    def _remove_chunk(self, chunk_index: int) -> None:
+        del self._chunks[chunk_index]
         if self._is_unshared is not None:
-            del self._is_unshared[number]
+            del self._is_unshared[chunk_index]
 
-    def _merge_short_chunk(self, number: int) -> None:
-        """Let a short run be one with a neighbour, if that has room for more than it; or go."""
-        runs = self._chunks
-        if not runs[number]:
-            self._remove_chunk(number)
+    def _merge_short_chunk(self, chunk_index: int) -> None:
+        """Remove a chunk if it is empty, or else try to merge it with a neighbour.
+
+        Chunks are merged only if the result is at most half full.
+        """
+        chunks = self._chunks
+        if not chunks[chunk_index]:
+            self._remove_chunk(chunk_index)
             return
-        for first in (number - 1, number):
-            if 0 <= first < len(runs) - 1:
-                both = len(runs[first]) + len(runs[first + 1])
-                if both * 2 <= CHUNK_LENGTH:
-                    run = self._writable_chunk(first)
-                    run += runs[first + 1]
+        for first in (chunk_index - 1, chunk_index):
+            if 0 <= first < len(chunks) - 1:
+                merged_length = len(chunks[first]) + len(chunks[first + 1])
+                if merged_length * 2 <= CHUNK_LENGTH:
+                    chunk = self._writable_chunk(first)
+                    chunk += chunks[first + 1]
                     self._remove_chunk(first + 1)
                     return

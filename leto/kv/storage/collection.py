@@ -1,11 +1,11 @@
-"""What every value of many elements has in common: hashes, lists, sets and their like.
+"""The base class of values that have elements, such as hashes, lists and sets.
 
-Responsible for how such a value is kept: changed in place, copied only while a frozen view
-shows it, counted in bytes, and written to snapshots as a sequence of byte strings. What its
-elements mean is the business of the module of its type.
+It defines how the keyspace manages such a value. A collection is changed in place, is copied only
+if a frozen view may share it, tracks its own size, and is written to snapshots as a sequence of
+byte strings. The module of each type defines what the elements mean.
 
-A type changes its elements by its own few primitive methods, and by nothing else: these keep
-`size_bytes` right.
+Each type must change its elements only through its own primitive methods, which keep `size_bytes`
+up to date.
 """
 
 from abc import ABC, abstractmethod
@@ -18,13 +18,13 @@ from leto.steps import Steps
 if TYPE_CHECKING:
     from leto.kv.storage.undo import UndoLog
 
-ELEMENT_OVERHEAD_BYTES: Final = 90  # of a bytes object and its places in a dict and a list
+ELEMENT_OVERHEAD_BYTES: Final = 90  # a bytes object, and its references in a dict and a list
 
 
 class Collection(ABC):
-    """A value of many elements.
+    """The abstract base class of values that have elements.
 
-    `generation`, `counted_bytes`, `indexed_expiry_ms` and `version` are written by `Keyspace` alone.
+    Only `Keyspace` writes `generation`, `counted_bytes`, `indexed_expiry_ms` and `version`.
     """
 
     __slots__ = (
@@ -37,53 +37,59 @@ class Collection(ABC):
         "version",
     )
 
-    type_name: ClassVar[Simple]  # as TYPE tells it
-    code: ClassVar[int]  # in snapshots
-    empty_bytes: ClassVar[int]  # what one occupies beside its elements; measured
-    strings_per_element: ClassVar[int]  # of `dump`; `load` gets so many, or a multiple
-    persists_when_empty: ClassVar[bool] = False  # whether its key stays when the last element goes
+    type_name: ClassVar[Simple]  # the reply to TYPE
+    code: ClassVar[int]  # identifies the type in snapshots
+    empty_bytes: ClassVar[int]  # the measured size of an empty collection
+    strings_per_element: ClassVar[int]  # in `dump`; `load` always gets a multiple of this
+    # Whether the key remains after its last element is removed.
+    persists_when_empty: ClassVar[bool] = False
 
     def __init__(self) -> None:
-        self.size_bytes = self.empty_bytes  # an estimate of what it occupies
-        self.generation = -1  # of the keyspace in which it may be changed in place
-        self.counted_bytes = 0  # of `size_bytes`, those that the keyspace has counted
-        self.next_expiry_ms: int | None = (
-            None  # when the next element expires; None: no element does
-        )
-        self.indexed_expiry_ms: int | None = None  # the `next_expiry_ms` that the keyspace knows
-        self.undo: UndoLog | None = None  # which has the value as it was, so that it may be changed
-        self.version = 0  # of the keyspace's changes, the last one that concerned this value
+        self.size_bytes = self.empty_bytes  # the estimated memory use
+        self.generation = -1  # the keyspace generation in which it may be changed in place
+        self.counted_bytes = 0  # the `size_bytes` that the keyspace last accounted for
+        # When the next element expires, or None if no element has an expiry.
+        self.next_expiry_ms: int | None = None
+        # The `next_expiry_ms` in the keyspace's expiry index.
+        self.indexed_expiry_ms: int | None = None
+        # An undo log that already holds the previous value, so that this one may be changed in
+        # place.
+        self.undo: UndoLog | None = None
+        self.version = 0  # changes with each modification; WATCH compares it
 
     @abstractmethod
     def __len__(self) -> int:
-        """How many elements it has."""
+        """Return the number of elements."""
 
     @property
     def string_count(self) -> int:
-        """How many strings `dump` gives."""
+        """The number of strings that `dump` yields."""
         return len(self) * self.strings_per_element
 
     @abstractmethod
     def copy(self) -> Self:
-        """Return an independent copy, with the elements in their order."""
+        """Return an independent copy with the same order of elements."""
 
     @abstractmethod
     def dump(self) -> Iterator[bytes]:
-        """The byte strings from which `load` makes the same value again."""
+        """Serialize the value as byte strings, from which `load` can rebuild it."""
 
     @abstractmethod
     def load(self, strings: Sequence[bytes]) -> None:
-        """Take in the next strings of a dump, whole elements of `strings_per_element` each."""
+        """Add the elements in the next strings of a dump, each of `strings_per_element` strings."""
 
     @classmethod
     def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
-        """Tell if `load` can take in strings that a client may have made up (RESTORE)."""
+        """Return whether these untrusted strings, such as those from RESTORE, are safe to `load`.
+
+        The default rejects everything.
+        """
         return False
 
     def load_checked(self, strings: Sequence[bytes]) -> bool:
-        """Take in the next strings of such a dump; False if they cannot be part of this value.
+        """Validate and load the next chunk of an untrusted dump. Return False if it is invalid.
 
-        `is_valid_dump` judges a whole dump, and this method a dump that comes in pieces.
+        `is_valid_dump` checks a complete dump; this method is for one that arrives in chunks.
         """
         is_accepted = self.is_valid_dump(strings)
         if is_accepted:
@@ -92,27 +98,30 @@ class Collection(ABC):
 
     @property
     def is_complete(self) -> bool:
-        """Whether `load_checked` has taken in all that the value needs."""
+        """True if the chunks passed to `load_checked` so far form a complete value."""
         return len(self) > 0
 
     def count_expired(self, _unix_ms: int) -> int:
-        """Count the elements that expire by this time."""
+        """Count the elements that expire by this time. By default, elements never expire."""
         return 0
 
     def remove_expired(self, _unix_ms: int) -> Steps[None]:
-        """Remove the elements that expire by this time."""
+        """Remove the elements that expire by this time, in steps. The default does nothing."""
         yield from ()
 
     @abstractmethod
     def shrink(self, count: int) -> None:
-        """Let go of about so many elements: no key has this value any more."""
+        """Free about `count` elements of a deleted value, so that it can be freed incrementally."""
 
 
 class Scannable(Collection):
-    """A value whose elements have names, by which HSCAN and its like list them."""
+    """A collection with named elements, which HSCAN, SSCAN or ZSCAN can iterate over."""
 
     __slots__ = ()
 
     @abstractmethod
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
-        """List some elements, each with its name first, as `BucketedDict.scan` does."""
+        """Return the next cursor and a batch of elements, as `BucketedDict.scan` does.
+
+        Each element is a tuple that starts with the element's name.
+        """

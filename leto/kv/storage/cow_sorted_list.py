@@ -1,10 +1,10 @@
-"""A sorted list that is copied without copying its elements.
+"""A copy-on-write sorted list, for the order of sorted sets and for a keyspace's expiry times.
 
-Responsible for the cost of a copy: 0.1 ms with a million elements, the first change among it. A sorted set keeps its order in
-one, a keyspace the times when keys expire.
+Copying a list of a million elements, including the first change afterwards, takes 0.1 ms.
 
-`SortedList` keeps its elements in runs of about a thousand. A copy shares them, and whichever of the two
-changes a run first takes a copy of that. All changes of `SortedList` go through the few methods here.
+`SortedList` stores its elements in chunks of about a thousand. A copy shares the chunks with the
+original, and each side copies a chunk before it first changes it. All changes to a `SortedList` go
+through the few methods that are overridden here.
 """
 
 from bisect import bisect_right, insort
@@ -20,11 +20,12 @@ if TYPE_CHECKING:
 
 Element = TypeVar("Element", bound="SupportsRichComparison")
 
-_REBUILD_FACTOR: Final = 4  # so many times the new ones are more than a list has: it is built anew
+# `SortedList.update` rebuilds the list if it adds at least a quarter of its length.
+_REBUILD_FACTOR: Final = 4
 
 
 class CowSortedList(SortedList[Element]):
-    """Elements in order; either of two copies may change without the other."""
+    """A `SortedList` whose copies share their chunks until they change them."""
 
     _lists: list[list[Element]]
     _maxes: list[Element]
@@ -34,14 +35,14 @@ class CowSortedList(SortedList[Element]):
     _load: int
 
     def __init__(self, elements: Iterable[Element] = ()) -> None:
-        self._is_unshared: list[bool] | None = None  # by run; None: all of them are
-        self._is_fork = False  # of a list that has not changed since, and neither has this one
+        self._is_unshared: list[bool] | None = None  # a flag for each chunk; None: none is shared
+        self._is_fork = False  # true while it still shares even the chunk list with its parent
         super().__init__()
         if elements != ():
             self.update(elements)
 
     def copy(self) -> "CowSortedList[Element]":
-        """Return an independent copy."""
+        """Return a copy-on-write copy."""
         copy: CowSortedList[Element] = CowSortedList()
         copy._lists, copy._maxes = self._lists.copy(), self._maxes.copy()
         copy._index, copy._offset = self._index.copy(), self._offset
@@ -54,7 +55,7 @@ class CowSortedList(SortedList[Element]):
         return copy
 
     def fork(self) -> "CowSortedList[Element]":
-        """Return a list with the same elements. Do not use it after this list has changed."""
+        """Return a temporary copy in constant time. It is invalid once this list changes."""
         fork: CowSortedList[Element] = CowSortedList.__new__(CowSortedList)
         fork._lists, fork._maxes, fork._len = self._lists, self._maxes, self._len
         fork._index, fork._offset, fork._load = [], 0, self._load
@@ -62,34 +63,34 @@ class CowSortedList(SortedList[Element]):
         return fork
 
     def _detach_from_parent(self) -> None:
-        """Be a list of its own, since a fork is about to change."""
+        """Turn a fork into an ordinary copy-on-write copy, before its first change."""
         self._lists, self._maxes = self._lists.copy(), self._maxes.copy()
         self._is_unshared = [False] * len(self._lists) or None
         self._is_fork = False
 
     def add(self, element: Element) -> None:
-        """Take in an element."""
+        """Insert an element in sort order."""
         if self._is_fork:
             self._detach_from_parent()
         maxes = self._maxes
         if not maxes:
             super().add(element)
             return
-        # As `SortedList.add`, with fewer calls.
-        number = bisect_right(maxes, element)
-        if number == len(maxes):
-            number -= 1
-            maxes[number] = element
+        # `SortedList.add` is inlined here, to save calls.
+        chunk_index = bisect_right(maxes, element)
+        if chunk_index == len(maxes):
+            chunk_index -= 1
+            maxes[chunk_index] = element
         if self._is_unshared is not None:
-            self._unshare_chunk(number)
-        run = self._lists[number]
-        insort(run, element)
+            self._unshare_chunk(chunk_index)
+        chunk = self._lists[chunk_index]
+        insort(chunk, element)
         self._len += 1
-        if self._index or len(run) > 2 * self._load:
-            self._expand(number)
+        if self._index or len(chunk) > 2 * self._load:
+            self._expand(chunk_index)
 
     def clear(self) -> None:
-        """Forget all elements."""
+        """Remove all elements."""
         if self._is_fork:
             self._detach_from_parent()
         self._is_unshared = None
@@ -98,65 +99,69 @@ class CowSortedList(SortedList[Element]):
     _clear = clear
 
     def update(self, elements: Iterable[Element]) -> None:
-        """Take in elements."""
+        """Insert all these elements in sort order."""
         if self._is_fork:
             self._detach_from_parent()
-        new = list(elements)
-        if self._is_unshared is not None and len(new) * _REBUILD_FACTOR >= self._len:
-            new += self
+        new_elements = list(elements)
+        if self._is_unshared is not None and len(new_elements) * _REBUILD_FACTOR >= self._len:
+            new_elements += self
             self.clear()
         count = len(self._lists)
-        super().update(new)
+        super().update(new_elements)
         if len(self._lists) != count:
-            for run in self._lists:
-                untrack_gc(run)
+            for chunk in self._lists:
+                untrack_gc(chunk)
 
     _update = update
 
     def extend_sorted(self, elements: list[Element]) -> None:
-        """Take in elements that are in order, and come after all that are here."""
+        """Append elements that are already sorted and come after all existing elements."""
         if self._is_fork:
             self._detach_from_parent()
-        for at in range(0, len(elements), self._load):
-            run = untrack_gc(elements[at : at + self._load])
-            self._lists.append(run)
-            self._maxes.append(run[-1])
+        for start in range(0, len(elements), self._load):
+            chunk = untrack_gc(elements[start : start + self._load])
+            self._lists.append(chunk)
+            self._maxes.append(chunk[-1])
             if self._is_unshared is not None:
                 self._is_unshared.append(True)
         self._len += len(elements)
-        self._index.clear()  # it is made anew when it is needed
+        self._index.clear()  # the positional index is rebuilt on demand
 
     def shrink(self, count: int) -> None:
-        """Let go of about so many elements; after that, only this still works."""
+        """Free about `count` elements of a discarded list. Only `shrink` may be used afterwards."""
         while count > 0 and self._lists:
             count -= len(self._lists.pop())
 
-    def _unshare_chunk(self, number: int) -> None:
-        """Let a run be changed."""
-        if self._is_unshared is not None and not self._is_unshared[number]:
-            self._lists[number] = untrack_gc(self._lists[number].copy())
-            self._is_unshared[number] = True
+    def _unshare_chunk(self, chunk_index: int) -> None:
+        """Copy the chunk at this index if it is shared, so that it can be changed."""
+        if self._is_unshared is not None and not self._is_unshared[chunk_index]:
+            self._lists[chunk_index] = untrack_gc(self._lists[chunk_index].copy())
+            self._is_unshared[chunk_index] = True
 
-    def _expand(self, number: int) -> None:
-        """A run is longer now: it may be split."""
+    def _expand(self, chunk_index: int) -> None:
+        """Let `SortedList` split a chunk that has grown too long, and mark the new one unshared."""
         count = len(self._lists)
-        super()._expand(number)  # type: ignore[misc]  # the stubs have no private methods
+        super()._expand(chunk_index)  # type: ignore[misc]  # the stubs omit private methods
         if len(self._lists) > count:
-            untrack_gc(self._lists[number + 1])
+            untrack_gc(self._lists[chunk_index + 1])
             if self._is_unshared is not None:
-                self._is_unshared.insert(number + 1, True)
+                self._is_unshared.insert(chunk_index + 1, True)
 
-    def _delete(self, number: int, place: int) -> None:
-        """Take out an element; a run that has become short is joined to the one before."""
+    def _delete(self, chunk_index: int, offset: int) -> None:
+        """Delete an element from a chunk, after unsharing the chunks that this will change.
+
+        `SortedList` merges a chunk that becomes too short with a neighbour, so the flags are
+        adjusted in advance for that merge.
+        """
         if self._is_fork:
             self._detach_from_parent()
         if self._is_unshared is not None:
-            self._unshare_chunk(number)
+            self._unshare_chunk(chunk_index)
             count = len(self._lists)
-            if len(self._lists[number]) - 1 <= self._load >> 1 and count > 1:
-                joined = max(number, 1)
-                self._unshare_chunk(joined - 1)
-                del self._is_unshared[joined]
-            elif len(self._lists[number]) == 1:
+            if len(self._lists[chunk_index]) - 1 <= self._load >> 1 and count > 1:
+                merged_index = max(chunk_index, 1)
+                self._unshare_chunk(merged_index - 1)
+                del self._is_unshared[merged_index]
+            elif len(self._lists[chunk_index]) == 1:
                 self._is_unshared = None
-        super()._delete(number, place)  # type: ignore[misc]  # as above
+        super()._delete(chunk_index, offset)  # type: ignore[misc]  # as above

@@ -1,7 +1,9 @@
-"""The sixteen databases of a machine: a keyspace each, and one time for all.
+"""The databases of a machine: one keyspace for each, all with the same time.
 
-Responsible for which keyspace a number means and for what concerns all of them. Most
-clients know only database 0; another one costs nothing until it is used.
+Clients can select sixteen databases. Internal databases after those hold scripts, function
+libraries, users, settings and the shard map. Most clients use only database 0, so the others are
+created on first use. This module also has the operations on all databases, and the record of a
+script's writes.
 """
 
 from collections import defaultdict
@@ -18,135 +20,141 @@ from leto.resp import Request
 from leto.steps import Steps
 
 DATABASE_COUNT: Final = 16  # Redis's default
-SCRIPTS_DB: Final = DATABASE_COUNT  # where the sources of scripts are, by their digest
-LIBRARIES_DB: Final = SCRIPTS_DB + 1  # and those of libraries of functions, by their name
-USERS_DB: Final = LIBRARIES_DB + 1  # where the users are, by name
-SETTINGS_DB: Final = USERS_DB + 1  # and what CONFIG SET has set for the whole cluster
-SHARD_MAP_DB: Final = (
-    SETTINGS_DB + 1
-)  # and which group owns which slots: see `leto.kv.sharding.changes`
+SCRIPTS_DB: Final = DATABASE_COUNT  # the sources of scripts, by digest
+LIBRARIES_DB: Final = SCRIPTS_DB + 1  # the sources of function libraries, by name
+USERS_DB: Final = LIBRARIES_DB + 1  # ACL users, by name
+SETTINGS_DB: Final = USERS_DB + 1  # the cluster-wide settings from CONFIG SET
+SHARD_MAP_DB: Final = SETTINGS_DB + 1  # The shard map: see `leto.kv.sharding.changes`.
 
-ENTRY_FULL_REASON: Final = "more room than its entry of the log has left"  # what a script may need
+# Completes the error message "the script needs ...".
+ENTRY_FULL_REASON: Final = "more room than its entry of the log has left"
 
 _DELETE_COMMANDS: Final = frozenset({b"DEL", b"del", b"UNLINK", b"unlink"})
-_DELETE_BATCH_KEYS: Final = 1_000  # keys
+_DELETE_BATCH_KEYS: Final = 1_000  # a merged DEL is closed when it has this many keys
 
-_CHANGE_COUNT_BITS: Final = 56  # of the 64 that a snapshot has for a version
+_CHANGE_COUNT_BITS: Final = 56  # the top 8 bits of a 64-bit version identify the database
 
 FrozenDatabases: TypeAlias = dict[int, FrozenKeyspace]
-"""By number, in order: database 0, and the others that are not as new."""
+"""Frozen keyspaces in index order: database 0, and all others that are not in their initial state.
+"""
 
 
 FlushHook: TypeAlias = Callable[[str, int], None]
-"""Hears of a command that deletes all keys, and how many there were."""
+"""A hook that gets the text of a FLUSHALL or FLUSHDB command, and the number of keys it deletes."""
 
 
 def release_databases(databases: FrozenDatabases) -> None:
     """Release frozen databases that are not needed any more."""
-    for keys in databases.values():
-        keys.release()
+    for keyspace in databases.values():
+        keyspace.release()
 
 
 def request_size_bytes(request: Request) -> int:
-    """How many bytes the words of a request have."""
+    """Return the total length of a request's arguments."""
     size_bytes = 0
-    for word in request:  # compiled, this is several times as fast as `sum`
-        size_bytes += len(word)
+    for arg in request:  # compiled, this is several times as fast as `sum`
+        size_bytes += len(arg)
     return size_bytes
 
 
 class ScriptRecord:
-    """What a script on a fork has done: plain commands that change the same again."""
+    """The writes of a script that runs on a fork, recorded as commands that can be replayed."""
 
     def __init__(self) -> None:
-        self.steps = 0  # of Lua and of what it has called; written by scripts
-        self.exceeded_reason = ""  # what it has needed too much of: it should have changed nothing
-        self.is_open = False  # a script runs
-        self.may_pause = False  # others may be served before it ends
+        self.steps = 0  # the work done by Lua and its commands; set by the script runner
+        self.exceeded_reason = ""  # the limit that the script exceeded; it must then be rolled back
+        self.is_open = False  # true while a script runs
+        self.may_pause = False  # whether other clients may be served before the script ends
         self.is_jit = False  # the script runs in LuaJIT; written by `leto.kv.script_effects`
-        self.admission: Admission | None = None  # if memory or a disk is full; written there, too
+        # Set by `leto.kv.script_effects` if memory or a disk is full.
+        self.admission: Admission | None = None
         self._requests: list[Request] = []
-        self._pending_deletes: list[bytes] = []  # by the last commands, which become one
-        self._pending_deletes_db_index = 0  # the number of their database
+        # Keys of consecutive deletions, merged into one DEL.
+        self._pending_deletes: list[bytes] = []
+        self._pending_deletes_db_index = 0
         self._bytes_left = 0
 
     def open(self, bytes_max: int, *, may_pause: bool = False) -> None:
-        """A script begins, whose commands may have so many bytes."""
+        """Start recording a script whose writes may have up to `bytes_max` bytes in total."""
         self.may_pause = may_pause
         self.steps, self.exceeded_reason, self.is_open = 0, "", True
         self._requests, self._bytes_left = [], bytes_max
 
     def has_space_for(self, request: Request) -> bool:
-        """Whether a command fits in the entry. If not, the script has needed too much."""
+        """Return whether a write fits in the log entry. If not, mark the limit as exceeded."""
         if request_size_bytes(request) > self._bytes_left:
             self.set_exceeded(ENTRY_FULL_REASON)
         return not self.exceeded_reason
 
-    def add(self, number: int, request: Request) -> None:
-        """Remember a command that has been done in that database."""
+    def add(self, db_index: int, request: Request) -> None:
+        """Record a write that was executed in this database, and count it against the size limit.
+
+        Consecutive DEL and UNLINK commands in one database are merged into one DEL.
+        """
         if request[0] in _DELETE_COMMANDS:
             if (
-                self._pending_deletes_db_index != number
+                self._pending_deletes_db_index != db_index
                 or len(self._pending_deletes) >= _DELETE_BATCH_KEYS
             ):
                 self._flush_pending_deletes()
-                self._pending_deletes_db_index = number
+                self._pending_deletes_db_index = db_index
             self._pending_deletes += request[1:]
         else:
             if self._pending_deletes:
                 self._flush_pending_deletes()
-            self._requests.append(in_database(number, request))
+            self._requests.append(in_database(db_index, request))
         self._bytes_left -= request_size_bytes(request)
         if self._bytes_left < 0:
             self.set_exceeded(ENTRY_FULL_REASON)
 
     def _flush_pending_deletes(self) -> None:
+        """Record the pending deletions as a single DEL command."""
         if self._pending_deletes:
             self._requests.append(
                 in_database(self._pending_deletes_db_index, (b"DEL", *self._pending_deletes))
             )
             self._pending_deletes = []
 
-    def set_exceeded(self, what: str) -> None:
-        """The script has needed too much."""
-        self.exceeded_reason = what
+    def set_exceeded(self, reason: str) -> None:
+        """Mark the script as having exceeded a limit. `reason` becomes part of its error reply."""
+        self.exceeded_reason = reason
 
     def close(self) -> list[Request]:
-        """The script has ended: its commands."""
+        """Stop recording, and return the script's writes."""
         self.is_open = False
         self._flush_pending_deletes()
         return self._requests
 
 
 class Databases:
-    """The keyspaces by number."""
+    """The keyspaces of a machine, by database index."""
 
     def __init__(self, first: Keyspace | None = None) -> None:
-        # Database 0, where nearly every command goes.
+        # Database 0, which nearly every command uses.
         self.first = Keyspace() if first is None else first
         self._keyspaces = {0: self.first}
-        self._undo: UndoLog | None = None  # while what is done may have to be undone
+        self._undo: UndoLog | None = None  # set inside `undoable`
         self._dirty_keys: DirtyKeys | None = None
         self._command_level = 1
-        self.script_calls: dict[str, int] = defaultdict(int)  # of each command; written by scripts
-        self.scripts_have_read = False  # since this was last asked; written by scripts
-        self.on_script_call: Callable[[int, Request], None] | None = (
-            None  # what scripts do, to monitors
-        )
-        self.script_record: ScriptRecord | None = None  # while this is a fork
+        # The number of calls from scripts, by command name.
+        self.script_calls: dict[str, int] = defaultdict(int)
+        self.scripts_have_read = False  # set by scripts; cleared by `pop_script_read_flag`
+        # Reports the commands of scripts, for MONITOR.
+        self.on_script_call: Callable[[int, Request], None] | None = None
+        self.script_record: ScriptRecord | None = None  # set only on a fork
         self.on_flush: FlushHook = lambda _command, _key_count: None
 
-    def __getitem__(self, number: int) -> Keyspace:
-        """Return the keyspace of a number; `GROUPS` is the last."""
-        keyspace = self._keyspaces.get(number)
+    def __getitem__(self, db_index: int) -> Keyspace:
+        """Return the keyspace of a client or internal database, and create it on first use."""
+        keyspace = self._keyspaces.get(db_index)
         if keyspace is None:
-            assert 0 <= number <= SHARD_MAP_DB, f"there is no database {number}"
-            keyspace = self._keyspaces[number] = Keyspace()
-            keyspace.restore_state(self.first.stamp_ms, _initial_state(number))
+            assert 0 <= db_index <= SHARD_MAP_DB, f"there is no database {db_index}"
+            keyspace = self._keyspaces[db_index] = Keyspace()
+            keyspace.restore_state(self.first.stamp_ms, _initial_state(db_index))
             keyspace.command_level = self._command_level
             keyspace.entry_index = self.first.entry_index
             keyspace.undo = self._undo
-            if number < DATABASE_COUNT:
+            if db_index < DATABASE_COUNT:
                 keyspace.dirty_keys, keyspace.expiry_paused_until_ms = (
                     self._dirty_keys,
                     self.first.expiry_paused_until_ms,
@@ -155,16 +163,19 @@ class Databases:
         return keyspace
 
     def begin_entry(self, index: int) -> None:
-        """What changes from now on is done by the log's entry of this index."""
+        """Set the index of the log entry that makes the following changes."""
         for keyspace in self._keyspaces.values():
             keyspace.entry_index = index
 
     def fork(self) -> "Databases":
-        """All as it is now, to be changed and thrown away before anything changes here."""
+        """Return a copy-on-write copy of all databases, with a new `ScriptRecord`.
+
+        The fork may be changed, but must be discarded before the original changes again.
+        """
         fork = Databases(self.first.fork())
-        for number, keys in self._keyspaces.items():
-            if number:
-                fork._keyspaces[number] = keys.fork()
+        for db_index, keyspace in self._keyspaces.items():
+            if db_index:
+                fork._keyspaces[db_index] = keyspace.fork()
         fork._command_level = self._command_level
         fork.script_calls, fork.on_script_call = self.script_calls, self.on_script_call
         fork.script_record = ScriptRecord()
@@ -172,7 +183,7 @@ class Databases:
 
     @property
     def command_level(self) -> int:
-        """That the log has reached: until then some replies are as older nodes give them."""
+        """The command level that the log has reached. Some replies depend on it."""
         return self._command_level
 
     @command_level.setter
@@ -181,21 +192,23 @@ class Databases:
         for keyspace in self._keyspaces.values():
             keyspace.command_level = level
 
-    def get_if_used(self, number: int) -> Keyspace | None:
-        """The keyspace of a database; None if the database was never used."""
-        return self._keyspaces.get(number)
+    def get_if_used(self, db_index: int) -> Keyspace | None:
+        """Return the keyspace of a database, or None if it was never used."""
+        return self._keyspaces.get(db_index)
 
     def __iter__(self) -> Iterator[Keyspace]:
-        """List those that clients have ever used."""
-        return (keys for number, keys in self._keyspaces.items() if number < DATABASE_COUNT)
+        """Iterate over the keyspaces of the client databases that have been used."""
+        return (
+            keyspace for db_index, keyspace in self._keyspaces.items() if db_index < DATABASE_COUNT
+        )
 
     def items(self) -> Iterator[tuple[int, Keyspace]]:
-        """List the same with their numbers, in order."""
+        """Iterate over the index and keyspace of each used client database, in index order."""
         return (pair for pair in sorted(self._keyspaces.items()) if pair[0] < DATABASE_COUNT)
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """When the next key of any expires, None if none will."""
+        """The earliest time at which a key or element expires, or None if none will."""
         if len(self._keyspaces) == 1:
             return self.first.next_expiry_ms
         times = [keyspace.next_expiry_ms for keyspace in self._keyspaces.values()]
@@ -203,11 +216,11 @@ class Databases:
 
     @property
     def has_unfreed_values(self) -> bool:
-        """Whether values that no key has any more still take memory."""
+        """True if deleted values are still waiting to be freed."""
         return any(keyspace.unfreed_count for keyspace in self._keyspaces.values())
 
     def free_some(self) -> None:
-        """Free some of them: clients' values as well as scripts."""
+        """Free a bounded amount of deleted data in each database, including the internal ones."""
         for keyspace in self._keyspaces.values():
             keyspace.free_some()
 
@@ -218,42 +231,51 @@ class Databases:
         )
 
     def expire_elements(self, unix_ms: int) -> Steps[None]:
-        """Remove these elements, before time passes."""
+        """Remove the elements of collections that expire by this time, in steps.
+
+        Call this before `advance_time`, which would otherwise remove them all at once.
+        """
         for keyspace in self._keyspaces.values():
             yield from keyspace.expire_elements(unix_ms)
 
     def advance_time(self, stamp_ms: int) -> None:
-        """Let time pass everywhere."""
+        """Advance the time of all databases, which expires keys."""
         for keyspace in self._keyspaces.values():
             keyspace.advance_time(stamp_ms)
 
     def sweep_all_expired(self) -> Steps[None]:
-        """Sweep all that has expired: before time goes back, which else takes as long at once."""
+        """Delete all expired keys in steps.
+
+        Call this before setting the time back, which would otherwise delete them all at once.
+        """
         for keyspace in self._keyspaces.values():
             yield from keyspace.sweep_all_expired()
 
     def set_time(self, unix_ms: int) -> None:
-        """Let it be another time everywhere, perhaps an earlier one."""
+        """Set the time of all databases. It may be earlier than the current time."""
         for keyspace in self._keyspaces.values():
             keyspace.set_time(unix_ms)
 
     def pause_expiry(self, until_ms: int) -> None:
-        """Let none of clients' keys expire before that time."""
+        """Prevent keys in client databases from expiring before this time."""
         for keyspace in self:
             keyspace.pause_expiry(until_ms)
 
     @contextmanager
     def viewed_at(self, stamp_ms: int) -> Iterator[None]:
-        """Show readers what will be there at that time; nothing changes."""
+        """Temporarily hide the keys that expire by this time. Use this context only for reads."""
         with ExitStack() as stack:
             for keyspace in self:
                 stack.enter_context(keyspace.viewed_at(stamp_ms))
             yield
 
-    def swap(self, number: int, other: int) -> None:
-        """Let each of two databases be the other (SWAPDB)."""
-        first, second = self[number], self[other]
-        self._keyspaces[number], self._keyspaces[other] = second, first
+    def swap(self, db_index: int, other_index: int) -> None:
+        """Swap the contents of two databases, for SWAPDB.
+
+        Blocked clients stay with their database index, so all their keys are marked as ready.
+        """
+        first, second = self[db_index], self[other_index]
+        self._keyspaces[db_index], self._keyspaces[other_index] = second, first
         first.blocking_keys, second.blocking_keys = second.blocking_keys, first.blocking_keys
         for keyspace in (first, second):
             keyspace.ready_keys = keyspace.blocking_keys.copy()
@@ -261,36 +283,39 @@ class Databases:
             self._dirty_keys[None] = None
         self.first = self._keyspaces[0]
         if self._undo is not None:
-            self._undo.add(partial(self.swap, number, other))
+            self._undo.add(partial(self.swap, db_index, other_index))
 
     def pop_ready_keys(self) -> list[tuple[int, bytes]]:
-        """Say once which awaited keys have changed, with the numbers of their databases."""
+        """Return and clear the (database index, key) pairs of blocking keys that have changed."""
         changed: list[tuple[int, bytes]] = []
-        for number, keyspace in self._keyspaces.items():
+        for db_index, keyspace in self._keyspaces.items():
             if keyspace.ready_keys:
-                changed += [(number, key) for key in keyspace.ready_keys]
+                changed += [(db_index, key) for key in keyspace.ready_keys]
                 keyspace.ready_keys = {}
         return changed
 
     def track_dirty_keys(self, dirty_keys: DirtyKeys | None) -> None:
-        """Note every key that changes, until this is called with None."""
+        """Record each modified key in `dirty_keys` from now on. None stops the tracking."""
         self._dirty_keys = dirty_keys
         for keyspace in self:
             keyspace.dirty_keys = dirty_keys
 
     def set_key_filter(self, key_filter: Callable[[bytes], bool] | None) -> None:
-        """Hide the keys of clients for which `shows` is false; None: hide no keys."""
+        """Hide the keys in client databases for which `key_filter` is false. None hides no keys."""
         for keyspace in self:
             keyspace.key_filter = key_filter
 
     def clear(self) -> None:
-        """Forget every key of clients. Time stays."""
+        """Delete all keys in the client databases. The time does not change."""
         for keyspace in self:
             keyspace.clear()
 
     @contextmanager
     def undoable(self) -> Iterator[UndoLog]:
-        """Remember how to undo what is changed in this context."""
+        """Record changes in an undo log while this context is active, and yield that log.
+
+        The changes are kept unless the caller calls the log's `undo` inside the context.
+        """
         log = UndoLog()
         self._set_undo_log(log)
         try:
@@ -305,25 +330,27 @@ class Databases:
             keyspace.undo = log
 
     def begin_restore(self) -> None:
-        """Be as new, but for the memory, which comes back a little later."""
-        for number, keyspace in self._keyspaces.items():
+        """Reset all databases, including the internal ones. Their memory is freed incrementally."""
+        for db_index, keyspace in self._keyspaces.items():
             keyspace.clear()
-            keyspace.restore_state(keyspace.stamp_ms, _initial_state(number))
+            keyspace.restore_state(keyspace.stamp_ms, _initial_state(db_index))
 
     def freeze(self) -> FrozenDatabases:
-        """Take a view of all that later changes do not reach."""
-        frozen = {number: self._keyspaces[number].freeze() for number in sorted(self._keyspaces)}
+        """Return an unchanging view of database 0 and of all others that have any state."""
+        frozen = {
+            db_index: self._keyspaces[db_index].freeze() for db_index in sorted(self._keyspaces)
+        }
         return {
-            number: keys
-            for number, keys in frozen.items()
-            if number == 0 or keys.key_count or keys.state != _initial_state(number)
+            db_index: keyspace
+            for db_index, keyspace in frozen.items()
+            if db_index == 0 or keyspace.key_count or keyspace.state != _initial_state(db_index)
         }
 
 
-def _initial_state(number: int) -> KeyspaceState:
-    """The state of a database that was never used.
+def _initial_state(db_index: int) -> KeyspaceState:
+    """Return the state of a database that was never used.
 
-    No two count the same versions of collections: after SWAPDB a value must not be taken for
-    the one in whose place it is.
+    Each database counts collection versions in its own range. Otherwise, after SWAPDB, WATCH could
+    mistake a value for the one that it has replaced.
     """
-    return KeyspaceState(change_count=number << _CHANGE_COUNT_BITS)
+    return KeyspaceState(change_count=db_index << _CHANGE_COUNT_BITS)

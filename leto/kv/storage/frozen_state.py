@@ -1,7 +1,8 @@
-"""All that a machine holds, as it was at one entry of the log: for nodes to compare, and to take over.
+"""A frozen view of the machine's state at one log entry, for consistency checks and snapshots.
 
-Responsible for digests from which two nodes see whether they hold the same, and by which keys they differ.
-The keys are in parts, by their shards; the last digest is of what belongs to no key.
+Nodes compare digests to find out whether their states are equal, and which keys differ. The keys
+are partitioned into `PART_COUNT` parts by their bucket, and each part has a digest. One more digest
+covers the state that belongs to no key.
 """
 
 from collections.abc import Iterator
@@ -25,87 +26,91 @@ DIGEST_BYTES: Final = 8
 _BUCKETS_PER_PART: Final = BUCKET_COUNT // PART_COUNT
 
 KeyDigest: TypeAlias = tuple[int, bytes, bytes]
-"""The number of a database, a key, and what its value and expiry are known by."""
+"""A database index, a key, and a digest of the key's value and expiry time."""
 
 
 @attrs.define(eq=False)
 class FrozenState:
-    """What a machine held; costs nothing until that changes."""
+    """A copy-on-write view of a machine's state. It uses memory only as the machine changes."""
 
     _databases: FrozenDatabases
     _sessions: FrozenSessions
     _command_level: int
 
     def digests(self) -> Steps[bytes]:
-        """The digest of each part, and of the rest."""
+        """Compute the digests of all parts and of the metadata in steps, and concatenate them."""
         digests: list[bytes] = []
-        elements = 0  # since the last step
+        chunk_count = 0  # since the last yield
         for part in range(PART_COUNT):
             digest = blake2b(digest_size=DIGEST_BYTES)
-            for piece in self._serialize_part(part):
-                digest.update(piece)
-                elements += 1
-                if elements >= ELEMENTS_PER_STEP:
-                    elements = 0
+            for chunk in self._serialize_part(part):
+                digest.update(chunk)
+                chunk_count += 1
+                if chunk_count >= ELEMENTS_PER_STEP:
+                    chunk_count = 0
                     yield
             digests.append(digest.digest())
-        rest = blake2b(digest_size=DIGEST_BYTES)
-        for piece in self._serialize_metadata():
-            rest.update(piece)
-            elements += 1
-            if elements % ELEMENTS_PER_STEP == 0:
+        metadata_digest = blake2b(digest_size=DIGEST_BYTES)
+        for chunk in self._serialize_metadata():
+            metadata_digest.update(chunk)
+            chunk_count += 1
+            if chunk_count % ELEMENTS_PER_STEP == 0:
                 yield
-        return b"".join((*digests, rest.digest()))
+        return b"".join((*digests, metadata_digest.digest()))
 
     def key_digests(self, part: int) -> list[KeyDigest]:
-        """The keys of a part."""
+        """Return a digest for each key in one part, so that nodes can find the keys that differ."""
         return [
-            (number, key, _key_digest(key, value, due_ms))
-            for number, keys in self._databases.items()
-            for key, value, due_ms in keys.entries_in_buckets(_buckets_of_part(part))
+            (db_index, key, _key_digest(key, value, expires_at_ms))
+            for db_index, keyspace in self._databases.items()
+            for key, value, expires_at_ms in keyspace.entries_in_buckets(_buckets_of_part(part))
         ]
 
     def snapshot(self, chunk_bytes: int) -> Iterator[bytes]:
-        """The bytes from which a machine is restored to this content."""
+        """Return an iterator over the chunks of a snapshot of this state."""
         return write_snapshot(self._databases, self._sessions, chunk_bytes, self._command_level)
 
     def release(self) -> None:
-        """Release the frozen data: the comparison is over."""
+        """Release the frozen data. The view must not be used afterwards."""
         release_databases(self._databases)
 
     def _serialize_part(self, part: int) -> Iterator[bytes]:
-        for number, keys in self._databases.items():
-            for key, value, due_ms in keys.entries_in_buckets(_buckets_of_part(part)):
-                yield b"%d " % number
-                yield from _serialize_key(key, value, due_ms)
+        """Yield the bytes to hash for one part: the database index and contents of each key."""
+        for db_index, keyspace in self._databases.items():
+            for key, value, expires_at_ms in keyspace.entries_in_buckets(_buckets_of_part(part)):
+                yield b"%d " % db_index
+                yield from _serialize_key(key, value, expires_at_ms)
 
     def _serialize_metadata(self) -> Iterator[bytes]:
-        for number, keys in self._databases.items():
-            state = (number, keys.state.change_count, keys.state.prng_state)
-            yield encode_reply((*state, keys.stamp_ms, keys.expiry_paused_until_ms), RESP3)
+        """Yield the bytes to hash for everything but keys: counters, time, level and sessions."""
+        for db_index, keyspace in self._databases.items():
+            state = (db_index, keyspace.state.change_count, keyspace.state.prng_state)
+            yield encode_reply((*state, keyspace.stamp_ms, keyspace.expiry_paused_until_ms), RESP3)
         yield b"%d" % self._command_level
         with_owners = self._command_level >= SESSION_OWNERS_LEVEL
         yield from write_sessions(self._sessions, with_owners=with_owners)
 
 
 def _buckets_of_part(part: int) -> range:
+    """Return the indexes of the keyspace buckets that make up a part."""
     return range(part * _BUCKETS_PER_PART, (part + 1) * _BUCKETS_PER_PART)
 
 
-def _key_digest(key: bytes, value: Value, due_ms: int | None) -> bytes:
+def _key_digest(key: bytes, value: Value, expires_at_ms: int | None) -> bytes:
+    """Return a digest of a key, its value and its expiry time."""
     digest = blake2b(digest_size=DIGEST_BYTES)
-    for piece in _serialize_key(key, value, due_ms):
-        digest.update(piece)
+    for chunk in _serialize_key(key, value, expires_at_ms):
+        digest.update(chunk)
     return digest.digest()
 
 
-def _serialize_key(key: bytes, value: Value, due_ms: int | None) -> Iterator[bytes]:
-    """The bytes that say what a key holds, and nothing else."""
+def _serialize_key(key: bytes, value: Value, expires_at_ms: int | None) -> Iterator[bytes]:
+    """Yield an unambiguous encoding of a key, its value and its expiry time, for hashing."""
     if isinstance(value, bytes):
-        yield b"%d %d %d %b%b" % (len(key), due_ms or 0, len(value), key, value)
+        yield b"%d %d %d %b%b" % (len(key), expires_at_ms or 0, len(value), key, value)
         return
     version, count = value.version, value.string_count
-    yield b"%d %d %d %d %d %b" % (len(key), due_ms or 0, value.code, version, count, key)
+    yield b"%d %d %d %d %d %b" % (len(key), expires_at_ms or 0, value.code, version, count, key)
     strings = value.dump()
-    while some := list(islice(strings, 100)):
-        yield b"".join([b"%d %b" % (len(string), string) for string in some])
+    while batch := list(islice(strings, 100)):
+        yield b"".join([b"%d %b" % (len(string), string) for string in batch])

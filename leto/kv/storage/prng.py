@@ -1,7 +1,7 @@
-"""Chance that is the same on every node: for SPOP and its like.
+"""A deterministic random number generator, for commands such as SPOP.
 
-Responsible for numbers that look random to clients and follow from nothing but the
-replicated state. Do not use them for secrets.
+Its numbers look random to clients but depend only on the replicated state, so every node makes the
+same choices. Do not use them for secrets.
 """
 
 from typing import Final
@@ -10,13 +10,13 @@ from leto.kv import errors
 from leto.kv.errors import CommandError, required
 from leto.resp import INTEGER_MIN, parse_integer
 
-_REPEATS_MAX: Final = 2**20  # of one command: about a second
+_REPEATS_MAX: Final = 2**20  # the largest negative count; it takes about a second
 
 _MASK: Final = 2**64 - 1
 
 
 class Prng:
-    """A generator of 64 bits of state (splitmix64, by Sebastiano Vigna)."""
+    """A pseudorandom number generator with 64 bits of state (splitmix64, by Sebastiano Vigna)."""
 
     __slots__ = ("state",)
 
@@ -24,7 +24,7 @@ class Prng:
         self.state = state
 
     def randrange(self, count: int) -> int:
-        """Draw a number from 0 to `count` - 1."""
+        """Return a pseudorandom integer from 0 to `count` - 1."""
         self.state = (self.state + 0x9E3779B97F4A7C15) & _MASK
         mixed = self.state
         mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
@@ -33,7 +33,11 @@ class Prng:
 
 
 def read_sample_size(text: bytes) -> int:
-    """Read the count of HRANDFIELD and its like: negative, and an element may be chosen again."""
+    """Parse the count of SRANDMEMBER, HRANDFIELD or ZRANDMEMBER. A negative count allows repeats.
+
+    Raises:
+        CommandError: The count is not an integer, or is out of range.
+    """
     count = required(parse_integer(text), errors.NOT_AN_INTEGER)
     if count == INTEGER_MIN:
         raise CommandError(errors.NOT_NEGATABLE)

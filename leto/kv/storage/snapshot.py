@@ -1,39 +1,39 @@
-"""The bytes of a snapshot: frozen databases, written and read back.
+"""The snapshot format of the key-value machine, with a streaming writer and reader.
 
-Responsible for the format alone; whether the bytes arrived whole (checksums) is
-known to those parts that store and send them. The stream may be cut anywhere.
+The format has no checksums: the layers that store and send snapshots add them. The stream may be
+split into chunks at any byte. Sizes below are in bytes.
 
-    header   8 bytes  "leto-kv" and the format's version, 1 to 4
+    header   8        "leto-kv" and the format's version, 1 to 4
              8        stamp in milliseconds
-             8        count of keys; in version 3 the time until which expiry is held (6 bytes; since
-                      command level 3), and the command level (2 bytes)
+             8        number of keys; from version 3 on, the end of the expiry pause (6 bytes,
+                      used since command level 3) and the command level (2 bytes)
     sessions          not in version 1: see `leto.sessions.snapshot`
     entry    4        length of the key
              4        length of the value
-             8        due time in milliseconds, 0 if the key does not expire
+             8        expiry time in milliseconds, or 0 if the key does not expire
                       key, value
 
-Version 3 also has collections and further databases. There an entry begins with one byte: 0 and
-the above for a string, or the code of a collection, and then
+Version 3 adds collections and multiple databases. Each entry starts with a type byte. A string has
+the type 0, followed by the fields above. A collection has its type's code, followed by:
 
              4        length of the key
-             8        due time in milliseconds, 0 if the key does not expire
+             8        expiry time in milliseconds, or 0 if the key does not expire
              8        version of the value
-             8        count of strings
-                      key, then each string behind its length (4 bytes)
+             8        number of strings
+                      key, then each string with a 4-byte length prefix
 
-and there is a header of each database, the first one's directly behind the sessions:
+In version 3, each database starts with a header. The first one directly follows the sessions:
 
-             1        its number
-             8        count of its keys
-             8        changes of collections so far
-             8        the state of chance
+             1        database index
+             8        number of keys
+             8        change count of collections
+             8        state of the random number generator
 
 Version 4 is written from command level 6 on. It is version 3 with the owners of sessions.
 
-All numbers are big-endian and unsigned. Entries stand in the keyspace's order,
-expired keys are left out: nodes with the same state write the same bytes. A version is
-written only once something needs it, so what an older Leto could hold, it can read.
+All numbers are big-endian and unsigned. Entries are in the keyspace's order and expired keys are
+omitted, so nodes with the same state write the same bytes. The writer uses the oldest version that
+can represent the state, so an older release can read any state that it could hold.
 """
 
 import struct
@@ -63,9 +63,9 @@ _CODE: Final = struct.Struct(">B")
 _COLLECTION: Final = struct.Struct(">IQQQ")
 _LENGTH: Final = struct.Struct(">I")
 
-_STRING: Final = b"\0"  # in place of a collection's code
+_STRING: Final = b"\0"  # the type byte of a string entry
 _LEVEL_BITS: Final = 16
-_PARTS_MAX: Final = 4_000  # of a chunk: each must soon be done, however tiny its keys
+_PARTS_MAX: Final = 4_000  # bounds the time to build one chunk, even if the keys are tiny
 
 
 def write_snapshot(
@@ -74,9 +74,9 @@ def write_snapshot(
     chunk_bytes: int,
     command_level: int = 1,
 ) -> Iterator[bytes]:
-    """Write chunks of about `chunk_bytes`, below twice that, each when it is asked for.
+    """Lazily yield a snapshot in chunks of about `chunk_bytes`, and always less than twice that.
 
-    Where the content is small things, chunks are smaller: each costs a bounded time.
+    Chunks of many tiny values are smaller, so that each takes a bounded time to build.
     """
     parts: list[bytes] = []
     size_bytes = 0
@@ -94,102 +94,108 @@ def write_snapshot(
 def _write_parts(
     databases: FrozenDatabases, sessions: FrozenSessions, command_level: int
 ) -> Iterator[bytes]:
+    """Yield the headers, sessions and entries of a snapshot, in the oldest suitable version."""
     first = databases[0]
     has_only_strings = command_level == 1 and len(databases) == 1 and first.state == KeyspaceState()
     if not has_only_strings:
         magic = _WITH_OWNERS if command_level >= SESSION_OWNERS_LEVEL else _MAGIC_WITH_COLLECTIONS
-        number = first.expiry_paused_until_ms << _LEVEL_BITS | command_level
+        header_field = first.expiry_paused_until_ms << _LEVEL_BITS | command_level
     else:
         magic = _MAGIC_WITH_SESSIONS if sessions.registered else _MAGIC_WITHOUT_SESSIONS
-        number = first.key_count
-    yield _HEADER.pack(magic, first.stamp_ms, number)
+        header_field = first.key_count
+    yield _HEADER.pack(magic, first.stamp_ms, header_field)
     if magic != _MAGIC_WITHOUT_SESSIONS:
         yield from write_sessions(sessions, with_owners=magic == _WITH_OWNERS)
     if has_only_strings:
-        for key, value, due_ms in first.entries():
+        for key, value, expires_at_ms in first.entries():
             assert isinstance(value, bytes), "a collection has changed the state"
-            yield b"%b%b" % (_ENTRY.pack(len(key), len(value), due_ms or 0), key)
+            yield b"%b%b" % (_ENTRY.pack(len(key), len(value), expires_at_ms or 0), key)
             yield value
         return
-    for number, keys in databases.items():
-        state = keys.state
-        yield _DATABASE.pack(number, keys.key_count, state.change_count, state.prng_state)
-        yield from _write_entries(keys)
+    for db_index, keyspace in databases.items():
+        state = keyspace.state
+        yield _DATABASE.pack(db_index, keyspace.key_count, state.change_count, state.prng_state)
+        yield from _write_entries(keyspace)
 
 
-def _write_entries(keys: FrozenKeyspace) -> Iterator[bytes]:
-    for key, value, due_ms in keys.entries():
+def _write_entries(keyspace: FrozenKeyspace) -> Iterator[bytes]:
+    """Yield the encoded entries of one database, in the format of versions 3 and 4."""
+    for key, value, expires_at_ms in keyspace.entries():
         if isinstance(value, bytes):
-            yield b"%b%b%b" % (_STRING, _ENTRY.pack(len(key), len(value), due_ms or 0), key)
+            yield b"%b%b%b" % (_STRING, _ENTRY.pack(len(key), len(value), expires_at_ms or 0), key)
             yield value
             continue
-        header = _COLLECTION.pack(len(key), due_ms or 0, value.version, value.string_count)
+        header = _COLLECTION.pack(len(key), expires_at_ms or 0, value.version, value.string_count)
         yield b"%b%b%b" % (_CODE.pack(value.code), header, key)
         for string in value.dump():
             yield _LENGTH.pack(len(string)) + string
 
 
 def _split_large_parts(parts: Iterator[bytes], part_bytes_max: int) -> Iterator[bytes]:
+    """Yield the parts, and split those that are longer than `part_bytes_max`."""
     for part in parts:
         if len(part) <= part_bytes_max:
             yield part
             continue
-        for at in range(0, len(part), part_bytes_max):
-            yield part[at : at + part_bytes_max]
+        for offset in range(0, len(part), part_bytes_max):
+            yield part[offset : offset + part_bytes_max]
 
 
 @attrs.define
 class _PartialCollection:
-    """A collection of which not all strings have been read."""
+    """A collection whose strings are still being read from the snapshot."""
 
     value: Collection
     key: bytes
     expires_at_ms: int
     version: int
-    remaining_strings: int  # strings
+    remaining_strings: int
 
 
 class SnapshotReader:
-    """Fills databases and a table of sessions from a snapshot, however it was cut."""
+    """An incremental reader that loads a snapshot into the databases and the session table.
+
+    Its `_read_*` methods consume as much of the data as they can, and return the offset of the
+    first unconsumed byte. They set `_needed_bytes` to the number of bytes that the next read needs.
+    """
 
     def __init__(self, databases: Databases, table: SessionTable) -> None:
         self.command_level = 1
         self._databases = databases
         self._session_table = table
-        self._sessions_reader: SessionsReader | None = None  # while these are being read
-        self._keyspace = databases.first  # which the next entries belong to
+        self._sessions_reader: SessionsReader | None = None  # set while the sessions are being read
+        self._keyspace = databases.first  # the database that receives the next entries
         self._stamp_ms = 0
-        self._remaining_entries: int | None = (
-            None  # entries of this database; None before the header
-        )
-        self._has_collections = False  # and with them several databases
-        self._collection: _PartialCollection | None = None  # while its strings are being read
-        self._chunks: list[bytes] = []  # from the first byte not understood yet
+        # The entries left in the current database; None until the header is read.
+        self._remaining_entries: int | None = None
+        self._has_collections = False  # true from version 3 on, which also has multiple databases
+        self._collection: _PartialCollection | None = None  # the collection that is being read
+        self._chunks: list[bytes] = []  # the data that has not been consumed yet
         self._chunks_bytes = 0
-        self._needed_bytes = _HEADER.size  # with fewer there is nothing to read
+        self._needed_bytes = _HEADER.size  # reading cannot continue with fewer bytes
 
     def read(self, chunk: bytes) -> None:
-        """Take in what this chunk completes.
+        """Load everything that this chunk completes, and buffer the rest.
 
         Raises:
-            SnapshotUnreadable: what arrived cannot be the beginning of a snapshot.
+            SnapshotUnreadable: The data so far is not the start of a valid snapshot.
         """
         self._chunks.append(chunk)
         self._chunks_bytes += len(chunk)
         if self._chunks_bytes < self._needed_bytes:
             return
         data = b"".join(self._chunks)
-        at, after = -1, 0
-        while after != at and len(data) - after >= self._needed_bytes:
-            at, after = after, self._read_part(data, after)
-        self._chunks = [data[after:]]
-        self._chunks_bytes = len(data) - after
+        offset, next_offset = -1, 0
+        while next_offset != offset and len(data) - next_offset >= self._needed_bytes:
+            offset, next_offset = next_offset, self._read_part(data, next_offset)
+        self._chunks = [data[next_offset:]]
+        self._chunks_bytes = len(data) - next_offset
 
     def finish(self) -> None:
-        """Make sure that the snapshot was whole.
+        """Check that the snapshot was complete.
 
         Raises:
-            SnapshotUnreadable: it was not.
+            SnapshotUnreadable: The snapshot is truncated.
         """
         if self._remaining_entries is None:
             raise SnapshotUnreadable("the snapshot ends within its header")
@@ -202,22 +208,27 @@ class SnapshotReader:
         if self._collection is not None or self._chunks_bytes:
             raise SnapshotUnreadable("the snapshot ends within an entry")
 
-    def _read_part(self, data: bytes, at: int) -> int:
-        """Take in one part, or many of the same kind; return where the rest begins."""
+    def _read_part(self, data: bytes, offset: int) -> int:
+        """Read the next section, entry or run of strings, and return the offset after it."""
         if self._remaining_entries is None:
             return self._read_header(data)
         if self._sessions_reader is not None:
-            return self._read_sessions(self._sessions_reader, data, at)
+            return self._read_sessions(self._sessions_reader, data, offset)
         if self._collection is not None:
-            return self._read_elements(self._collection, data, at)
+            return self._read_elements(self._collection, data, offset)
         if self._remaining_entries:
-            is_string = not self._has_collections or not data[at]
-            return self._read_strings(data, at) if is_string else self._read_collection(data, at)
+            is_string = not self._has_collections or not data[offset]
+            return (
+                self._read_strings(data, offset)
+                if is_string
+                else self._read_collection(data, offset)
+            )
         if self._has_collections:
-            return self._read_database(data, at)
-        raise SnapshotUnreadable(f"{len(data) - at} bytes follow the snapshot's last entry")
+            return self._read_database(data, offset)
+        raise SnapshotUnreadable(f"{len(data) - offset} bytes follow the snapshot's last entry")
 
     def _read_header(self, data: bytes) -> int:
+        """Read the snapshot's header, set up the reader for its version, and return its size."""
         magic, self._stamp_ms, self._remaining_entries = _HEADER.unpack_from(data)
         if magic not in {
             _MAGIC_WITHOUT_SESSIONS,
@@ -235,106 +246,118 @@ class SnapshotReader:
             self._has_collections = True
             self.command_level = self._remaining_entries & (1 << _LEVEL_BITS) - 1
             self._databases.pause_expiry(self._remaining_entries >> _LEVEL_BITS)
-            self._remaining_entries = 0  # their headers count the keys
+            self._remaining_entries = 0  # each database's header has its own count
         self._needed_bytes = 1
         return _HEADER.size
 
-    def _read_sessions(self, reader: SessionsReader, data: bytes, at: int) -> int:
-        at = reader.read(data, at)
+    def _read_sessions(self, reader: SessionsReader, data: bytes, offset: int) -> int:
+        """Read as much of the session table as is available, and return the new offset."""
+        offset = reader.read(data, offset)
         self._needed_bytes = reader.wanted_bytes
         if reader.is_done:
             self._sessions_reader = None
             self._needed_bytes = 1
-        return at
+        return offset
 
-    def _read_database(self, data: bytes, at: int) -> int:
+    def _read_database(self, data: bytes, offset: int) -> int:
+        """Read a database's header if it is complete, and direct the next entries there."""
         self._needed_bytes = _DATABASE.size
-        if len(data) - at < _DATABASE.size:
-            return at
-        number, self._remaining_entries, change_count, chance = _DATABASE.unpack_from(data, at)
-        if number > SHARD_MAP_DB:
-            raise SnapshotUnreadable(f"there is no database {number}")
-        self._keyspace = self._databases[number]
-        self._keyspace.restore_state(self._stamp_ms, KeyspaceState(change_count, chance))
+        if len(data) - offset < _DATABASE.size:
+            return offset
+        db_index, self._remaining_entries, change_count, prng_state = _DATABASE.unpack_from(
+            data, offset
+        )
+        if db_index > SHARD_MAP_DB:
+            raise SnapshotUnreadable(f"there is no database {db_index}")
+        self._keyspace = self._databases[db_index]
+        self._keyspace.restore_state(self._stamp_ms, KeyspaceState(change_count, prng_state))
         self._needed_bytes = 1
-        return at + _DATABASE.size
+        return offset + _DATABASE.size
 
-    def _read_strings(self, data: bytes, at: int) -> int:
-        """Take in keys with string values, as far as there are any."""
+    def _read_strings(self, data: bytes, offset: int) -> int:
+        """Load consecutive complete string entries in one batch, and return the new offset."""
         assert self._remaining_entries is not None, "entries follow the header"
         unpack, end, code_bytes = _ENTRY.unpack_from, len(data), int(self._has_collections)
         header_bytes = code_bytes + _ENTRY.size
         keys: list[bytes] = []
         values: list[bytes] = []
-        due: list[tuple[int, bytes]] = []
+        expiries: list[tuple[int, bytes]] = []
         self._needed_bytes = 1
         for _ in range(self._remaining_entries):
-            key_at = at + header_bytes
-            if key_at > end or (code_bytes and data[at]):
+            key_start = offset + header_bytes
+            if key_start > end or (code_bytes and data[offset]):
                 self._needed_bytes = header_bytes
                 break
-            key_bytes, value_bytes, due_ms = unpack(data, at + code_bytes)
-            value_at = key_at + key_bytes
-            after = value_at + value_bytes
-            if after > end:
-                self._needed_bytes = after - at
+            key_bytes, value_bytes, expires_at_ms = unpack(data, offset + code_bytes)
+            value_start = key_start + key_bytes
+            entry_end = value_start + value_bytes
+            if entry_end > end:
+                self._needed_bytes = entry_end - offset
                 break
-            keys.append(data[key_at:value_at])
-            values.append(data[value_at:after])
-            if due_ms:
-                due.append((due_ms, keys[-1]))
-            at = after
-        self._keyspace.restore_strings(keys, values, due)
+            keys.append(data[key_start:value_start])
+            values.append(data[value_start:entry_end])
+            if expires_at_ms:
+                expiries.append((expires_at_ms, keys[-1]))
+            offset = entry_end
+        self._keyspace.restore_strings(keys, values, expiries)
         self._remaining_entries -= len(keys)
-        return at
+        return offset
 
-    def _read_collection(self, data: bytes, at: int) -> int:
-        """Take in a key with the collection that its elements are to fill."""
+    def _read_collection(self, data: bytes, offset: int) -> int:
+        """Read a collection's header and key if they are complete, and start loading it."""
         self._needed_bytes = _CODE.size + _COLLECTION.size
-        if len(data) - at < self._needed_bytes:
-            return at
-        header: tuple[int, int, int, int] = _COLLECTION.unpack_from(data, at + _CODE.size)
-        key_bytes, due_ms, version, count = header
-        key_at = at + self._needed_bytes
+        if len(data) - offset < self._needed_bytes:
+            return offset
+        header: tuple[int, int, int, int] = _COLLECTION.unpack_from(data, offset + _CODE.size)
+        key_bytes, expires_at_ms, version, string_count = header
+        key_start = offset + self._needed_bytes
         self._needed_bytes += key_bytes
-        if len(data) - at < self._needed_bytes:
-            return at
-        kind = COLLECTION_TYPES.get(data[at])
-        if kind is None:
-            raise SnapshotUnreadable(f"not a type that this version knows: {data[at]}")
+        if len(data) - offset < self._needed_bytes:
+            return offset
+        collection_type = COLLECTION_TYPES.get(data[offset])
+        if collection_type is None:
+            raise SnapshotUnreadable(f"not a type that this version knows: {data[offset]}")
         self._collection = _PartialCollection(
-            kind(), data[key_at : key_at + key_bytes], due_ms, version, count
+            collection_type(),
+            data[key_start : key_start + key_bytes],
+            expires_at_ms,
+            version,
+            string_count,
         )
         self._needed_bytes = _LENGTH.size
-        return key_at + key_bytes
+        return key_start + key_bytes
 
-    def _read_elements(self, reading: _PartialCollection, data: bytes, at: int) -> int:
-        """Take in as many strings of a collection as are whole; keep it when it has all."""
+    def _read_elements(self, collection: _PartialCollection, data: bytes, offset: int) -> int:
+        """Load all complete elements into the collection, and return the offset after them.
+
+        When the last element has been read, store the collection under its key.
+        """
         strings: list[bytes] = []
-        ends = [at]
-        while len(strings) < reading.remaining_strings:
+        string_ends = [offset]
+        while len(strings) < collection.remaining_strings:
             self._needed_bytes = _LENGTH.size
-            if len(data) - at < self._needed_bytes:
+            if len(data) - offset < self._needed_bytes:
                 break
-            (size,) = _LENGTH.unpack_from(data, at)
+            (size,) = _LENGTH.unpack_from(data, offset)
             self._needed_bytes += size
-            if len(data) - at < self._needed_bytes:
+            if len(data) - offset < self._needed_bytes:
                 break
-            strings.append(data[at + _LENGTH.size : at + self._needed_bytes])
-            at += self._needed_bytes
-            ends.append(at)
-        value = reading.value
-        whole = len(strings) - len(strings) % value.strings_per_element
-        value.load(strings[:whole])
-        reading.remaining_strings -= whole
-        if whole < len(strings):
-            self._needed_bytes += at - ends[whole]  # an element is taken in as a whole
-        if not reading.remaining_strings:
-            self._keyspace.restore_collection(reading.key, value, reading.version)
-            if reading.expires_at_ms:
-                self._keyspace.expire_at(reading.key, reading.expires_at_ms)
+            strings.append(data[offset + _LENGTH.size : offset + self._needed_bytes])
+            offset += self._needed_bytes
+            string_ends.append(offset)
+        value = collection.value
+        complete_count = len(strings) - len(strings) % value.strings_per_element
+        value.load(strings[:complete_count])
+        collection.remaining_strings -= complete_count
+        if complete_count < len(strings):
+            # The strings of an incomplete element will be read again.
+            self._needed_bytes += offset - string_ends[complete_count]
+        if not collection.remaining_strings:
+            self._keyspace.restore_collection(collection.key, value, collection.version)
+            if collection.expires_at_ms:
+                self._keyspace.expire_at(collection.key, collection.expires_at_ms)
             assert self._remaining_entries is not None, "entries follow the header"
             self._remaining_entries -= 1
             self._collection = None
             self._needed_bytes = 1
-        return ends[whole]
+        return string_ends[complete_count]

@@ -1,27 +1,27 @@
-"""What takes changes back: for a script that needed more than it may have."""
+"""An undo log, which rolls back a script that has exceeded a limit."""
 
 from collections.abc import Callable
 
 
 class UndoLog:
-    """Steps that undo what was done, each told before or after its change."""
+    """A stack of callbacks, each of which reverts one change."""
 
     def __init__(self) -> None:
         self._steps: list[Callable[[], object]] = []
         self._is_open = True
 
     def add(self, step: Callable[[], object]) -> None:
-        """Remember how to take back one change."""
+        """Add a callback that reverts one change. Do nothing after `undo` or `discard`."""
         if self._is_open:
             self._steps.append(step)
 
     def discard(self) -> None:
-        """What was done stays."""
+        """Keep all changes: drop the callbacks and stop recording."""
         self._is_open = False
         self._steps.clear()
 
     def undo(self) -> None:
-        """Take everything back, the last change first."""
-        self._is_open = False  # the steps are changes, too
+        """Revert all recorded changes, newest first."""
+        self._is_open = False  # do not record the changes that the callbacks make
         while self._steps:
             self._steps.pop()()
