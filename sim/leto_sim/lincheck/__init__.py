@@ -1,8 +1,14 @@
-"""Linearizability: whether a history of concurrent operations has an order that explains it.
+"""A linearizability checker for histories of concurrent operations.
 
-A library of its own; nothing in it knows Leto. Reading order: `model` (what an operation is),
-`search` (the checker), `register` and `strings` (the objects), `witness` (a violation, small and
-readable), `history` (our own format), `events`, `edn` and `csv_history` (those of others), `files`.
+The package is independent of the rest of Leto. Its modules, in reading order:
+
+- `model`: operations, and the interface of a sequential model.
+- `search`: the checker. `known_order` speeds it up if the order of the writes is known.
+- `register`, `strings`, `objects`: the built-in models.
+- `witness`: shrinks and displays a violation.
+- `append`: a separate checker for list-append transactions.
+- `history`: the native file format. `events`, `edn` and `csv_history` read other formats, and
+  `files` detects the format.
 """
 
 from leto_sim.lincheck.files import HistoryFile, read_file

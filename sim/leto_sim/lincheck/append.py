@@ -1,11 +1,11 @@
-"""Transactions on append-only lists: whether some order explains them (Elle's list-append).
+"""A strict serializability checker for transactions on append-only lists (Elle's list-append).
 
-Every value is appended once, so a list that was read tells in which order its values came. From that
-follow dependencies between transactions: one that appends behind another, one that reads what another
-has appended, one that has not read what another was still to append. Strictly serializable histories
-have none that go round, not even together with what was over before something else began.
+Each value is appended only once, so every read reveals the order of the appends. This yields
+write-write, write-read and read-write dependencies between transactions. A history is strictly
+serializable if these dependencies, together with real-time order, form no cycle.
 
-Kyle Kingsbury, Peter Alvaro: Elle: Inferring Isolation Anomalies from Experimental Observations, 2020.
+Kyle Kingsbury, Peter Alvaro: Elle: Inferring Isolation Anomalies from Experimental Observations,
+2020.
 """
 
 from collections import defaultdict, deque
@@ -22,46 +22,52 @@ List: TypeAlias = tuple[Value, ...]
 
 @attrs.frozen(kw_only=True)
 class Transaction:
-    """What a client did at once: values that it appended to lists, and what it read, in its order."""
+    """One atomic sequence of appends and reads by a client."""
 
-    steps: tuple[tuple[str, Value | List], ...]  # a key with a value to append, or the list read
+    steps: tuple[tuple[str, Value | List], ...]  # (key, appended value) or (key, list read)
     invoked: float
-    returned: float | None = None  # None: whether it was done is not known
+    returned: float | None = None  # None if the outcome is unknown
     client: str = ""
 
     def __str__(self) -> str:
-        told = [
-            f"read {key} {list(of)}" if isinstance(of, tuple) else f"append {key} {of}"
-            for key, of in self.steps
+        texts = [
+            f"read {key} {list(operand)}"
+            if isinstance(operand, tuple)
+            else f"append {key} {operand}"
+            for key, operand in self.steps
         ]
-        return f"{self.client}: {', '.join(told)}"
+        return f"{self.client}: {', '.join(texts)}"
 
 
 @attrs.frozen
 class Anomaly:
-    """Why no order explains a history. `transactions` show it: each has to come before the next one."""
+    """A violation of strict serializability. In a cycle, each transaction must precede the next."""
 
     description: str
     transactions: tuple[Transaction, ...]
-    reasons: tuple[str, ...] = ()  # why each of them has to
+    reasons: tuple[str, ...] = ()  # for each transaction, why it must precede the next
 
     def lines(self) -> Sequence[str]:
-        """The transactions for the eyes."""
+        """Format each transaction, with its reason, as a line of text."""
         reasons = [f"  ({reason})" for reason in self.reasons] or [""] * len(self.transactions)
-        return [f"{one}{why}" for one, why in zip(self.transactions, reasons, strict=True)]
+        return [
+            f"{transaction}{suffix}"
+            for transaction, suffix in zip(self.transactions, reasons, strict=True)
+        ]
 
 
-_Edges: TypeAlias = dict[int, dict[int, str]]  # to each later transaction, with the reason
+# Edges by position in the history: earlier transaction -> later transaction -> reason.
+_Edges: TypeAlias = dict[int, dict[int, str]]
 _REAL_TIME_REASON: Final = "was over before the next one began"
 
 
 def find_anomaly(history: Sequence[Transaction]) -> Anomaly | None:
-    """The first that is found; None if the history is strictly serializable."""
+    """Return the first anomaly found, or None if the history is strictly serializable."""
     writers = {
-        (key, of): number
-        for number, one in enumerate(history)
-        for key, of in one.steps
-        if not isinstance(of, tuple)
+        (key, operand): index
+        for index, transaction in enumerate(history)
+        for key, operand in transaction.steps
+        if not isinstance(operand, tuple)
     }
     orders = _version_orders(history)
     if isinstance(orders, Anomaly):
@@ -72,49 +78,56 @@ def find_anomaly(history: Sequence[Transaction]) -> Anomaly | None:
 
 
 def _iter_reads(history: Sequence[Transaction]) -> Iterator[tuple[int, str, List, List]]:
-    """Each list that was read, and what the same transaction had appended to it before."""
-    for number, one in enumerate(history):
+    """Yield each read as (transaction index, key, list read, own earlier appends to the key)."""
+    for index, transaction in enumerate(history):
         appended: dict[str, List] = {}
-        for key, of in one.steps:
-            own = appended.get(key, ())
-            if isinstance(of, tuple):
-                yield number, key, of, own
+        for key, operand in transaction.steps:
+            own_appends = appended.get(key, ())
+            if isinstance(operand, tuple):
+                yield index, key, operand, own_appends
             else:
-                appended[key] = (*own, of)
+                appended[key] = (*own_appends, operand)
 
 
 def _version_orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anomaly:
-    """Of each key the longest list that was read; every other one is its beginning."""
+    """Return each key's longest read, which gives the order of its appends.
+
+    Return an anomaly instead if a read has duplicates, or is not a prefix of the longest one.
+    """
     longest: dict[str, tuple[List, Transaction]] = {}
-    for number, key, read, _ in _iter_reads(history):
-        known, other = longest.get(key, ((), history[number]))
+    for index, key, read, _ in _iter_reads(history):
+        known, other = longest.get(key, ((), history[index]))
         shorter, longer = sorted((known, read), key=len)
         if longer[: len(shorter)] != shorter:
-            return Anomaly(f"two reads of {key} have different orders", (other, history[number]))
+            return Anomaly(f"two reads of {key} have different orders", (other, history[index]))
         if len(set(read)) < len(read):
-            return Anomaly(f"{key} has a value twice", (history[number],))
+            return Anomaly(f"{key} has a value twice", (history[index],))
         if len(read) >= len(known):
-            longest[key] = read, history[number]
+            longest[key] = read, history[index]
     return {key: order for key, (order, _) in longest.items()}
 
 
 def _find_invalid_read(
     history: Sequence[Transaction], writers: Mapping[tuple[str, Value], int]
 ) -> Anomaly | None:
-    """Values that no transaction has appended, and transactions that were seen in part."""
-    for number, key, read, own in _iter_reads(history):
-        one = history[number]
-        if read[len(read) - len(own) :] != own:
-            what = f"a transaction does not read what it has appended to {key} itself"
-            return Anomaly(what, (one,))
+    """Find a read that misses its own appends, has an unwritten value, or sees a partial write."""
+    for index, key, read, own_appends in _iter_reads(history):
+        reader = history[index]
+        if read[len(read) - len(own_appends) :] != own_appends:
+            description = f"a transaction does not read what it has appended to {key} itself"
+            return Anomaly(description, (reader,))
         for value in read:
             if (key, value) not in writers:
-                return Anomaly(f"{key} has {value!r}, which was never appended", (one,))
-        if read and (writer := writers[key, read[-1]]) != number:
-            last = [of for where, of in history[writer].steps if where == key]
-            if [of for of in last if not isinstance(of, tuple)][-1] != read[-1]:
-                what = f"{key} is read in the middle of a transaction"
-                return Anomaly(what, (history[writer], one))
+                return Anomaly(f"{key} has {value!r}, which was never appended", (reader,))
+        if read and (writer := writers[key, read[-1]]) != index:
+            writer_operands = [
+                operand for step_key, operand in history[writer].steps if step_key == key
+            ]
+            if [operand for operand in writer_operands if not isinstance(operand, tuple)][
+                -1
+            ] != read[-1]:
+                description = f"{key} is read in the middle of a transaction"
+                return Anomaly(description, (history[writer], reader))
     return None
 
 
@@ -123,16 +136,25 @@ def _build_dependency_graph(
     writers: Mapping[tuple[str, Value], int],
     orders: Mapping[str, List],
 ) -> _Edges:
+    """Build the graph of write-write, write-read, read-write and real-time dependencies.
+
+    `writers` maps (key, value) to the transaction that appended it; `orders` has each key's values
+    in append order.
+    """
     edges: _Edges = defaultdict(dict)
 
     def add(before: int, after: int, reason: str) -> None:
         if before != after:
             edges[before].setdefault(after, reason)
 
-    unread: dict[str, list[int]] = defaultdict(list)  # appended behind all that was read
-    places = {(key, value): at for key, order in orders.items() for at, value in enumerate(order)}
+    unread: dict[str, list[int]] = defaultdict(list)  # writers whose appends no read has seen
+    positions = {
+        (key, value): position
+        for key, order in orders.items()
+        for position, value in enumerate(order)
+    }
     for (key, value), writer in writers.items():
-        if (key, value) not in places and history[writer].returned is not None:
+        if (key, value) not in positions and history[writer].returned is not None:
             unread[key].append(writer)
     for key, order in orders.items():
         for value, following in pairwise(order):
@@ -141,68 +163,75 @@ def _build_dependency_graph(
         for writer in unread[key] if order else ():
             reason = f"appended {order[-1]} to {key}, behind which the next one appended"
             add(writers[key, order[-1]], writer, reason)
-    for number, key, whole, own in _iter_reads(history):
-        order, read = orders[key], whole[: len(whole) - len(own)]
+    for reader, key, full_read, own_appends in _iter_reads(history):
+        order, read = orders[key], full_read[: len(full_read) - len(own_appends)]
         if read:
             reason = f"appended {read[-1]} to {key}, which the next one has read"
-            add(writers[key, read[-1]], number, reason)
+            add(writers[key, read[-1]], reader, reason)
         later = [writers[key, order[len(read)]]] if len(read) < len(order) else unread[key]
         for writer in later:
-            add(number, writer, f"has not read in {key} what the next one appended")
+            add(reader, writer, f"has not read in {key} what the next one appended")
     _add_real_time_edges(history, edges)
     return edges
 
 
 def _add_real_time_edges(history: Sequence[Transaction], edges: _Edges) -> None:
-    """What was over comes before what began then: through numbers that stand for moments.
+    """Add edges from each transaction to those that began after it had returned.
 
-    A moment is reached from what was over by then and from earlier ones, and leads to what began before
-    the next one; so there are few edges.
+    To keep the graph linear in size, edges pass through a chain of extra vertices that stand for
+    points in time. These are numbered from `len(history)`.
     """
-    events = [(one.invoked, 1, number) for number, one in enumerate(history)]
+    events = [(transaction.invoked, 1, index) for index, transaction in enumerate(history)]
     events += [
-        (one.returned, 0, number) for number, one in enumerate(history) if one.returned is not None
+        (transaction.returned, 0, index)
+        for index, transaction in enumerate(history)
+        if transaction.returned is not None
     ]
     moment, has_begun = len(history), False
-    for _, begins, number in sorted(events, key=lambda event: (event[0], -event[1])):
-        if begins:
-            edges[moment][number] = _REAL_TIME_REASON
+    for _, is_invocation, index in sorted(events, key=lambda event: (event[0], -event[1])):
+        if is_invocation:
+            edges[moment][index] = _REAL_TIME_REASON
             has_begun = True
         else:
             if has_begun:
                 edges[moment][moment + 1] = _REAL_TIME_REASON
                 moment, has_begun = moment + 1, False
-            edges[number][moment] = _REAL_TIME_REASON
+            edges[index][moment] = _REAL_TIME_REASON
 
 
 def _find_cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None:
-    """The shortest way from a transaction of some circle back to itself."""
+    """Return a short dependency cycle as an anomaly, or None if the graph is acyclic."""
     try:
         TopologicalSorter(edges).prepare()
-    except CycleError as found:
-        circle: Sequence[int] = found.args[1]
+    except CycleError as error:
+        cycle: Sequence[int] = error.args[1]
     else:
         return None
-    way = min((_shortest_cycle_from(one, edges) for one in circle if one < len(history)), key=len)
-    steps = zip(way, [*way[1:], way[0]], strict=True)
-    shown = [(one, edges[one][following]) for one, following in steps if one < len(history)]
+    shortest = min(
+        (_shortest_cycle_from(vertex, edges) for vertex in cycle if vertex < len(history)), key=len
+    )
+    steps = zip(shortest, [*shortest[1:], shortest[0]], strict=True)
+    transaction_steps = [
+        (vertex, edges[vertex][following]) for vertex, following in steps if vertex < len(history)
+    ]
     return Anomaly(
         "these depend on each other in a circle",
-        tuple(history[one] for one, _ in shown),
-        tuple(reason for _, reason in shown),
+        tuple(history[vertex] for vertex, _ in transaction_steps),
+        tuple(reason for _, reason in transaction_steps),
     )
 
 
 def _shortest_cycle_from(start: int, edges: _Edges) -> list[int]:
+    """Return the shortest cycle through `start` by breadth-first search; one must exist."""
     came_from: dict[int, int] = {}
-    ahead = deque([start])
+    queue = deque([start])
     while start not in came_from:
-        place = ahead.popleft()
-        for following in edges.get(place, ()):
+        vertex = queue.popleft()
+        for following in edges.get(vertex, ()):
             if following not in came_from:
-                came_from[following] = place
-                ahead.append(following)
-    way = [start]
-    while came_from[way[-1]] != start:
-        way.append(came_from[way[-1]])
-    return [start, *reversed(way[1:])]
+                came_from[following] = vertex
+                queue.append(following)
+    path = [start]
+    while came_from[path[-1]] != start:
+        path.append(came_from[path[-1]])
+    return [start, *reversed(path[1:])]

@@ -1,7 +1,7 @@
-"""Histories as tables, an operation a row: CSV, as programs and spreadsheets write it.
+"""A reader for histories in CSV, with one operation per row.
 
-The columns are known by their names, in any order; others are for the eyes. Each row becomes a
-record of our own format (`leto_sim.lincheck.history`).
+Columns are recognised by name, in any order; unknown ones are ignored. Each row is converted to a
+record of the native format (`leto_sim.lincheck.history`).
 """
 
 import csv
@@ -32,36 +32,37 @@ _COLUMNS: Final[Mapping[str, Sequence[str]]] = {
 _COLUMN_BY_ALIAS: Final = {name: column for column, names in _COLUMNS.items() for name in names}
 _REQUIRED_COLUMNS: Final = ("op", "invoked", "returned")
 _DELIMITERS: Final = ",;\t|"
-_PREAMBLE_LINES_MAX: Final = 10  # lines that may stand above the names of the columns
+_PREAMBLE_LINES_MAX: Final = 10  # how far down to look for the header row
 _REGISTER_OPS: Final = frozenset({"read", "write", "cas"})
 _WITH_VALUE: Final = frozenset({"write", "set", "put", "append", "enqueue"})
 _READS: Final = frozenset({"read", "get"})
 _BOOLEANS: Final = {"true": True, "ok": True, "1": True, "false": False, "fail": False, "0": False}
-_INTEGER: Final = re.compile(r"0|-?[1-9]\d{0,4000}")  # Python reads 4,300 digits
+_INTEGER: Final = re.compile(r"0|-?[1-9]\d{0,4000}")  # `int()` accepts at most 4,300 digits
 _NUMBER: Final = re.compile(r"-?\d+([.,]\d+)?([eE][+-]?\d+)?")
 
 
 def records_in_table(text: str) -> Iterator[tuple[int, Record]] | None:
-    """The operations, each with its line; None if the text is not a table with such columns."""
+    """Return (line number, record) for each row, or None if no header row is found."""
     lines = text.splitlines()
-    for number, line in enumerate(lines[:_PREAMBLE_LINES_MAX], start=1):
+    for line_number, line in enumerate(lines[:_PREAMBLE_LINES_MAX], start=1):
         for delimiter in _DELIMITERS:
             names = next(csv.reader([line], delimiter=delimiter), [])
             columns = [_COLUMN_BY_ALIAS.get(name.strip().lower(), "") for name in names]
             if all(column in columns for column in _REQUIRED_COLUMNS):
                 for column in _COLUMNS:
                     if columns.count(column) > 1:
-                        raise HistoryError(f"line {number}: two columns mean {column!r}")
-                return _parse_rows(lines[number:], number, columns, delimiter)
+                        raise HistoryError(f"line {line_number}: two columns mean {column!r}")
+                return _parse_rows(lines[line_number:], line_number, columns, delimiter)
     return None
 
 
 def _parse_rows(
-    lines: Sequence[str], above: int, columns: Sequence[str], delimiter: str
+    lines: Sequence[str], header_line_number: int, columns: Sequence[str], delimiter: str
 ) -> Iterator[tuple[int, Record]]:
+    """Yield (line number, record) for each non-blank row below the header."""
     rows = csv.reader((f"{line}\n" for line in lines), delimiter=delimiter)
     while True:
-        number = above + rows.line_num + 1
+        line_number = header_line_number + rows.line_num + 1
         try:
             row = next(rows, None)
             if row is None:
@@ -69,30 +70,30 @@ def _parse_rows(
             cells = [cell.strip() for cell in row]
             if any(cells):
                 if len(cells) > len(columns) and any(cells[len(columns) :]):
-                    raise HistoryError(f"line {number}: has more cells than there are columns")
+                    raise HistoryError(f"line {line_number}: has more cells than there are columns")
                 cells += [""] * (len(columns) - len(cells))
-                yield number, _parse_row(dict(zip(columns, cells, strict=False)))
+                yield line_number, _parse_row(dict(zip(columns, cells, strict=False)))
         except (csv.Error, FieldError) as error:
-            raise HistoryError(f"line {number}: {error}") from None
+            raise HistoryError(f"line {line_number}: {error}") from None
 
 
 def _parse_row(cells: Mapping[str, str]) -> Record:
-    """What is known by the column `value` alone is an argument, or what was read."""
+    """Convert a row to a record. Column `value` is a read's result, or else an argument."""
     name = cells["op"]
     if not name:
         raise FieldError("op", "is missing")
-    if name.lower() in _REGISTER_OPS:  # a spreadsheet may have written it otherwise
+    if name.lower() in _REGISTER_OPS:  # a spreadsheet may have changed the case
         name = name.lower()
     is_read = name.lower() in _READS
     value = cells.get("value", "")
-    given = cells.get("args") or ("" if is_read else value)
+    args_text = cells.get("args") or ("" if is_read else value)
     if name.lower() in _WITH_VALUE and not {"value", "args"} & cells.keys():
         raise FieldError("value", f"is missing: {name} needs a column of that name")
     record: Record = {
         "client": cells.get("client", ""),
         "op": name,
         "key": cells.get("key", ""),
-        "args": _parse_arguments(name, given),
+        "args": _parse_arguments(name, args_text),
         "invoked": _parse_time("invoked", cells["invoked"]),
     }
     if cells.get("returned"):
@@ -101,27 +102,28 @@ def _parse_row(cells: Mapping[str, str]) -> Record:
     return record
 
 
-def _parse_arguments(name: str, given: str) -> Sequence[Json]:
+def _parse_arguments(name: str, text: str) -> Sequence[Json]:
     if name == "cas":
-        return [_parse_value(word) for word in re.findall(r"[^\s,;\[\]()]+", given)]
-    return [_parse_value(given)] if given else ()
+        return [_parse_value(token) for token in re.findall(r"[^\s,;\[\]()]+", text)]
+    return [_parse_value(text)] if text else ()
 
 
-def _parse_result(name: str, told: str) -> Json:
+def _parse_result(name: str, text: str) -> Json:
+    """Parse the result cell of the operation `name`. Except for a read, blank means unknown."""
     if name == "cas":
-        if told.lower() not in _BOOLEANS:
-            raise FieldError("result", f"must be true or false, not {format_value(told)}")
-        return _BOOLEANS[told.lower()]
-    return _parse_value(told) if told or name.lower() in _READS else UNKNOWN
+        if text.lower() not in _BOOLEANS:
+            raise FieldError("result", f"must be true or false, not {format_value(text)}")
+        return _BOOLEANS[text.lower()]
+    return _parse_value(text) if text or name.lower() in _READS else UNKNOWN
 
 
 def _parse_value(text: str) -> Json:
-    """A number if it is written as one; nothing is what nothing has been written to."""
+    """Parse a cell as an integer if possible, else keep the text; a blank cell is None."""
     return int(text) if _INTEGER.fullmatch(text) else text or None
 
 
 def _parse_time(field: str, text: str) -> int | float:
-    """A number, with a point or a comma; or a date and a time of day, as ISO 8601 has them."""
+    """Parse a timestamp: a number with a decimal point or comma, or an ISO 8601 date and time."""
     if _INTEGER.fullmatch(text):
         return int(text)
     if _NUMBER.fullmatch(text):
@@ -129,7 +131,7 @@ def _parse_time(field: str, text: str) -> int | float:
     try:
         return parse_iso_seconds(text)
     except ValueError:
-        what = (
+        message = (
             f"must be a number, or a time such as 2026-12-22T03:50:00.125, not {format_value(text)}"
         )
-        raise FieldError(field, what) from None
+        raise FieldError(field, message) from None

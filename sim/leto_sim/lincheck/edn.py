@@ -1,8 +1,8 @@
-"""Reads EDN, the notation in which Jepsen writes histories (https://github.com/edn-format/edn).
+"""A reader for EDN, the format of Jepsen's histories (https://github.com/edn-format/edn).
 
-Values are what they are in JSON: maps are dicts, vectors and lists are lists, keywords and symbols
-are strings without the colon. Of a tagged value (`#inst "..."`, `#jepsen.history.Op{...}`) it is the
-value. Sets are lists, and characters are strings.
+Values become JSON-like: maps are dicts; vectors, lists and sets are lists; characters, symbols and
+keywords (without the colon) are strings. Tags, as in `#inst "..."` or `#jepsen.history.Op{...}`,
+are ignored.
 """
 
 import re
@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 Edn: TypeAlias = "bool | int | Decimal | str | list[Edn] | dict[Edn, Edn] | None"
 
-_BLANK: Final = r"(?:[\s,]|;[^\n]*+)*+"  # commas are white space; nothing of a comment is a value
+_BLANK: Final = r"(?:[\s,]|;[^\n]*+)*+"  # whitespace, commas and comments
 _TOKEN: Final = re.compile(
     _BLANK
     + r"""
@@ -34,22 +34,22 @@ _CHARACTERS: Final = {"newline": "\n", "return": "\r", "space": " ", "tab": "\t"
 
 
 class NotEdn(ValueError):
-    """The text is not EDN. `line` counts from 1."""
+    """An EDN syntax error. `line` counts from 1."""
 
-    def __init__(self, what: str, line: int) -> None:
-        super().__init__(what)
+    def __init__(self, message: str, line: int) -> None:
+        super().__init__(message)
         self.line = line
 
 
 def read_values(text: str) -> Iterator[Edn]:
-    """The values that follow each other in the text."""
+    """Yield the top-level values of the text."""
     reader = _Reader(text)
     while reader.peek() is not None:
         yield reader.read_value()
 
 
 def read_items(text: str) -> Iterator[tuple[int, Edn]]:
-    """The values of the text, each with its first line; if a vector comes first, its items."""
+    """Yield (line number, value) for each top-level value; a leading vector is flattened."""
     reader = _Reader(text)
     if (first := reader.peek()) and first["open"] in {"[", "("}:
         yield from reader.read_items()
@@ -58,43 +58,46 @@ def read_items(text: str) -> Iterator[tuple[int, Edn]]:
 
 
 class _Reader:
+    """A recursive-descent EDN parser with one token of lookahead."""
+
     def __init__(self, text: str) -> None:
         self._text = text
         self._offset = 0
-        self._line_offset = 0  # up to where lines are counted
+        self._line_offset = 0  # the offset up to which `_line` has been counted
         self._line = 1
         self._next: re.Match[str] | None = None
 
     @property
     def line(self) -> int:
-        """The line of what comes next."""
+        """The line number of the next token."""
         until = self._offset if self._next is None else self._next.start(self._next.lastgroup or 0)
         self._line += self._text.count("\n", self._line_offset, until)
         self._line_offset = until
         return self._line
 
     def peek(self) -> re.Match[str] | None:
-        """What comes next, and not to be discarded; None at the end."""
+        """Return the next token without consuming it, skipping `#_` forms; None at the end."""
         while self._next is None:
-            found = _TOKEN.match(self._text, self._offset)
-            if found is None:
+            token = _TOKEN.match(self._text, self._offset)
+            if token is None:
                 if _END.match(self._text, self._offset):
                     return None
                 raise NotEdn(f"{self._text[self._offset :].strip()[:20]!r} is not EDN", self.line)
-            self._next = found
-            if found["discard"]:
+            self._next = token
+            if token["discard"]:
                 self._next_token()
                 self.read_value()
         return self._next
 
     def _next_token(self) -> re.Match[str]:
-        found = self.peek()
-        if found is None:
+        token = self.peek()
+        if token is None:
             raise NotEdn("the file ends in the middle of a value", self.line)
-        self._next, self._offset = None, found.end()
-        return found
+        self._next, self._offset = None, token.end()
+        return token
 
     def read_value(self) -> Edn:
+        """Consume and return one value, including any nested values."""
         if (following := self.peek()) and following["open"]:
             return self._read_collection(following["open"])
         token = self._next_token()
@@ -105,48 +108,50 @@ class _Reader:
             return _CHARACTERS.get(name, name)
         if token["close"]:
             raise NotEdn(f"{token['close']} closes nothing", self.line)
-        word = token["word"]
-        if word.startswith("#"):
+        atom = token["word"]
+        if atom.startswith("#"):
             return self.read_value()
         try:
-            return _parse_atom(word)
-        except (ValueError, ArithmeticError):  # Python reads 4,300 digits
-            raise NotEdn(f"{word[:20]}... is too large a number", self.line) from None
+            return _parse_atom(atom)
+        except (ValueError, ArithmeticError):  # `int()` accepts at most 4,300 digits
+            raise NotEdn(f"{atom[:20]}... is too large a number", self.line) from None
 
     def read_items(self) -> Iterator[tuple[int, Edn]]:
-        """What stands between the bracket that comes next and its counterpart, with the lines."""
-        began, opened = self.line, self._next_token()["open"]
+        """Consume a bracketed collection, and yield (line number, value) for each element."""
+        start_line, opened = self.line, self._next_token()["open"]
         while (following := self.peek()) is None or not following["close"]:
             if following is None:
-                raise NotEdn(f"{opened} is never closed", began)
+                raise NotEdn(f"{opened} is never closed", start_line)
             yield self.line, self.read_value()
         closed = self._next_token()["close"]
         if closed != _CLOSING_BRACKETS[opened]:
             raise NotEdn(f"{opened} is closed by {closed}", self.line)
 
     def _read_collection(self, opened: str) -> Edn:
-        began = self.line
+        """Consume a collection: a map becomes a dict, and everything else a list."""
+        start_line = self.line
         items = [value for _, value in self.read_items()]
         if opened != "{":
             return items
         if len(items) % 2:
-            raise NotEdn("a map has a key without a value", began)
+            raise NotEdn("a map has a key without a value", start_line)
         keys = [str(key) if isinstance(key, list | dict) else key for key in items[::2]]
         return dict(zip(keys, items[1::2], strict=True))
 
 
-def _unescape(found: re.Match[str]) -> str:
-    escaped = found[1]
+def _unescape(match: re.Match[str]) -> str:
+    escaped = match[1]
     if len(escaped) > 1:
         return chr(int(escaped[1:], 16))
     return _ESCAPED.get(escaped, escaped)
 
 
-def _parse_atom(word: str) -> Edn:
-    if word in _LITERALS:
-        return _LITERALS[word]
-    if _INTEGER.fullmatch(word):
-        return int(word.rstrip("N"))
-    if _DECIMAL.fullmatch(word):
-        return Decimal(word.rstrip("M"))
-    return word.removeprefix(":")
+def _parse_atom(text: str) -> Edn:
+    """Parse a literal, number, keyword or symbol."""
+    if text in _LITERALS:
+        return _LITERALS[text]
+    if _INTEGER.fullmatch(text):
+        return int(text.rstrip("N"))
+    if _DECIMAL.fullmatch(text):
+        return Decimal(text.rstrip("M"))
+    return text.removeprefix(":")

@@ -1,8 +1,8 @@
-"""Histories as Jepsen has them: an event when a client asks, and one when it is answered.
+"""A reader for Jepsen's histories, which have separate invocation and completion events.
 
-They come as EDN, as JSON, or as lines of a log. Each operation becomes a record of our own format
-(`leto_sim.lincheck.history`). Its moments are the places of its events, since their order is the
-history; times are for the eyes.
+Events come as EDN, JSON or log lines. Each pair becomes a record of the native format
+(`leto_sim.lincheck.history`). The order of the events defines the history, so their positions serve
+as times, and timestamps are ignored.
 """
 
 import re
@@ -23,28 +23,33 @@ from leto_sim.lincheck.history import (
     format_value,
 )
 
-Event: TypeAlias = Record  # its value is whatever the file has
+Event: TypeAlias = Record  # its `value` may have any type
 
-# Such as `INFO  jepsen.util - 3 :ok :cas [3 0]`, whatever stands before it; or a line of `history.txt`.
+# Matches `INFO  jepsen.util - 3 :ok :cas [3 0]` after any prefix, or a line of `history.txt`.
 _LOG_LINE: Final = re.compile(
     r"(?:\bjepsen\.util:?\s+-?\s*:?(\S+)|^:?([\w-]+))\s+(:(?:invoke|ok|fail|info)\s+:.*)",
     re.MULTILINE,
 )
-_NEMESIS: Final = "nemesis"  # its events are faults, not operations
+_NEMESIS: Final = "nemesis"  # the process whose events are faults, not operations
 _REGISTER_OPS: Final = {"read": "read", "write": "write", "cas": "cas"}
 _KEY_OPS: Final = {"get": "GET", "put": "SET", "set": "SET", "append": "APPEND"}
 
 
 def events_in_log(text: str) -> Iterator[tuple[int, Event]]:
-    """The events among the lines of a log, each with its line."""
-    for number, line in enumerate(text.splitlines(), start=1):
-        if found := _LOG_LINE.search(line):
+    """Yield (line number, event) for each line of a Jepsen log that holds an event."""
+    for line_number, line in enumerate(text.splitlines(), start=1):
+        if match := _LOG_LINE.search(line):
             try:
-                kind, function, value, *_ = (*read_values(found[3]), None)
+                event_type, function, value, *_ = (*read_values(match[3]), None)
             except NotEdn as error:
-                raise HistoryError(f"line {number}: {error}") from None
-            event = {"process": found[1] or found[2], "type": kind, "f": function, "value": value}
-            yield number, cast("Event", event)
+                raise HistoryError(f"line {line_number}: {error}") from None
+            event = {
+                "process": match[1] or match[2],
+                "type": event_type,
+                "f": function,
+                "value": value,
+            }
+            yield line_number, cast("Event", event)
 
 
 def is_log(text: str) -> bool:
@@ -52,7 +57,7 @@ def is_log(text: str) -> bool:
 
 
 def events_in_edn(text: str) -> Iterator[tuple[int, Event]]:
-    """The events of a history, one after the other or in a vector; each with its line."""
+    """Yield (line number, event) for each top-level map, or for each map in a vector."""
     try:
         for line, event in read_items(text):
             if not isinstance(event, dict):
@@ -64,76 +69,86 @@ def events_in_edn(text: str) -> Iterator[tuple[int, Event]]:
 
 @attrs.frozen
 class _Operation:
-    """What a process asked for and was answered; nothing is known of what came of it, otherwise."""
+    """An invocation event with its completion, which is None if the outcome is unknown."""
 
     line: int
     process: str
     invocation: Event
-    invoked: int  # a place
-    completion_line: int = 0  # a line
+    invoked: int  # the position of the event in the history
+    completion_line: int = 0  # 0 if there is no completion
     completion: Event | None = None
     returned: int | None = None
 
 
 def records_of(events: Iterable[tuple[int, Event]]) -> Iterator[tuple[int, Record]]:
-    """The operations, each with the line where it was asked for. Raises `HistoryError`."""
-    events = [one for one in events if one[1].get("process") != _NEMESIS]
-    # Where there are several registers, a value is `[key value]`, also that of a read.
+    """Pair up events, and yield (line of the invocation, record). May raise `HistoryError`."""
+    events = [operation for operation in events if operation[1].get("process") != _NEMESIS]
+    # With several registers, every value is `[key value]`, even that of a read.
     is_keyed = any(
         event.get("f") == "read" and isinstance(event.get("value"), list) for _, event in events
     )
-    for one in _pair_events(events):
-        with errors_at_line(one.completion_line or one.line):
-            yield one.line, _to_record(one, is_keyed=is_keyed)
+    for operation in _pair_events(events):
+        with errors_at_line(operation.completion_line or operation.line):
+            yield operation.line, _to_record(operation, is_keyed=is_keyed)
 
 
 def transactions_of(events: Iterable[tuple[int, Event]]) -> Iterator[Transaction]:
-    """Those on append-only lists: `[[:append 3 1] [:r 3 [1]]]`. Raises `HistoryError`."""
-    events = [one for one in events if one[1].get("f") == "txn"]
+    """Yield the list-append transactions, such as `[[:append 3 1] [:r 3 [1]]]`.
+
+    Yield nothing if the transactions write registers instead. May raise `HistoryError`.
+    """
+    events = [operation for operation in events if operation[1].get("f") == "txn"]
     if any(_writes_register(event.get("value")) for _, event in events):
         return
-    for one in _pair_events(events):
-        with errors_at_line(one.completion_line or one.line):
-            steps = (one.completion or one.invocation).get("value")
+    for operation in _pair_events(events):
+        with errors_at_line(operation.completion_line or operation.line):
+            steps = (operation.completion or operation.invocation).get("value")
             if not isinstance(steps, list):
                 raise FieldError("value", f"must be a vector of steps, not {format_value(steps)}")
             yield Transaction(
                 steps=tuple(_parse_step(step) for step in steps if not _is_unread(step)),
-                invoked=one.invoked,
-                returned=one.returned,
-                client=one.process,
+                invoked=operation.invoked,
+                returned=operation.returned,
+                client=operation.process,
             )
 
 
 def _pair_events(events: Iterable[tuple[int, Event]]) -> Iterator[_Operation]:
-    """Those that may have had an effect: what failed was certainly not done."""
-    waiting: dict[str, _Operation] = {}
-    given_up: list[_Operation] = []
-    for place, (line, event) in enumerate(events):
+    """Match each invocation with its completion, and yield the operations.
+
+    Failed operations are dropped, because they had no effect. Those with an unknown outcome come
+    last.
+    """
+    pending_by_process: dict[str, _Operation] = {}
+    indeterminate: list[_Operation] = []
+    for position, (line, event) in enumerate(events):
         with errors_at_line(line):
-            process, kind = str(_required_field(event, "process")), _required_field(event, "type")
-            asked = waiting.pop(process, None)
-            if kind == "invoke":
-                if asked is not None:
-                    what = f"{process} asks again, though line {asked.line} has no answer"
-                    raise FieldError("process", what)
-                waiting[process] = _Operation(line, process, event, place)
+            process, event_type = (
+                str(_required_field(event, "process")),
+                _required_field(event, "type"),
+            )
+            pending = pending_by_process.pop(process, None)
+            if event_type == "invoke":
+                if pending is not None:
+                    message = f"{process} asks again, though line {pending.line} has no answer"
+                    raise FieldError("process", message)
+                pending_by_process[process] = _Operation(line, process, event, position)
                 continue
-            if not isinstance(kind, str) or kind not in {"ok", "fail", "info"}:
+            if not isinstance(event_type, str) or event_type not in {"ok", "fail", "info"}:
                 raise FieldError(
-                    "type", f"must be invoke, ok, fail or info, not {format_value(kind)}"
+                    "type", f"must be invoke, ok, fail or info, not {format_value(event_type)}"
                 )
-            if asked is None:
+            if pending is None:
                 raise FieldError("process", f"{process} is answered, but has asked for nothing")
-        if kind == "ok":
-            yield attrs.evolve(asked, completion_line=line, completion=event, returned=place)
-        elif kind == "info":
-            given_up.append(asked)
-    yield from (*given_up, *waiting.values())
+        if event_type == "ok":
+            yield attrs.evolve(pending, completion_line=line, completion=event, returned=position)
+        elif event_type == "info":
+            indeterminate.append(pending)
+    yield from (*indeterminate, *pending_by_process.values())
 
 
 def with_default_function(event: Event) -> Event:
-    """The event with its `:f`, which Elle's examples leave out."""
+    """Add `:f :txn` to a transaction event that lacks it, as Elle's examples do."""
     steps = event.get("value")
     if "f" in event or not isinstance(steps, list) or not all(isinstance(s, list) for s in steps):
         return event
@@ -147,11 +162,12 @@ def _writes_register(steps: object) -> bool:
 
 
 def _is_unread(step: object) -> bool:
-    """Whether a list was to be read, and is not known."""
+    """Return whether a step is a read whose result is unknown."""
     return isinstance(step, list) and step[:1] == ["r"] and step[-1] is None
 
 
 def _parse_step(step: object) -> tuple[str, Value | List]:
+    """Convert a Jepsen step to (key, appended value) or (key, list read)."""
     match step:
         case ["append", key, int() | str() as value]:
             return str(key), value
@@ -169,29 +185,39 @@ def _required_field(event: Event, field: str) -> object:
     return event[field]
 
 
-def _to_record(one: _Operation, *, is_keyed: bool) -> Record:
-    function, value = str(_required_field(one.invocation, "f")), one.invocation.get("value")
+def _to_record(operation: _Operation, *, is_keyed: bool) -> Record:
+    """Convert a Jepsen operation to a native record. If `is_keyed`, values are `[key value]`."""
+    function, value = (
+        str(_required_field(operation.invocation, "f")),
+        operation.invocation.get("value"),
+    )
     name = _REGISTER_OPS.get(function) or _KEY_OPS.get(function)
-    told = None if one.completion is None else one.completion.get("value")
-    record: Record = {"client": one.process, "invoked": one.invoked}
-    if name is None or isinstance(
-        told, dict
-    ):  # another kind of object, such as a bank: see `objects`
+    result = None if operation.completion is None else operation.completion.get("value")
+    record: Record = {"client": operation.process, "invoked": operation.invoked}
+    if name is None or isinstance(result, dict):  # another model, such as a bank: see `objects`
         record |= {"op": function, "key": "", "args": () if value is None else (value,)}
     else:
-        key, given = _parse_pair(value) if is_keyed else (one.invocation.get("key", ""), value)
-        record |= {"op": name, "key": _to_scalar(key), "args": _parse_arguments(name, given)}
+        key, argument = (
+            _parse_pair(value) if is_keyed else (operation.invocation.get("key", ""), value)
+        )
+        record |= {"op": name, "key": _to_scalar(key), "args": _parse_arguments(name, argument)}
         if name not in {"read", "GET"}:
-            told = {"cas": True, "write": None, "SET": "OK"}.get(name, UNKNOWN)
-        elif one.completion is not None:
-            told = _to_scalar(_parse_pair(told)[1] if is_keyed else told)
-    return record if one.completion is None else record | {"returned": one.returned, "result": told}
+            result = {"cas": True, "write": None, "SET": "OK"}.get(name, UNKNOWN)
+        elif operation.completion is not None:
+            result = _to_scalar(_parse_pair(result)[1] if is_keyed else result)
+    return (
+        record
+        if operation.completion is None
+        else record | {"returned": operation.returned, "result": result}
+    )
 
 
-def _parse_arguments(name: str, given: object) -> Sequence[Json]:
+def _parse_arguments(name: str, argument: object) -> Sequence[Json]:
     if name in {"read", "GET"}:
         return ()
-    return [_to_scalar(value) for value in (_parse_pair(given) if name == "cas" else (given,))]
+    return [
+        _to_scalar(value) for value in (_parse_pair(argument) if name == "cas" else (argument,))
+    ]
 
 
 def _parse_pair(value: object) -> tuple[object, object]:
@@ -201,5 +227,5 @@ def _parse_pair(value: object) -> tuple[object, object]:
 
 
 def _to_scalar(value: object) -> Json:
-    """As a model takes it; what is neither a number nor a text is compared by its look."""
+    """Keep integers, strings and None; replace other values by their JSON text."""
     return value if isinstance(value, int | str | None) else format_value(value)

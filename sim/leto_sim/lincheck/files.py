@@ -1,7 +1,7 @@
-"""Histories in files, from any tool: which format it is, and which model is meant.
+"""Detection of a history file's format and model.
 
-Lines of JSON (`leto_sim.lincheck.history`), events as Jepsen has them (`events`), or a table
-(`tables`). Everything becomes records of our own format, and one place says what is wrong with them.
+A file holds JSON lines (`leto_sim.lincheck.history`), Jepsen events (`events`) or CSV
+(`csv_history`). All formats are converted to native records, which are then validated in one place.
 """
 
 import codecs
@@ -39,10 +39,10 @@ from leto_sim.lincheck.register import Register, RegisterDialect
 from leto_sim.lincheck.strings import KeyDialect, StringKey, Verb
 
 MODELS: Final = ("kv", "register", *OBJECT_MODELS)
-_WORKBOOK: Final = b"PK\x03\x04"  # a zip file
+_WORKBOOK: Final = b"PK\x03\x04"  # the signature of a zip file, such as .xlsx
 _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it begins with
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -63,7 +63,13 @@ class _FileFormat(Enum):
 
 @attrs.frozen
 class HistoryFile:
-    """What a file says. The types of commands and results are those of its dialect."""
+    """The contents of a history file.
+
+    Attributes:
+        dialect: The encoding of its commands and results, which determines their types.
+        model: The model to check the operations against.
+        operations: The operations of the history.
+    """
 
     dialect: Dialect[Any, Any]
     model: Model[Any, Any]
@@ -71,13 +77,22 @@ class HistoryFile:
 
 
 def read_file(data: bytes, model: str | None = None, initial: str | None = None) -> HistoryFile:
-    """Reads a history. `model` and `initial`, what a key holds at first, overrule the file.
+    """Parse a history file in any supported format.
+
+    Args:
+        data: The content of the file: JSON, EDN, CSV or a Jepsen log.
+        model: The name of a built-in model, or `module:Model`. By default the file's header or its
+            operations decide.
+        initial: The initial value of each key; overrides the file's header.
+
+    Returns:
+        The operations, with their model and dialect.
 
     Raises:
-        HistoryError: it is in no format that is known, or a line is wrong.
+        HistoryError: The format or the model is unknown, or a line is invalid.
     """
-    kind, records = _parse(_decode_text(data))
-    if kind is _FileFormat.EVENTS:
+    file_format, records = _parse(_decode_text(data))
+    if file_format is _FileFormat.EVENTS:
         records = list(records_of(records))
     header = records[0][1] if records and "format" in records[0][1] else {}
     operations = records[1:] if header else records
@@ -93,45 +108,49 @@ def read_file(data: bytes, model: str | None = None, initial: str | None = None)
         raise HistoryError(
             f"line 1: there is no model {format_value(name)}, only {', '.join(MODELS)}, or your own: module:Model"
         )
-    begins: Json = header.get("initial") if initial is None else _parse_value(initial)
+    initial_value: Json = header.get("initial") if initial is None else _parse_value(initial)
     if name == "register":
-        if isinstance(begins, bool) or not isinstance(begins, int | str | None):
+        if isinstance(initial_value, bool) or not isinstance(initial_value, int | str | None):
             raise HistoryError(
-                f"a register begins with a number or a text, not {format_value(begins)}"
+                f"a register begins with a number or a text, not {format_value(initial_value)}"
             )
-        register = RegisterDialect()
-        return HistoryFile(register, Register(begins), as_operations(records, register))
-    keys = KeyDialect()
-    if kind is not _FileFormat.NATIVE:
+        register_dialect = RegisterDialect()
+        return HistoryFile(
+            register_dialect, Register(initial_value), as_operations(records, register_dialect)
+        )
+    key_dialect = KeyDialect()
+    if file_format is not _FileFormat.NATIVE:
         records = [(line, _stringify_record(record)) for line, record in records]
-        if begins is None and _keys_start_empty(records):
-            begins = ""
-    content = None if begins is None else str(begins).encode()
-    return HistoryFile(keys, StringKey(content), as_operations(records, keys))
+        if initial_value is None and _keys_start_empty(records):
+            initial_value = ""
+    content = None if initial_value is None else str(initial_value).encode()
+    return HistoryFile(key_dialect, StringKey(content), as_operations(records, key_dialect))
 
 
 def _load_custom_model(name: str) -> Model[Any, Any]:
+    """Import and instantiate the model class named `module:Model`."""
     try:
-        found = resolve_name(name)
+        model_class = resolve_name(name)
     except (ImportError, AttributeError, ValueError) as error:
         raise HistoryError(f"needs the model {name}: {error}") from None
-    return cast("Model[Any, Any]", found())
+    return cast("Model[Any, Any]", model_class())
 
 
 def read_transactions(data: bytes) -> Sequence[Transaction]:
-    """The transactions of a history on append-only lists, as Jepsen has it; none if it is another.
+    """Return the transactions of a Jepsen list-append history; empty for any other history.
 
     Raises:
-        HistoryError: a transaction is wrong.
+        HistoryError: A transaction is invalid.
     """
     text = _decode_text(data)
-    kind, events = (
+    file_format, events = (
         _parse(text) if re.search(r"\b(txn|append)\b", text) else (_FileFormat.NATIVE, ())
     )
-    return list(transactions_of(events)) if kind is _FileFormat.EVENTS else ()
+    return list(transactions_of(events)) if file_format is _FileFormat.EVENTS else ()
 
 
 def _decode_text(data: bytes) -> str:
+    """Decode a file by its byte-order mark, or else as UTF-8; reject binary files."""
     if data.startswith(_WORKBOOK):
         raise HistoryError("is a workbook or an archive: save the table as CSV")
     marked = (encoding for mark, encoding in _BYTE_ORDER_MARKS if data.startswith(mark))
@@ -149,7 +168,7 @@ def _decode_text(data: bytes) -> str:
 
 
 def _parse(text: str) -> tuple[_FileFormat, Records]:
-    """What the text has, line by line, and what that is."""
+    """Detect the format of the text; return it, and the records or events with their lines."""
     start = text.lstrip()
     if not start:
         raise HistoryError(_EMPTY_MESSAGE)
@@ -167,7 +186,7 @@ def _parse(text: str) -> tuple[_FileFormat, Records]:
             return _FileFormat.TABLE, list(table)
         if start[0] in "{[(#;":
             return _FileFormat.EVENTS, [
-                (line, with_default_function(one)) for line, one in events_in_edn(text)
+                (line, with_default_function(event)) for line, event in events_in_edn(text)
             ]
     except RecursionError:
         raise HistoryError("is nested too deeply") from None
@@ -178,12 +197,12 @@ def _parse(text: str) -> tuple[_FileFormat, Records]:
 
 
 def _is_json(text: str) -> bool:
-    """As opposed to EDN, whose maps have keywords."""
+    """Return whether bracketed text is JSON rather than EDN, judging by its first token."""
     return re.match(r"[\[{\s]*(\"|\}|\]|\Z)", text) is not None
 
 
 def _parse_json_objects(text: str) -> Iterator[tuple[int, Record]]:
-    """An object a line, or all of them in one array."""
+    """Yield (line or item number, object) from JSON lines or from one JSON array."""
     if not text.lstrip().startswith("["):
         yield from records_in(text.splitlines())
         return
@@ -191,43 +210,46 @@ def _parse_json_objects(text: str) -> Iterator[tuple[int, Record]]:
         items: object = json.loads(text)
     except json.JSONDecodeError as error:
         raise HistoryError(f"line {error.lineno}: is not JSON: {error.msg}") from None
-    except ValueError:  # Python reads 4,300 digits
+    except ValueError:  # `int()` accepts at most 4,300 digits
         raise HistoryError("has a number with too many digits") from None
-    for number, item in enumerate(items if isinstance(items, list) else [items], start=1):
+    for item_number, item in enumerate(items if isinstance(items, list) else [items], start=1):
         if not isinstance(item, dict):
-            raise HistoryError(f"item {number}: must be an object, not {format_value(item)}")
-        yield number, item
+            raise HistoryError(f"item {item_number}: must be an object, not {format_value(item)}")
+        yield item_number, item
 
 
 def _guess_model(records: Records) -> str:
-    """The one whose operations the first ones are; what is wrong with the others is said later."""
+    """Return the name of the model that the first distinctive operation belongs to.
+
+    The remaining operations are validated later, against that model.
+    """
     for line, record in records:
         name = str(record.get("op"))
         if name == "read" and isinstance(record.get("result"), Mapping):
             return "bank"
         if name in _REGISTER_NAMES and name != "read":
             return "register"
-        for kind, model in OBJECT_MODELS.items():
+        for model_name, model in OBJECT_MODELS.items():
             if name in model.names and name != "read":
-                return kind
+                return model_name
         if name.upper() in _KEY_NAMES:
             return "kv"
         if "op" in record and name != "read":
             others = [other for model in OBJECT_MODELS.values() for other in model.names]
             known = ", ".join(dict.fromkeys([*sorted(_REGISTER_NAMES), *_KEY_NAMES, *others]))
-            what = f"field 'op' must be one of {known}, not {format_value(record['op'])}"
-            raise HistoryError(f"line {line}: {what}")
+            message = f"field 'op' must be one of {known}, not {format_value(record['op'])}"
+            raise HistoryError(f"line {line}: {message}")
     return "register" if any(record.get("op") == "read" for _, record in records) else MODELS[0]
 
 
 def _stringify_record(record: Record) -> Record:
-    """Keys hold texts, also those that look like numbers."""
+    """Adapt a record to the `kv` model: use its command names, and turn integers into strings."""
     name = _KEY_NAMES.get(str(record["op"]).upper(), record["op"])
     arguments, result = record["args"], record.get("result")
     if isinstance(arguments, Sequence):
         record = record | {"op": name, "args": [_stringify(value) for value in arguments]}
-    is_told = name in _RETURNS_VALUE and "returned" in record
-    return record | {"result": _stringify(result)} if is_told else record
+    has_value_result = name in _RETURNS_VALUE and "returned" in record
+    return record | {"result": _stringify(result)} if has_value_result else record
 
 
 def _stringify(value: Json) -> Json:
@@ -235,14 +257,14 @@ def _stringify(value: Json) -> Json:
 
 
 def _keys_start_empty(records: Records) -> bool:
-    """Whether what was never put is read as an empty text, and not as nothing."""
-    told: list[Json] = []
+    """Return whether the history reads unwritten keys as the empty string instead of nil."""
+    read_results: list[Json] = []
     for _, record in records:
         if record["op"] not in {"GET", "SET", "APPEND"}:
             return False
         if record["op"] == "GET" and "returned" in record:
-            told.append(record.get("result"))
-    return "" in told and None not in told
+            read_results.append(record.get("result"))
+    return "" in read_results and None not in read_results
 
 
 def _parse_value(text: str) -> Json:

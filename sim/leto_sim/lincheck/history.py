@@ -1,6 +1,6 @@
-"""Histories as lines of JSON: `docs/reference/history-format.md`.
+"""The native history format, JSON lines: see `docs/reference/history-format.md`.
 
-How a model's commands and results are written is its `Dialect`.
+A `Dialect` translates a model's commands and results to and from JSON.
 """
 
 import json
@@ -19,30 +19,32 @@ VERSION = 1
 
 Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json] | None"
 Record: TypeAlias = dict[str, Json]
-"""One operation, as a line has it."""
+"""The JSON object of one operation."""
 
 UNKNOWN: Final[Mapping[str, Json]] = {"unknown": True}
-"""In place of a result: it is known when the client was answered, but not what."""
+"""A placeholder for the result of an operation that returned with an unknown result."""
 
 _FIELDS = frozenset({"client", "op", "key", "args", "invoked", "returned", "result"})
 
 
 class HistoryError(Exception):
-    """A line is not what the format says. The message names line and field."""
+    """Raised for an invalid history. The message names the line and the field."""
 
 
 class FieldError(Exception):
-    def __init__(self, field: str, what: str) -> None:
-        super().__init__(f"field {field!r} {what}")
+    """An invalid field of a record; `errors_at_line` turns it into a `HistoryError`."""
+
+    def __init__(self, field: str, problem: str) -> None:
+        super().__init__(f"field {field!r} {problem}")
 
 
 @contextmanager
-def errors_at_line(number: int) -> Generator[None]:
-    """What is wrong with a field there is a mistake of the history."""
+def errors_at_line(line_number: int) -> Generator[None]:
+    """Convert a `FieldError` raised in the block into a `HistoryError` with the line number."""
     try:
         yield
     except FieldError as error:
-        raise HistoryError(f"line {number}: {error}") from None
+        raise HistoryError(f"line {line_number}: {error}") from None
 
 
 _Command_contra = TypeVar("_Command_contra", contravariant=True)
@@ -50,30 +52,30 @@ _Result_contra = TypeVar("_Result_contra", contravariant=True)
 
 
 class OperationEncoder(Protocol[_Command_contra, _Result_contra]):
-    """How commands and results are shown."""
+    """The protocol for converting commands and results to JSON, for files and display."""
 
     def encode(self, command: _Command_contra) -> tuple[str, Sequence[Json]]:
-        """Name and arguments."""
+        """Return the command's name and arguments."""
 
     def encode_result(self, result: _Result_contra | None) -> Json:
-        """What the client was told."""
+        """Return the result as JSON."""
 
 
 class Dialect(OperationEncoder[CommandT, ResultT], Protocol[CommandT, ResultT]):
-    """How commands and results of one model are written, and read. May raise `FieldError`."""
+    """The JSON encoding of one model's commands and results. Decoding may raise `FieldError`."""
 
     name: str
     model: Model[CommandT, ResultT]
-    silent: frozenset[str] = frozenset()  # names of commands without a result
+    silent: frozenset[str] = frozenset()  # the names of the commands that have no result
 
     def decode(self, name: str, arguments: Sequence[Json]) -> CommandT:
-        """The command."""
+        """Return the command with this name and these arguments."""
 
     def decode_result(self, command: CommandT, result: Json) -> ResultT | None:
-        """What the client was told."""
+        """Return the command's result, decoded from JSON."""
 
     def result_is_needed(self, command: CommandT) -> bool:
-        """Whether an operation that has returned must say what the client was told."""
+        """Return whether a completed operation with this command must have a `result` field."""
         name, _ = self.encode(command)
         return name not in self.silent
 
@@ -81,9 +83,17 @@ class Dialect(OperationEncoder[CommandT, ResultT], Protocol[CommandT, ResultT]):
 def write_history(
     history: Iterable[Operation[CommandT, ResultT]], dialect: Dialect[CommandT, ResultT]
 ) -> Iterator[str]:
-    """The lines of a history, by invocation."""
+    """Serialize a history in the native format.
+
+    Args:
+        history: The operations, in any order.
+        dialect: The encoding of their commands and results.
+
+    Yields:
+        A header line, then one line of JSON per operation, in order of invocation.
+    """
     yield json.dumps({"format": FORMAT, "version": VERSION, "model": dialect.name})
-    for operation in sorted(history, key=lambda one: one.invoked):
+    for operation in sorted(history, key=lambda item: item.invoked):
         (name, arguments), key = dialect.encode(operation.command), operation.key
         if isinstance(key, bytes):
             key = key.decode(errors="backslashreplace")
@@ -103,27 +113,42 @@ def write_history(
 def read_history(
     lines: Iterable[str], dialect: Dialect[CommandT, ResultT]
 ) -> list[Operation[CommandT, ResultT]]:
-    """The operations of a history. Raises `HistoryError`."""
+    """Parse a history in the native format.
+
+    Args:
+        lines: Lines of JSON, optionally starting with a header.
+        dialect: The encoding of the commands and results.
+
+    Returns:
+        The operations, in the order of the lines.
+
+    Raises:
+        HistoryError: A line is invalid.
+    """
     return as_operations(records_in(lines), dialect)
 
 
 def records_in(lines: Iterable[str]) -> Iterator[tuple[int, Record]]:
-    """The objects that the lines are, each with its line. Raises `HistoryError`."""
-    for number, line in enumerate(lines, start=1):
+    """Yield (line number, JSON object) for each non-blank line. May raise `HistoryError`."""
+    for line_number, line in enumerate(lines, start=1):
         if line.strip():
             try:
-                yield number, _parse_object(line)
+                yield line_number, _parse_object(line)
             except (ValueError, RecursionError) as error:
-                raise HistoryError(f"line {number}: {error}") from None
+                raise HistoryError(f"line {line_number}: {error}") from None
 
 
 def as_operations(
     records: Iterable[tuple[int, Record]], dialect: Dialect[CommandT, ResultT]
 ) -> list[Operation[CommandT, ResultT]]:
-    """What the records mean, the first of which may be a header. Raises `HistoryError`."""
+    """Validate records, and convert them to operations. The first record may be a header.
+
+    Raises:
+        HistoryError: A record is invalid.
+    """
     history: list[Operation[CommandT, ResultT]] = []
-    for number, record in records:
-        with errors_at_line(number):
+    for line_number, record in records:
+        with errors_at_line(line_number):
             if "format" in record:
                 _check_header(record, dialect.name, is_first=not history)
             else:
@@ -134,19 +159,19 @@ def as_operations(
 def _with_ranked_times(
     history: list[Operation[CommandT, ResultT]],
 ) -> list[Operation[CommandT, ResultT]]:
-    """With places in their order for moments, if one of them is not an integer."""
-    moments = {one.invoked for one in history}
-    moments |= {one.returned for one in history if one.returned is not None}
+    """Replace all times by their ranks in sorted order, unless they are all integers already."""
+    moments = {operation.invoked for operation in history}
+    moments |= {operation.returned for operation in history if operation.returned is not None}
     if all(isinstance(moment, int) for moment in moments):
         return history
-    places = {moment: place for place, moment in enumerate(sorted(moments))}
+    ranks = {moment: rank for rank, moment in enumerate(sorted(moments))}
     return [
         attrs.evolve(
-            one,
-            invoked=places[one.invoked],
-            returned=None if one.returned is None else places[one.returned],
+            operation,
+            invoked=ranks[operation.invoked],
+            returned=None if operation.returned is None else ranks[operation.returned],
         )
-        for one in history
+        for operation in history
     ]
 
 
@@ -156,11 +181,12 @@ def _parse_object(line: str) -> Record:
     except json.JSONDecodeError as error:
         raise ValueError(f"is not JSON: {error.msg} at column {error.colno}") from None
     if not isinstance(record, dict):
-        raise ValueError(f"must be an object, not {format_value(record)}")  # noqa: TRY004 - no caller's mistake
+        raise ValueError(f"must be an object, not {format_value(record)}")  # noqa: TRY004 - bad input, not a caller's mistake
     return cast("dict[str, Json]", record)
 
 
 def _check_header(record: Mapping[str, Json], model: str, *, is_first: bool) -> None:
+    """Check that a header comes first, and has the expected format, version and model."""
     if not is_first:
         raise FieldError("format", "belongs to the first line only")
     if record["format"] != FORMAT:
@@ -176,6 +202,7 @@ def _check_header(record: Mapping[str, Json], model: str, *, is_first: bool) -> 
 def _as_operation(
     record: Mapping[str, Json], dialect: Dialect[CommandT, ResultT]
 ) -> Operation[CommandT, ResultT]:
+    """Validate one record, and convert it to an operation. May raise `FieldError`."""
     for field in record:
         if field not in _FIELDS:
             raise FieldError(field, f"is unknown; there are {', '.join(sorted(_FIELDS))}")
@@ -212,17 +239,18 @@ def _as_operation(
 
 
 def _parse_time(record: Mapping[str, Json], field: str) -> int:
+    """Read a time field, which is a number or an ISO 8601 string."""
     moment = _required_field(record, field)
     if isinstance(moment, str):
         with suppress(ValueError):
             moment = parse_iso_seconds(moment)
     if isinstance(moment, bool) or not isinstance(moment, int | float) or not isfinite(moment):
         raise FieldError(field, f"must be a number or an ISO 8601 time, not {format_value(moment)}")
-    return cast("int", moment)  # see `_with_ranked_times`
+    return cast("int", moment)  # may be a float; `_with_ranked_times` replaces it
 
 
 def parse_iso_seconds(text: str) -> float:
-    """The moment that a date and a time of day mean, as ISO 8601 has them; or a ValueError."""
+    """Parse an ISO 8601 time, UTC by default, into Unix seconds. May raise `ValueError`."""
     moment = datetime.fromisoformat(text)
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
@@ -234,5 +262,6 @@ def _required_field(record: Mapping[str, Json], field: str) -> Json:
 
 
 def format_value(value: object, at_most: int = 40) -> str:
+    """Format a value as JSON for an error message, truncated to `at_most` characters."""
     text = json.dumps(value, default=repr)
     return text if len(text) <= at_most else text[: at_most - 1] + "…"

@@ -13,12 +13,12 @@ from leto_sim.lincheck.model import IMPOSSIBLE, CommandT, Impossible, Model, Ope
 
 
 class InKnownOrder(Model[CommandT, ResultT]):
-    """The state is the number of commands that have taken effect, and the state of `model`.
+    """A model whose state is the number of commands applied so far, and the state of `model`.
 
     Args:
-        model: what the operations mean.
-        commands: all operations on one key that took effect, except reads, in their order.
-        is_read: whether an operation is a read, which may come between any two commands.
+        model: The sequential specification of the operations.
+        commands: All operations on one key that took effect, except reads, in their order.
+        is_read: Returns whether an operation is a read, which may come between any two commands.
     """
 
     def __init__(
@@ -37,15 +37,16 @@ class InKnownOrder(Model[CommandT, ResultT]):
     def step(
         self, state: Hashable, operation: Operation[CommandT, ResultT]
     ) -> Hashable | Impossible:
+        """Accept a read that matches the state, or the next command of the known order."""
         count, before = cast("tuple[int, Hashable]", state)
         if self._is_read(operation):
-            # A read that changes the model's state is left to the plain search.
+            # A read that changes the model's state is left to the unconstrained search.
             return state if self._model.prepare(operation)(before) == before else IMPOSSIBLE
         if count == len(self._commands) or self._commands[count] is not operation:
             return IMPOSSIBLE
         after = self._model.prepare(operation)(before)
         if after is IMPOSSIBLE and operation.returned is None:
-            after = before  # a command without an answer need not have an effect
+            after = before  # an unanswered command may have had no effect
         return IMPOSSIBLE if after is IMPOSSIBLE else (count + 1, after)
 
     def may_change(self, operation: Operation[CommandT, ResultT]) -> bool:

@@ -1,4 +1,8 @@
-"""What an operation is, and what a model of an object has to say about it."""
+"""Operations, and the interface of the sequential models against which they are checked.
+
+Terminology: an operation *found* the state just before it took effect, and *left* the state just
+after.
+"""
 
 from collections.abc import Callable, Collection, Hashable, Sequence
 from enum import Enum
@@ -12,11 +16,19 @@ ResultT = TypeVar("ResultT")
 
 @attrs.frozen(kw_only=True)
 class Operation(Generic[CommandT, ResultT]):
-    """What a client asked for and was told.
+    """One call by a client: its command, its result, and when it started and ended.
 
-    `invoked` and `returned` are positions in one total order of the history; at
-    equal positions the operations overlap. A `returned` of None means that the
-    client never learnt the outcome: it may take effect at any time, or never.
+    Times are positions in one total order of the history. Operations that touch at the same
+    position count as concurrent.
+
+    Attributes:
+        key: The object that the operation acts on. Each key is checked separately.
+        command: The request, in the model's own type.
+        invoked: The time of the invocation.
+        returned: The time of the response. None if the client never got one: the operation may then
+            take effect at any later time, or never.
+        result: The response, in the model's own type.
+        client: The client's name, for display only.
     """
 
     key: Hashable
@@ -24,11 +36,11 @@ class Operation(Generic[CommandT, ResultT]):
     invoked: int
     returned: int | None = None
     result: ResultT | None = None
-    client: str = ""  # for the eyes; no model uses it
+    client: str = ""
 
 
 class Impossible(Enum):
-    """A model's verdict that a command cannot have had that result."""
+    """The type of `IMPOSSIBLE`, which a model returns if an operation cannot occur in a state."""
 
     HERE = "impossible here"
 
@@ -36,14 +48,14 @@ class Impossible(Enum):
 IMPOSSIBLE: Final = Impossible.HERE
 
 States: TypeAlias = Sequence[Hashable]
-"""The states that it may have been, as far as a result tells; empty if it may have been any."""
+"""The candidate states that an operation's result implies; empty if any state is possible."""
 
 Step: TypeAlias = Callable[[Hashable], Hashable | Impossible]
-"""From the state before an operation to the state after it."""
+"""A function from the state before an operation to the state after it."""
 
 
 class Uncertain(Enum):
-    """What `left` says of a state that it cannot tell, in a model with `Found`."""
+    """The type of `UNCERTAIN`, which `left` may return for an unknown state if `Found` is used."""
 
     STATE = "some state"
 
@@ -52,91 +64,108 @@ UNCERTAIN: Final = Uncertain.STATE
 
 
 class Verdict(Enum):
+    """The outcome of a linearizability check. `UNKNOWN` means that the step budget ran out."""
+
     LINEARIZABLE = "linearizable"
     ILLEGAL = "not linearizable"
     UNKNOWN = "unknown: the search was given up"
 
 
 class Model(Protocol[CommandT, ResultT]):
-    """What the operations of one key mean, one after the other. States are hashable.
+    """The sequential specification of the operations on one key. States must be hashable.
 
-    A model of your own needs `initial` and `step`. If it tells also what operations found
-    and left, the search is much faster, and a witness much smaller.
+    A custom model needs only `initial` and `step`. The other methods are optional hints: they make
+    the search much faster, and witnesses much smaller.
     """
 
     def __call__(self) -> Self:
-        """The model: `dialect.model()` and `dialect.model` are the same."""
+        """Return the model itself, so that `dialect.model()` and `dialect.model` both work."""
         return self
 
     def initial(self) -> Hashable:
-        """The state of a key before any operation."""
+        """Return the state of a key before any operation."""
 
     def step(
         self, state: Hashable, operation: Operation[CommandT, ResultT]
     ) -> Hashable | Impossible:
-        """The state after the operation, or `IMPOSSIBLE` if its result is not the model's.
+        """Apply one operation to a state.
 
-        An operation without return may have had any result.
+        Args:
+            state: The state before the operation.
+            operation: The operation. If it never returned, any result is acceptable.
+
+        Returns:
+            The next state, or `IMPOSSIBLE` if the operation's result contradicts `state`.
         """
 
     def prepare(self, operation: Operation[CommandT, ResultT]) -> Step:
-        """`step` of that operation: made once, called very often."""
+        """Return `step` bound to one operation. The search calls that function many times."""
         return lambda state: self.step(state, operation)
 
     def decide(self, operations: Sequence[Operation[CommandT, ResultT]]) -> Verdict | None:
-        """The verdict, if the model knows a quicker way to it than the search."""
+        """Return a verdict if the model has a faster way than the search, else None."""
         del operations
         return None
 
     def may_change(self, operation: Operation[CommandT, ResultT]) -> bool:
-        """Whether it may leave another state than it found. If in doubt, it may."""
+        """Return whether the operation can change the state. True is always safe."""
         del operation
         return True
 
     def found(self, operation: Operation[CommandT, ResultT]) -> States:
+        """Return the states that can have preceded this completed operation; empty if any can."""
         del operation
         return ()
 
     def may_be_initial(self, states: States) -> bool:
+        """Return whether one of `states` can be the initial state."""
         return self.initial() in states
 
     def found_before(self, operation: Operation[CommandT, ResultT], left: States) -> States:
-        """What the operation found, if it left one of those."""
+        """Return the states that can precede the operation, given that it left one of `left`."""
         del operation, left
         return ()
 
     def left(self, operation: Operation[CommandT, ResultT]) -> States:
-        """What the operation left, if it took effect."""
+        """Return the states that the operation can leave if it takes effect; empty if unknown."""
         del operation
         return ()
 
     def may_leave(self, operation: Operation[CommandT, ResultT], states: States) -> bool:
-        """Whether it may have left one of them. Must agree with `left`, if that tells."""
+        """Return whether the operation can leave one of `states`. Must agree with `left`."""
         left = self.left(operation)
         return not left or any(state in states for state in left)
 
     def relevant(
         self, operations: Sequence[Operation[CommandT, ResultT]]
     ) -> Sequence[Operation[CommandT, ResultT]]:
-        """The operations without those whose absence changes nothing: what blows up the search."""
-        return [one for one in operations if one.returned is not None or self.may_change(one)]
+        """Drop the operations that cannot affect the verdict, but would slow the search down.
+
+        By default these are the unanswered operations that cannot change the state.
+        """
+        return [
+            operation
+            for operation in operations
+            if operation.returned is not None or self.may_change(operation)
+        ]
 
 
 class Found(Protocol[CommandT, ResultT]):
-    """What an operation found, where the states that it may have been cannot be listed. Hashable.
+    """A hashable description of the state that an operation observed.
 
-    `Model.found` may return one, or None, in place of `States`; `left` is not asked then.
+    Use it when the candidate states cannot be listed: `Model.found` may return a `Found`, or None,
+    instead of `States`. `Model.left` is then never called.
     """
 
     def may_be_left_by(self, earlier: Operation[CommandT, ResultT] | None) -> bool:
-        """Whether it may be the state after that operation; None stands for the beginning."""
+        """Return whether `earlier` can have produced this state; None means the initial state."""
 
     def states(self) -> Collection[Hashable] | None:
-        """All that it may have been, if they can be listed."""
+        """Return all candidate states, or None if they cannot be listed."""
         return None
 
     def before(self, writer: Operation[CommandT, ResultT]) -> "Found[CommandT, ResultT] | None":
-        """What `writer` found, if it left this."""
+        """Return what `writer` observed, given that it produced this state; None if unknown."""
         del writer
         return None
 
@@ -144,16 +173,18 @@ class Found(Protocol[CommandT, ResultT]):
 def with_states(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Model[CommandT, ResultT]:
-    """The model, whose `found` returns `States` even if it was written to return `Found`."""
-    returned = next((one for one in operations if one.returned is not None), None)
-    if returned is None or isinstance(model.found(returned), Sequence):
+    """Adapt a model whose `found` returns `Found` to return `States`; keep others unchanged."""
+    completed = next(
+        (operation for operation in operations if operation.returned is not None), None
+    )
+    if completed is None or isinstance(model.found(completed), Sequence):
         return model
     return cast("Model[CommandT, ResultT]", _WithFound(model))
 
 
 @attrs.frozen
 class _WithFound(Generic[CommandT, ResultT]):
-    """Wraps a model, and makes the state that a read has found the only one of its `States`."""
+    """An adapter that presents a model's `Found` object as a one-element `States`."""
 
     _model: Model[CommandT, ResultT]
 
@@ -176,6 +207,7 @@ class _WithFound(Generic[CommandT, ResultT]):
         return self._found_in(states).may_be_left_by(operation)
 
     def _found_in(self, states: States) -> Found[CommandT, ResultT]:
+        """Unwrap the `Found` object that `_as_states` has wrapped."""
         return cast("Found[CommandT, ResultT]", states[0])
 
 

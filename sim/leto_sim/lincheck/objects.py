@@ -1,7 +1,7 @@
-"""Objects of other kinds: locks, queues, bank accounts, and registers in transactions.
+"""Models of locks, queues, bank accounts and transactions on registers.
 
-A command is a name with its arguments, and the result is what the client was told. So a model of your own
-needs only `initial` and `step`: `leto-sim lincheck --model my_module:Model`.
+Their commands are generic: a name with arguments. Custom models use the same representation, and
+need only `initial` and `step`: `leto-sim lincheck --model my_module:Model`.
 """
 
 from collections.abc import Hashable, Mapping, Sequence
@@ -13,14 +13,14 @@ from leto_sim.lincheck.history import Dialect, FieldError, Json, format_value
 from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation
 
 HashableValue: TypeAlias = "int | float | str | bool | tuple[HashableValue, ...] | None"
-"""What a file says, as a value that can be compared: lists are tuples, and maps tuples of sorted pairs."""
+"""A JSON value made hashable: lists become tuples, and maps tuples of sorted pairs."""
 
 _PAIR: Final = 2
 
 
 @attrs.frozen
 class Call:
-    """What a client asked for."""
+    """A generic command: a name and its arguments."""
 
     name: str
     arguments: tuple[HashableValue, ...] = ()
@@ -30,7 +30,10 @@ CallOperation: TypeAlias = Operation[Call, HashableValue]
 
 
 class Lock(Model[Call, HashableValue]):
-    """`acquire` and `release`. An `acquire` that was told `false` found the lock taken."""
+    """A mutex with `acquire` and `release`. The state is whether it is held.
+
+    An `acquire` with the result `false` found the lock taken.
+    """
 
     names = ("acquire", "release")
 
@@ -42,12 +45,12 @@ class Lock(Model[Call, HashableValue]):
             return False if state is True else IMPOSSIBLE
         if operation.returned is None:
             return True
-        has_it = operation.result is not False
-        return True if has_it != state else IMPOSSIBLE
+        was_acquired = operation.result is not False
+        return True if was_acquired != state else IMPOSSIBLE
 
 
 class Queue(Model[Call, HashableValue]):
-    """`enqueue` with a value, and `dequeue`, which is told the oldest one, or null if there is none."""
+    """A FIFO queue: `enqueue` adds a value, and `dequeue` returns the oldest one, or null."""
 
     names = ("enqueue", "dequeue")
 
@@ -55,19 +58,19 @@ class Queue(Model[Call, HashableValue]):
         return ()
 
     def step(self, state: Hashable, operation: CallOperation) -> Hashable | Impossible:
-        waiting = cast("tuple[HashableValue, ...]", state)
+        items = cast("tuple[HashableValue, ...]", state)
         if operation.command.name == "enqueue":
-            return (*waiting, *operation.command.arguments)
-        oldest = waiting[0] if waiting else None
-        is_right = operation.returned is None or operation.result == oldest
-        return waiting[1:] if is_right else IMPOSSIBLE
+            return (*items, *operation.command.arguments)
+        oldest = items[0] if items else None
+        matches = operation.returned is None or operation.result == oldest
+        return items[1:] if matches else IMPOSSIBLE
 
 
 class Bank(Model[Call, HashableValue]):
-    """`transfer` with `{from, to, amount}`, and `read`, which is told the balance of every account.
+    """Bank accounts: `transfer` takes `{from, to, amount}`, and `read` returns all balances.
 
-    A history does not say what the accounts hold at first: the first `read` does. Until then, the state is
-    what transfers have changed.
+    A history does not give the initial balances, so the first `read` defines them. The state is
+    (whether the balances are known, balances); until that read, it holds only the net transfers.
     """
 
     names = ("transfer", "read")
@@ -82,8 +85,8 @@ class Bank(Model[Call, HashableValue]):
                 return state
             return IMPOSSIBLE if is_known else (True, operation.result)
         balances = dict(pairs)
-        (given,) = operation.command.arguments
-        transfer = dict(cast("tuple[tuple[str, int], ...]", given))
+        (argument,) = operation.command.arguments
+        transfer = dict(cast("tuple[tuple[str, int], ...]", argument))
         for account, change in (("from", -1), ("to", 1)):
             balance = balances.get(transfer[account], 0)
             balances[transfer[account]] = balance + change * transfer["amount"]
@@ -91,7 +94,7 @@ class Bank(Model[Call, HashableValue]):
 
 
 class Transactions(Model[Call, HashableValue]):
-    """`txn` with steps on registers, `["w", key, value]` and `["r", key, value]`, done at once."""
+    """Atomic transactions: `txn` with the steps `["w", key, value]` and `["r", key, value]`."""
 
     names = ("txn",)
 
@@ -100,16 +103,16 @@ class Transactions(Model[Call, HashableValue]):
 
     def step(self, state: Hashable, operation: CallOperation) -> Hashable | Impossible:
         registers = dict(cast("tuple[tuple[HashableValue, HashableValue], ...]", state))
-        (asked,) = operation.command.arguments
-        is_open = operation.returned is None
+        (requested_steps,) = operation.command.arguments
+        is_unanswered = operation.returned is None
         steps = cast(
             "tuple[tuple[str, HashableValue, HashableValue], ...]",
-            asked if is_open else operation.result,
+            requested_steps if is_unanswered else operation.result,
         )
-        for kind, key, value in steps:
-            if kind == "w":
+        for step_type, key, value in steps:
+            if step_type == "w":
                 registers[key] = value
-            elif not is_open and registers.get(key) != value:
+            elif not is_unanswered and registers.get(key) != value:
                 return IMPOSSIBLE
         return _sorted_pairs(registers)
 
@@ -123,7 +126,7 @@ OBJECT_MODELS: Final[Mapping[str, type[Lock | Queue | Bank | Transactions]]] = {
 
 
 class CallDialect(Dialect[Call, HashableValue]):
-    """Commands by their names, with whatever arguments and results a file has."""
+    """A dialect that reads any name and arguments as a `Call`, and any JSON value as a result."""
 
     def __init__(self, name: str, model: Model[Call, HashableValue]) -> None:
         self.name = name
@@ -143,17 +146,18 @@ class CallDialect(Dialect[Call, HashableValue]):
         return call
 
     def decode_result(self, command: Call, result: Json) -> HashableValue:
-        told = to_hashable(result)
+        decoded = to_hashable(result)
         if command.name == "txn" and self.name == "transactions":
-            _check_steps("result", told)
-        return told
+            _check_steps("result", decoded)
+        return decoded
 
     def result_is_needed(self, command: Call) -> bool:
         return command.name in {"dequeue", "read", "txn"}
 
     def encode(self, command: Call) -> tuple[str, Sequence[Json]]:
         return command.name, [
-            list(one) if isinstance(one, tuple) else one for one in command.arguments
+            list(argument) if isinstance(argument, tuple) else argument
+            for argument in command.arguments
         ]
 
     def encode_result(self, result: HashableValue) -> Json:
@@ -161,11 +165,11 @@ class CallDialect(Dialect[Call, HashableValue]):
 
 
 def to_hashable(value: object) -> HashableValue:
-    """A value of a file's, as one that can be compared."""
+    """Convert a JSON or EDN value to a `HashableValue`."""
     if isinstance(value, Mapping):
-        return _sorted_pairs({to_hashable(key): to_hashable(of) for key, of in value.items()})
+        return _sorted_pairs({to_hashable(key): to_hashable(item) for key, item in value.items()})
     if isinstance(value, list | tuple):
-        return tuple([to_hashable(one) for one in value])
+        return tuple([to_hashable(element) for element in value])
     return value if isinstance(value, int | float | str | None) else format_value(value)
 
 
@@ -183,11 +187,12 @@ def _check_transfer(call: Call) -> None:
 
 
 def _check_steps(field: str, steps: HashableValue) -> None:
-    is_right = isinstance(steps, tuple) and all(
+    """Raise `FieldError` unless `steps` is a tuple of ("r" or "w", key, value)."""
+    is_valid = isinstance(steps, tuple) and all(
         isinstance(step, tuple) and len(step) == _PAIR + 1 and step[0] in {"r", "w"}
         for step in steps
     )
-    if not is_right:
+    if not is_valid:
         raise FieldError(
             field, f"must have [:w key value] or [:r key value], not {format_value(steps)}"
         )

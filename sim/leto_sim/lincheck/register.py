@@ -1,4 +1,4 @@
-"""A register with reads, writes and compare-and-set: what is read is what was written last."""
+"""The model of a register with read, write and compare-and-set."""
 
 from collections.abc import Hashable, Sequence
 from typing import Final, TypeAlias
@@ -9,24 +9,24 @@ from leto_sim.lincheck.history import Dialect, FieldError, Json, format_value
 from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation, States
 
 RegisterValue: TypeAlias = int | str | None
-"""What a register holds; None before anything was written."""
+"""The value of a register; None until something is written."""
 
 
 @attrs.frozen
 class Read:
-    """Reads the register. The result is its value."""
+    """A read of the register. Its result is the register's value."""
 
 
 @attrs.frozen
 class WriteValue:
-    """Writes a value. The result is None."""
+    """A write of `value` to the register. Its result is None."""
 
     value: RegisterValue
 
 
 @attrs.frozen
 class CompareAndSet:
-    """Writes a value if the register holds another. The result tells whether it did."""
+    """A write of `value` if the register holds `expected`. Its result is whether it wrote."""
 
     expected: RegisterValue
     value: RegisterValue
@@ -35,10 +35,16 @@ class CompareAndSet:
 RegisterCommand: TypeAlias = Read | WriteValue | CompareAndSet
 RegisterResult: TypeAlias = int | str | bool
 RegisterOperation: TypeAlias = Operation[RegisterCommand, RegisterResult]
-_ARGUMENT_COUNTS: Final = {"read": 0, "write": 1, "cas": 2}  # of a register's commands
+_ARGUMENT_COUNTS: Final = {"read": 0, "write": 1, "cas": 2}  # by command name
 
 
 class Register(Model[RegisterCommand, RegisterResult]):
+    """The model of a register: a read returns the value that was written last.
+
+    Args:
+        initial: The value before the first write.
+    """
+
     def __init__(self, initial: RegisterValue = None) -> None:
         self._initial = initial
 
@@ -46,13 +52,13 @@ class Register(Model[RegisterCommand, RegisterResult]):
         return self._initial
 
     def step(self, state: Hashable, operation: RegisterOperation) -> Hashable | Impossible:
-        command, is_open = operation.command, operation.returned is None
+        command, is_unanswered = operation.command, operation.returned is None
         if isinstance(command, WriteValue):
             return command.value
         if isinstance(command, Read):
-            return state if is_open or state == operation.result else IMPOSSIBLE
+            return state if is_unanswered or state == operation.result else IMPOSSIBLE
         is_equal = state == command.expected
-        if not is_open and is_equal != (operation.result is True):
+        if not is_unanswered and is_equal != (operation.result is True):
             return IMPOSSIBLE
         return command.value if is_equal else state
 
@@ -78,14 +84,14 @@ class Register(Model[RegisterCommand, RegisterResult]):
         return () if operation.returned is None else (operation.result,)
 
     def relevant(self, operations: Sequence[RegisterOperation]) -> Sequence[RegisterOperation]:
-        """Without the unfinished operations whose effect no other operation saw."""
-        if any(map(_is_failed_comparison, operations)):  # it may have seen any of them
+        """Drop the unanswered operations whose value no other operation has observed."""
+        if any(map(_is_failed_comparison, operations)):  # a failed CAS may have observed any value
             return super().relevant(operations)
-        seen = {state for one in operations for state in self.found(one)}
+        observed = {state for operation in operations for state in self.found(operation)}
         return [
-            one
-            for one in operations
-            if one.returned is not None or not seen.isdisjoint(self.left(one))
+            operation
+            for operation in operations
+            if operation.returned is not None or not observed.isdisjoint(self.left(operation))
         ]
 
 
@@ -95,7 +101,7 @@ def _is_failed_comparison(operation: RegisterOperation) -> bool:
 
 
 class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
-    """`read`, `write` with a value, `cas` with the expected value and the new one."""
+    """The dialect of registers: `read`, `write` (value) and `cas` (expected value, new value)."""
 
     name = "register"
     silent = frozenset({"write"})

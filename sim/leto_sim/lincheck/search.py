@@ -1,15 +1,16 @@
-"""Whether a history of operations is linearizable: Wing and Gong's search with Lowe's memory.
+"""The linearizability search: Wing and Gong's algorithm with Lowe's memoization.
 
-It looks for an order of the operations, each taking effect at one moment between its invocation and
-its return, in which every one returned what the model says. Each key is searched for itself, since
-a history is linearizable exactly if each key's is (Herlihy and Wing's locality), and in turns, so
-that one hopeless key does not hide an easy violation. Three rules leave out what need not be tried:
+The search looks for an order in which each operation takes effect between its invocation and its
+return, and has the result that the model predicts. A history is linearizable exactly if each key's
+history is (Herlihy and Wing's locality), so keys are searched separately. They take turns, so that
+one hard key cannot hide an easy violation on another.
 
-    1. an operation that changes no state and fits this one comes at once: in whatever
-       order there is, it could be moved to the front;
-    2. an operation that never returned and would change nothing now does not come now;
-    3. the state is not changed while an operation has yet to find it that could find it at no
-       other time (`find_required_successors`). Where writes can be told from each other, little is left to try.
+Three rules prune the search:
+    1. An operation that cannot change the state, and matches the current one, is placed
+       immediately: any valid order could be rearranged to start with it.
+    2. An operation that never returned is not placed while it would change nothing.
+    3. The state does not change while an unplaced operation can observe its value at no other time
+       (`find_required_successors`). With unique writes, few choices remain.
 """
 
 from bisect import bisect_left
@@ -33,18 +34,25 @@ from leto_sim.lincheck.model import (
 )
 
 STEPS_PER_TURN = 2_000
-INITIAL_STATE_INDEX: Final = -1  # in place of an operation's number
-DEFAULT_STEP_BUDGET = 2_000_000  # about a second, and 400 MB at worst
+INITIAL_STATE_INDEX: Final = -1  # stands for the initial state instead of an operation
+DEFAULT_STEP_BUDGET = 2_000_000  # about a second, and at most 400 MB
 
 
 @attrs.frozen
 class Finding(Generic[CommandT, ResultT]):
-    """The verdict, and unless it is good, the key and its operations."""
+    """The result of `check_history`.
+
+    Attributes:
+        verdict: Whether the history is linearizable.
+        key: The key that is illegal or undecided; None if the history is linearizable.
+        operations: The operations on that key.
+        steps: The number of model steps that the search took.
+    """
 
     verdict: Verdict
     key: Hashable = None
     operations: tuple[Operation[CommandT, ResultT], ...] = ()
-    steps: int = 0  # that the models made
+    steps: int = 0
 
 
 def check_history(
@@ -52,7 +60,17 @@ def check_history(
     model: Model[CommandT, ResultT],
     step_budget: int = DEFAULT_STEP_BUDGET,
 ) -> Finding[CommandT, ResultT]:
-    """Judges a history: illegal as soon as one key is, unknown if the budget is spent."""
+    """Check whether a history is linearizable.
+
+    Args:
+        history: The operations, on any number of keys.
+        model: The sequential specification of one key.
+        step_budget: The approximate number of model steps after which to give up.
+
+    Returns:
+        A finding whose verdict is `ILLEGAL` as soon as one key is, `UNKNOWN` if the budget runs
+        out, and `LINEARIZABLE` otherwise.
+    """
     partitions: dict[Hashable, list[Operation[CommandT, ResultT]]] = {}
     for operation in history:
         partitions.setdefault(operation.key, []).append(operation)
@@ -74,7 +92,11 @@ def check_history(
 
 
 class Search(Generic[CommandT, ResultT]):
-    """The search for an order of one key's operations; without `Model.decide`, if so wished."""
+    """A resumable search for a linearization of one key's operations.
+
+    Each `next(turns)` does a bounded amount of work. If `may_decide` is false, the shortcut
+    `Model.decide` is not used.
+    """
 
     def __init__(
         self,
@@ -87,52 +109,55 @@ class Search(Generic[CommandT, ResultT]):
         self.operations = model.relevant(history)
         self._model = with_states(model, history)
         self._decided = model.decide(self.operations) if may_decide else None
-        # The order that explained the most returns, so far.
+        # The valid partial order that has placed the most completed operations so far.
         self.longest_order: Sequence[Operation[CommandT, ResultT]] = []
         self.turns = self._search()
 
     def run(self, step_budget: int) -> Verdict:
+        """Search until there is a verdict; return `UNKNOWN` if the budget runs out first."""
         verdict = Verdict.UNKNOWN
         while verdict is Verdict.UNKNOWN and self.steps < step_budget:
             verdict = next(self.turns)
         return verdict
 
     def _search(self) -> Generator[Verdict, None, None]:
-        """Yields `UNKNOWN` after each turn, and at last the verdict, for ever.
+        """Yield `UNKNOWN` after each turn, and then the verdict forever.
 
-        Most histories need no more than a turn. The others are worth some thought first.
+        Most histories are decided within one turn. Only for the others is it worth computing the
+        required successors and starting again.
         """
         verdict = self._decided or (
             yield from self._try_orders([0] * (len(self.operations) + 1), turns_max=1)
         )
         if verdict is Verdict.UNKNOWN:
-            next_after = find_required_successors(self._model, self.operations)
-            if next_after is None:
+            successors = find_required_successors(self._model, self.operations)
+            if successors is None:
                 verdict = Verdict.ILLEGAL
             else:
-                verdict = yield from self._try_orders(next_after)
+                verdict = yield from self._try_orders(successors)
         while True:
             yield verdict
 
-    def _try_orders(  # noqa: PLR0915 - calls are what is slow here
-        self, next_after: Sequence[int], turns_max: float = inf
+    def _try_orders(  # noqa: PLR0915 - inlined, because function calls dominate the run time
+        self, successors: Sequence[int], turns_max: float = inf
     ) -> Generator[Verdict, None, Verdict]:
-        """Yields `UNKNOWN` after each turn; returns the verdict. `next_after`: see `find_required_successors`.
+        """Run the backtracking search. Yield `UNKNOWN` after each turn, and return the verdict.
 
-        A *frame* is a point where one of several operations had to be chosen: the choices that
-        are left, and what it takes to come back there.
+        `successors` comes from `find_required_successors`. Each frame on the stack is a branch
+        point: the untried choices, and the values needed to backtrack to it. The numbered rules
+        are those of the module's docstring.
         """
         timeline, operations = Timeline(self.operations), self.operations
         following, is_return = timeline.following, timeline.is_return
-        operation_at, take_out = timeline.operation_at, timeline.unlink
+        operation_at, unlink = timeline.operation_at, timeline.unlink
         steps_of = [self._model.prepare(operation) for operation in operations]
         may_change = [self._model.may_change(operation) for operation in operations]
         has_returned = [operation.returned is not None for operation in operations]
-        to_place = fewest = sum(has_returned)
+        unplaced_count = fewest_unplaced = sum(has_returned)
         state = self._model.initial()
-        placed = 0  # bit n: operation n has taken effect
-        latest = INITIAL_STATE_INDEX  # the last one that may have changed the state
-        order: list[int] = []  # the positions of those, as they took effect
+        placed = 0  # bit n is set once operation n has taken effect
+        latest = INITIAL_STATE_INDEX  # the last operation that may have changed the state
+        order: list[int] = []  # timeline positions of the placed operations
         tried: set[tuple[int, Hashable]] = set()
         frames: list[tuple[list[tuple[int, Hashable]], int, int, int]] = []
         turn_ends = self.steps + STEPS_PER_TURN
@@ -140,145 +165,149 @@ class Search(Generic[CommandT, ResultT]):
             choices: list[tuple[int, Hashable]] = []
             position = following[0]
             while position and not is_return[position]:
-                number = operation_at[position]
-                after = steps_of[number](state)
+                index = operation_at[position]
+                after = steps_of[index](state)
                 self.steps += 1
                 if after is IMPOSSIBLE:
                     pass
-                elif may_change[number]:
-                    if has_returned[number] or after != state:  # else rule 2
+                elif may_change[index]:
+                    if has_returned[index] or after != state:  # else rule 2
                         choices.append((position, after))
                 else:  # rule 1
-                    take_out(position)
+                    unlink(position)
                     order.append(position)
-                    placed |= 1 << number
-                    to_place -= 1
+                    placed |= 1 << index
+                    unplaced_count -= 1
                 position = following[position]
-            if not to_place:
+            if not unplaced_count:
                 self.longest_order = [operations[operation_at[position]] for position in order]
                 return Verdict.LINEARIZABLE
-            if waiting := next_after[latest] & ~placed:  # rule 3
-                choices = [one for one in choices if waiting == 1 << operation_at[one[0]]]
-            here = (placed, state)
-            if here in tried:
+            if required := successors[latest] & ~placed:  # rule 3
+                choices = [choice for choice in choices if required == 1 << operation_at[choice[0]]]
+            memo_key = (placed, state)
+            if memo_key in tried:
                 choices.clear()
-            tried.add(here)
-            frames.append((choices, len(order), placed, to_place))
+            tried.add(memo_key)
+            frames.append((choices, len(order), placed, unplaced_count))
             if self.steps >= turn_ends:
                 turns_max -= 1
                 if not turns_max:
                     return Verdict.UNKNOWN
                 turn_ends = self.steps + STEPS_PER_TURN
                 yield Verdict.UNKNOWN
-            if not choices and to_place < fewest:
-                fewest = to_place
+            if not choices and unplaced_count < fewest_unplaced:
+                fewest_unplaced = unplaced_count
                 self.longest_order = [operations[operation_at[position]] for position in order]
             while frames and not frames[-1][0]:
                 frames.pop()
             if not frames:
                 return Verdict.ILLEGAL
-            choices, depth, placed, to_place = frames[-1]
+            choices, depth, placed, unplaced_count = frames[-1]
             while len(order) > depth:
                 timeline.relink(order.pop())
             position, state = choices.pop()
             latest = operation_at[position]
-            take_out(position)
+            unlink(position)
             order.append(position)
             placed |= 1 << latest
-            to_place -= has_returned[latest]
+            unplaced_count -= has_returned[latest]
 
 
 def find_required_successors(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Sequence[int] | None:
-    """For each operation, and the beginning, those that must find the state that it left.
+    """Return, for each operation, a bit mask of those that must observe the state it leaves.
 
-    They found what only that one can have left. If this tells what that one has found itself,
-    it is a successor in turn. Bit n stands for operation n. None if no order is possible.
+    A reader is a required successor of a writer if no other operation can have produced what it
+    observed. If that reveals what the writer itself observed, the chain is followed backwards. The
+    extra last element is for the initial state. Return None if this already proves the history
+    illegal.
     """
-    next_after = [0] * (len(operations) + 1)
-    returns = [inf if one.returned is None else one.returned for one in operations]
-    # What an operation left is there from the first of these moments to the second, at least.
+    successors = [0] * (len(operations) + 1)
+    returns = [inf if other.returned is None else other.returned for other in operations]
+    # The state left by operation n must persist at least from `since[n]` to `until[n]`.
     since = [*returns, -inf]
-    # No floats are made of them: nanoseconds since 1970 would be rounded, and seem to overlap.
-    until: list[float] = [*(one.invoked for one in operations), -inf]
+    # Times stay integers: as floats, nanosecond timestamps would be rounded and seem to overlap.
+    until: list[float] = [*(other.invoked for other in operations), -inf]
     writers_of = _find_writers(model, operations)
-    for number, operation in enumerate(operations):
-        reader, found = number, () if operation.returned is None else model.found(operation)
-        while found:
+    for index, operation in enumerate(operations):
+        reader, observed = index, () if operation.returned is None else model.found(operation)
+        while observed:
             writers = [
-                one
-                for one in writers_of(found)
-                if one == INITIAL_STATE_INDEX
-                or (one != reader and operations[one].invoked <= returns[reader])
+                other
+                for other in writers_of(observed)
+                if other == INITIAL_STATE_INDEX
+                or (other != reader and operations[other].invoked <= returns[reader])
             ]
-            if len(writers) != 1 or next_after[writers[0]] >> reader & 1:
+            if len(writers) != 1 or successors[writers[0]] >> reader & 1:
                 break
             (writer,) = writers
-            next_after[writer] |= 1 << reader
+            successors[writer] |= 1 << reader
             since[writer] = min(since[writer], returns[reader])
             until[writer] = max(until[writer], operations[reader].invoked)
             if writer == INITIAL_STATE_INDEX:
                 break
-            reader, found = writer, model.found_before(operations[writer], found)
-    lasting = sorted(span for span in zip(since, until, strict=True) if span[0] < span[1])
-    if any(begins < ended for (_, ended), (begins, _) in pairwise(lasting)):
-        return None  # two states at once
-    for number, operation in enumerate(operations):
-        place = bisect_left(lasting, (operation.invoked, -inf))
-        is_within = place > 0 and returns[number] < lasting[place - 1][1]
+            reader, observed = writer, model.found_before(operations[writer], observed)
+    spans = sorted(span for span in zip(since, until, strict=True) if span[0] < span[1])
+    if any(begins < ended for (_, ended), (begins, _) in pairwise(spans)):
+        return None  # two different states would have to hold at once
+    for index, operation in enumerate(operations):
+        span_index = bisect_left(spans, (operation.invoked, -inf))
+        is_within = span_index > 0 and returns[index] < spans[span_index - 1][1]
         if is_within and model.may_change(operation):
             return None
-    return next_after
+    return successors
 
 
 def _find_writers(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Callable[[States], Sequence[int]]:
-    """Tells which operations may have left one of some states."""
-    leaving: dict[Hashable, list[int]] = {}
+    """Return a function that lists the operations that can have left one of the given states."""
+    writers_by_state: dict[Hashable, list[int]] = {}
     uncertain: list[int] = []
-    for number, operation in enumerate(operations):
+    for index, operation in enumerate(operations):
         if model.may_change(operation):
             left = model.left(operation)
             for state in left:
-                leaving.setdefault(state, []).append(number)
+                writers_by_state.setdefault(state, []).append(index)
             if not left:
-                uncertain.append(number)
+                uncertain.append(index)
 
     @cache
-    def writers_of(found: States) -> Sequence[int]:
-        writers = [INITIAL_STATE_INDEX] if model.may_be_initial(found) else []
-        writers += [number for state in found for number in leaving.get(state, ())]
-        return writers + [one for one in uncertain if model.may_leave(operations[one], found)]
+    def writers_of(states: States) -> Sequence[int]:
+        writers = [INITIAL_STATE_INDEX] if model.may_be_initial(states) else []
+        writers += [index for state in states for index in writers_by_state.get(state, ())]
+        return writers + [
+            candidate for candidate in uncertain if model.may_leave(operations[candidate], states)
+        ]
 
     return writers_of
 
 
 class Timeline(Generic[CommandT, ResultT]):
-    """The invocations and returns still to be placed, as a doubly linked list.
+    """The unplaced invocations and returns in time order, as a doubly linked list in arrays.
 
-    Position 0 is the head; a return that never came has no position.
+    Position 0 is the head. An operation that never returned has only its invocation.
     """
 
     def __init__(self, operations: Sequence[Operation[CommandT, ResultT]]) -> None:
-        moments: list[tuple[int, bool, int]] = []  # at equal positions invocations come first
-        for number, operation in enumerate(operations):
-            moments.append((operation.invoked, False, number))
+        moments: list[tuple[int, bool, int]] = []  # at equal times, invocations sort first
+        for index, operation in enumerate(operations):
+            moments.append((operation.invoked, False, index))
             if operation.returned is not None:
-                moments.append((operation.returned, True, number))
+                moments.append((operation.returned, True, index))
         moments.sort()
-        self.operation_at = [-1] + [number for _, _, number in moments]
+        self.operation_at = [-1] + [index for _, _, index in moments]
         self.is_return = [False] + [is_return for _, is_return, _ in moments]
         self.return_of = [0] * len(operations)
         for position in range(1, len(self.operation_at)):
             if self.is_return[position]:
                 self.return_of[self.operation_at[position]] = position
-        self.following = [*range(1, len(self.operation_at)), 0]  # 0 again: the end
+        self.following = [*range(1, len(self.operation_at)), 0]  # 0 also marks the end
         self.previous = [0, *range(len(self.operation_at) - 1)]
 
     def unlink(self, position: int) -> None:
-        """Unlinks an invocation and its return. What follows the invocation is right still."""
+        """Remove an invocation and its return. `following[position]` stays valid."""
         previous, following = self.previous, self.following
         if returned := self.return_of[self.operation_at[position]]:
             before, after = previous[returned], following[returned]
@@ -289,7 +318,7 @@ class Timeline(Generic[CommandT, ResultT]):
         previous[after] = before
 
     def relink(self, position: int) -> None:
-        """Undoes the latest `unlink`, which must have been of that position."""
+        """Undo the most recent `unlink`, which must have been of this position."""
         previous, following = self.previous, self.following
         following[previous[position]] = position
         previous[following[position]] = position

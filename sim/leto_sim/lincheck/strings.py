@@ -1,7 +1,7 @@
-"""The commands on one key of Redis strings whose meaning does not depend on the time.
+"""The model of one Redis string key, for the commands that do not depend on time.
 
-They are written anew, not borrowed from `leto.kv`: a mistake there must not be repeated here.
-What expires is not modelled, since a history does not say when that happened.
+The commands are reimplemented rather than imported from `leto.kv`, so that a bug there is not
+repeated here. Expiry is not modelled, because a history does not record when a key expired.
 """
 
 import base64
@@ -17,6 +17,8 @@ from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation, St
 
 
 class Verb(Enum):
+    """The Redis commands that `StringKey` models."""
+
     GET = "GET"
     SET = "SET"
     SETNX = "SETNX"
@@ -33,6 +35,8 @@ class Verb(Enum):
 
 
 class SetOption(Enum):
+    """The options of SET that `StringKey` models."""
+
     NX = "NX"
     XX = "XX"
     GET = "GET"
@@ -46,7 +50,13 @@ READS: Final = frozenset({Verb.GET, Verb.STRLEN, Verb.EXISTS})
 
 @attrs.frozen
 class KeyCommand:
-    """A command on one key. `argument` is the value or number of those that have one."""
+    """A Redis command on one key.
+
+    Attributes:
+        verb: The command's name.
+        argument: The value or increment, for the commands that take one.
+        options: The options of SET.
+    """
 
     verb: Verb
     argument: bytes = b""
@@ -55,13 +65,13 @@ class KeyCommand:
 
 @attrs.frozen
 class ErrorReply:
-    """The server refused the command because of what the key holds; nothing changed."""
+    """An error reply caused by the key's value. The command has changed nothing."""
 
     text: str = ""
 
 
 class UnknownReply(Enum):
-    """The client was answered, but the history does not say what."""
+    """A marker for a reply that the client received, but the history does not contain."""
 
     REPLY = "?"
 
@@ -78,7 +88,11 @@ _COUNTER_VERBS: Final = frozenset({Verb.INCR, Verb.DECR, Verb.INCRBY, Verb.DECRB
 
 
 class StringKey(Model[KeyCommand, KeyReply]):
-    """A key that holds a string of bytes or nothing. An error's text does not matter."""
+    """The model of a key that holds a byte string or does not exist. Error texts are ignored.
+
+    Args:
+        initial: The value before any command; None if the key does not exist.
+    """
 
     def __init__(self, initial: bytes | None = None) -> None:
         self._initial = initial
@@ -97,6 +111,7 @@ class StringKey(Model[KeyCommand, KeyReply]):
         return operation.command.verb not in READS and not _had_no_effect(operation)
 
     def found(self, operation: KeyOperation) -> States:
+        """Return the previous values that the reply reveals; empty if it reveals none."""
         command, result = operation.command, operation.result
         increment = increment_of(command)
         if increment is not None and isinstance(result, int):
@@ -112,7 +127,7 @@ class StringKey(Model[KeyCommand, KeyReply]):
                 return ()
 
     def found_before(self, operation: KeyOperation, left: States) -> States:
-        """APPEND and the counting commands show what there was before."""
+        """Infer the previous value by undoing an APPEND or a counter command."""
         command, last = operation.command, left[-1]
         if not isinstance(last, bytes):
             return ()
@@ -123,6 +138,7 @@ class StringKey(Model[KeyCommand, KeyReply]):
         return () if increment is None or number is None else _states_for_number(number - increment)
 
     def left(self, operation: KeyOperation) -> States:
+        """Return the value that the operation leaves; empty if the history does not reveal it."""
         verb, result = operation.command.verb, operation.result
         is_conditional = verb is Verb.SETNX or operation.command.options
         if _had_no_effect(operation) or (result is UnknownReply.REPLY and is_conditional):
@@ -138,7 +154,10 @@ class StringKey(Model[KeyCommand, KeyReply]):
         return (b"%d" % result,) if verb in _COUNTER_VERBS and isinstance(result, int) else ()
 
     def may_leave(self, operation: KeyOperation, states: States) -> bool:
-        """APPEND shows what the value ends with, and how long it is."""
+        """Return whether the operation can leave one of `states`.
+
+        For APPEND, the value must end with the argument, and have the length in the reply.
+        """
         if operation.command.verb is not Verb.APPEND or _had_no_effect(operation):
             return super().may_leave(operation, states)
         return any(
@@ -150,6 +169,7 @@ class StringKey(Model[KeyCommand, KeyReply]):
 
 
 def apply_command(value: bytes | None, command: KeyCommand) -> tuple[bytes | None, KeyReply]:
+    """Execute a command on a value as Redis does; return the new value and the reply."""
     argument = command.argument
     match command.verb:
         case Verb.GET:
@@ -179,7 +199,7 @@ def apply_command(value: bytes | None, command: KeyCommand) -> tuple[bytes | Non
 
 
 def increment_of(command: KeyCommand) -> int | None:
-    """By how much it counts; None if its argument is not a number, or it does not count."""
+    """Return the amount that a counter command adds; None if invalid, or for other commands."""
     match command.verb:
         case Verb.INCR:
             return 1
@@ -195,6 +215,7 @@ def increment_of(command: KeyCommand) -> int | None:
 
 
 def _add(value: bytes | None, increment: int | None) -> tuple[bytes | None, KeyReply]:
+    """Add to a counter; return the new value and the reply, which is an error on overflow."""
     number = 0 if value is None else _as_integer(value)
     if number is None or increment is None:
         return value, ErrorReply()
@@ -205,7 +226,7 @@ def _add(value: bytes | None, increment: int | None) -> tuple[bytes | None, KeyR
 
 
 def _as_integer(value: bytes) -> int | None:
-    """The number that Redis reads in the value: canonical decimal, 64 bits."""
+    """Parse a value as Redis does, as a canonical 64-bit decimal integer; None if it is not."""
     if len(value) > _INTEGER_DIGITS_MAX or not value.lstrip(b"-").isdigit():
         return None
     number = int(value)
@@ -222,7 +243,7 @@ def _is_same_reply(expected: KeyReply, actual: KeyReply) -> bool:
 
 
 def _had_no_effect(operation: KeyOperation) -> bool:
-    """Whether the reply says that nothing was changed."""
+    """Return whether the reply proves that the operation changed nothing."""
     command, result = operation.command, operation.result
     if operation.returned is None:
         return False
@@ -230,17 +251,18 @@ def _had_no_effect(operation: KeyOperation) -> bool:
         return True
     if command.verb is Verb.SETNX:
         return result == 0
-    if SetOption.GET in command.options:  # the reply is what was there, whether it was set or not
+    if SetOption.GET in command.options:  # the reply is the old value, whether or not it was set
         return (SetOption.XX if result is None else SetOption.NX) in command.options
     return command.verb is Verb.SET and result is None
 
 
 def _states_for_number(number: int) -> States:
+    """Return the states in which a counter has this value; a missing key counts as 0."""
     return (b"%d" % number,) if number else (None, b"0")
 
 
 class KeyDialect(Dialect[KeyCommand, KeyReply]):
-    """Commands on keys of strings, as they are sent: a name and its arguments after the key."""
+    """The dialect of Redis string commands: the name, and the arguments that follow the key."""
 
     name = "kv"
     model = StringKey()
@@ -251,12 +273,16 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
             raise FieldError(
                 "op", f"must be one of {', '.join(Verb.__members__)}, not {format_value(name)}"
             )
-        least = 1 if verb in WITH_ARGUMENT else 0
-        if len(arguments) < least or (verb is not Verb.SET and len(arguments) > least):
-            raise FieldError("args", f"must be {least} for {verb.value}, not {len(arguments)}")
-        if not least:
+        required_count = 1 if verb in WITH_ARGUMENT else 0
+        if len(arguments) < required_count or (
+            verb is not Verb.SET and len(arguments) > required_count
+        ):
+            raise FieldError(
+                "args", f"must be {required_count} for {verb.value}, not {len(arguments)}"
+            )
+        if not required_count:
             return KeyCommand(verb)
-        options = frozenset(_parse_set_option(word) for word in arguments[1:])
+        options = frozenset(_parse_set_option(arg) for arg in arguments[1:])
         if {SetOption.NX, SetOption.XX} <= options:
             raise FieldError("args", "cannot be both NX and XX")
         return KeyCommand(verb, _decode_bytes("args", arguments[0]), options)
@@ -287,16 +313,16 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
         return {"error": result.text} if isinstance(result, ErrorReply) else result
 
 
-def _parse_set_option(word: Json) -> SetOption:
+def _parse_set_option(arg: Json) -> SetOption:
     try:
-        return SetOption(str(word).upper())
+        return SetOption(str(arg).upper())
     except ValueError:
-        what = f"after SET's value must be NX, XX or GET, not {format_value(word)}"
-        raise FieldError("args", what) from None
+        message = f"after SET's value must be NX, XX or GET, not {format_value(arg)}"
+        raise FieldError("args", message) from None
 
 
 def _encode_bytes(data: bytes) -> Json:
-    """A string where that is possible, so that people can read it."""
+    """Encode bytes as a readable string if they are UTF-8, and as `{"base64": ...}` otherwise."""
     try:
         return data.decode()
     except UnicodeDecodeError:

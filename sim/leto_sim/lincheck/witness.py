@@ -1,7 +1,7 @@
-"""A small part of a history that has no order, and how it is shown.
+"""Witnesses: small non-linearizable subsets of a history, and their display.
 
-To leave out a write can make a violation where there was none, so what may have left the state
-that an operation found stays as long as that one does (`Model.found`).
+Removing a write can create a violation that was not there. So as long as an operation is kept, all
+writes that it may have observed (`Model.found`) are kept too.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -22,16 +22,24 @@ _TEXT_COLUMNS_MAX: Final = 36
 
 @attrs.frozen
 class Witness(Generic[CommandT, ResultT]):
-    operations: tuple[Operation[CommandT, ResultT], ...]  # by invocation
-    explained: tuple[Operation[CommandT, ResultT], ...]  # the most of them, in an order
-    left_out: int  # operations on the key that are not needed to see it
+    """A small subset of one key's operations that is not linearizable.
+
+    Attributes:
+        operations: The subset, in order of invocation.
+        explained: The longest valid order of some of these operations.
+        left_out: The number of the key's operations that are not needed to show the violation.
+    """
+
+    operations: tuple[Operation[CommandT, ResultT], ...]
+    explained: tuple[Operation[CommandT, ResultT], ...]
+    left_out: int
 
 
 _FunctionT = TypeVar("_FunctionT", bound=Callable[..., object])
 
 
 def _keyword_aliases(**names: str) -> Callable[[_FunctionT], _FunctionT]:
-    """Has a function take arguments by the names that they had in another release, too."""
+    """Return a decorator that accepts old keyword names, given as `old="new"`."""
 
     def decorate(function: _FunctionT) -> _FunctionT:
         @wraps(function)
@@ -48,29 +56,37 @@ def _keyword_aliases(**names: str) -> Callable[[_FunctionT], _FunctionT]:
 def find_witness(
     operations: Sequence[Operation[CommandT, ResultT]], model: Model[CommandT, ResultT]
 ) -> Witness[CommandT, ResultT]:
-    """A witness in the operations of one key, which must have no order.
+    """Shrink a non-linearizable history to a small witness.
 
-    Leaves out more and more, in pieces that get smaller and smaller, the latest first.
+    This is delta debugging: it removes ever smaller chunks of operations, the latest first, as long
+    as the rest stays illegal.
+
+    Args:
+        operations: The operations on one key, which must not be linearizable.
+        model: The sequential specification that they violate.
+
+    Returns:
+        The witness. It need not be minimal, because the number of trials is limited.
     """
     model = with_states(model, operations)
-    operations = sorted(operations, key=lambda one: one.invoked)
+    operations = sorted(operations, key=lambda item: item.invoked)
     writers = [_possible_writers(operation, operations, model) for operation in operations]
     kept: Sequence[int] = range(len(operations))
     size, trials = len(kept), 0
     while size and trials < _TRIALS_MAX:
         size = size // 2 if size > 1 else 1
-        was = len(kept)
+        size_before = len(kept)
         for start in range(len(kept) - size, -size, -size):
-            piece = set(kept[max(start, 0) : start + size])
-            fewer = _with_writers([one for one in kept if one not in piece], writers)
-            if len(fewer) < len(kept):
+            chunk = set(kept[max(start, 0) : start + size])
+            candidate = _with_writers([item for item in kept if item not in chunk], writers)
+            if len(candidate) < len(kept):
                 trials += 1
-                search = Search(model, [operations[one] for one in fewer])
+                search = Search(model, [operations[item] for item in candidate])
                 if search.run(STEPS_PER_TRIAL) is Verdict.ILLEGAL:
-                    kept = fewer
-        if size == 1 and len(kept) == was:
+                    kept = candidate
+        if size == 1 and len(kept) == size_before:
             break
-    needed = [operations[one] for one in kept]
+    needed = [operations[item] for item in kept]
     search = Search(model, needed, may_decide=False)
     search.run(STEPS_PER_TRIAL)
     return Witness(tuple(needed), tuple(search.longest_order), len(operations) - len(needed))
@@ -81,21 +97,22 @@ def _possible_writers(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
 ) -> Sequence[int]:
-    """Those that may have left the state that the reader found."""
-    found = () if reader.returned is None else model.found(reader)
+    """Return the indexes of the operations that can have written what `reader` observed."""
+    observed = () if reader.returned is None else model.found(reader)
     return [
-        number
-        for number, other in enumerate(operations if found else ())
-        if other is not reader and model.may_change(other) and model.may_leave(other, found)
+        index
+        for index, other in enumerate(operations if observed else ())
+        if other is not reader and model.may_change(other) and model.may_leave(other, observed)
     ]
 
 
-def _with_writers(numbers: Sequence[int], writers: Sequence[Sequence[int]]) -> Sequence[int]:
-    needed, waiting = set(numbers), list(numbers)
-    while waiting:
-        missing = set(writers[waiting.pop()]) - needed
+def _with_writers(indexes: Sequence[int], writers: Sequence[Sequence[int]]) -> Sequence[int]:
+    """Return `indexes` plus, transitively, the possible writers of those operations."""
+    needed, to_visit = set(indexes), list(indexes)
+    while to_visit:
+        missing = set(writers[to_visit.pop()]) - needed
         needed |= missing
-        waiting += missing
+        to_visit += missing
     return sorted(needed)
 
 
@@ -106,43 +123,55 @@ def timeline(
     *,
     rows_max: int = 40,
 ) -> Iterator[str]:
-    """The operations, a line each, and how far an order explains them."""
-    shown = witness.operations[:rows_max]
-    texts = [" -> ".join(describe_operation(one, dialect, has_key=False)) for one in shown]
-    most = _TEXT_COLUMNS_MAX
-    texts = [text if len(text) <= most else text[: most - 1] + "…" for text in texts]
+    """Format a witness as a text diagram.
+
+    Args:
+        witness: The operations to show.
+        dialect: The encoder of their commands and results.
+        rows_max: The most operations to show.
+
+    Yields:
+        One line per operation: its rank in the longest valid order (or `-`), its client, its
+        command and result, and a bar from its invocation to its return.
+    """
+    rows = witness.operations[:rows_max]
+    texts = [" -> ".join(describe_operation(row, dialect, has_key=False)) for row in rows]
+    text_width_max = _TEXT_COLUMNS_MAX
+    texts = [
+        text if len(text) <= text_width_max else text[: text_width_max - 1] + "…" for text in texts
+    ]
     width = max(map(len, texts))
-    clients = max(len(operation.client) for operation in shown)
-    moments = {one.invoked for one in shown}
-    moments |= {one.returned for one in shown if one.returned is not None}
-    step = max(1, min(3, _BARS_COLUMNS_MAX // len(moments)))  # as far apart as there is room
-    columns = {moment: place * step for place, moment in enumerate(sorted(moments))}
-    places = {id(one): place for place, one in enumerate(witness.explained, start=1)}
-    for operation, text in zip(shown, texts, strict=True):
-        place, bar = places.get(id(operation), "-"), _format_bar(operation, columns)
-        yield f"{place:>4}  {operation.client:<{clients}}  {text:<{width}}  {bar}".rstrip()
-    if len(witness.operations) > len(shown):
-        yield f"      … and {len(witness.operations) - len(shown)} more"
+    client_width = max(len(operation.client) for operation in rows)
+    moments = {row.invoked for row in rows}
+    moments |= {row.returned for row in rows if row.returned is not None}
+    step = max(1, min(3, _BARS_COLUMNS_MAX // len(moments)))  # columns per point in time
+    columns = {moment: rank * step for rank, moment in enumerate(sorted(moments))}
+    ranks = {id(row): rank for rank, row in enumerate(witness.explained, start=1)}
+    for operation, text in zip(rows, texts, strict=True):
+        rank, bar = ranks.get(id(operation), "-"), _format_bar(operation, columns)
+        yield f"{rank:>4}  {operation.client:<{client_width}}  {text:<{width}}  {bar}".rstrip()
+    if len(witness.operations) > len(rows):
+        yield f"      … and {len(witness.operations) - len(rows)} more"
 
 
 def describe_operation(
     operation: Operation[CommandT, ResultT],
-    wording: OperationEncoder[CommandT, ResultT],
+    encoder: OperationEncoder[CommandT, ResultT],
     *,
     has_key: bool = True,
 ) -> tuple[str, str]:
-    """What was asked, and what the client was told: `?` if nothing."""
-    key, (name, arguments) = operation.key, wording.encode(operation.command)
-    words = [name, *map(_format_argument, arguments)]
+    """Return an operation's command and result as text. The result is `?` if it never returned."""
+    key, (name, arguments) = operation.key, encoder.encode(operation.command)
+    parts = [name, *map(_format_argument, arguments)]
     if has_key and key is not None:
-        shown = key.decode(errors="backslashreplace") if isinstance(key, bytes) else str(key)
-        words.insert(1, shown)
-    told = (
+        key_text = key.decode(errors="backslashreplace") if isinstance(key, bytes) else str(key)
+        parts.insert(1, key_text)
+    result_text = (
         "?"
         if operation.returned is None
-        else _format_argument(wording.encode_result(operation.result))
+        else _format_argument(encoder.encode_result(operation.result))
     )
-    return " ".join(words), told
+    return " ".join(parts), result_text
 
 
 def _format_argument(value: Json) -> str:
@@ -150,6 +179,7 @@ def _format_argument(value: Json) -> str:
 
 
 def _format_bar(operation: Operation[CommandT, ResultT], columns: dict[int, int]) -> str:
+    """Draw an operation's duration as `|---|`, or as `|--->` if it never returned."""
     start = columns[operation.invoked]
     if operation.returned is None:
         return " " * start + "|" + "-" * (max(columns.values()) - start) + ">"
