@@ -1,7 +1,15 @@
-"""What must hold, checked at every event of a run.
+"""Property checkers that run at every event of a simulation.
 
-`Checkers` is what a world calls while things happen; the first property that does not hold raises
-`PropertyViolated`. Linearizability is judged at a run's end (`leto_sim.lincheck.search`).
+The simulator calls the hooks of `Checkers` as things happen, and the first violated property raises
+`PropertyViolated`. Linearizability is checked separately, at the end of a run
+(`leto_sim.lincheck.search`).
+
+- `observed_node`: the checkers' view of a node.
+- `election`, `log`, `state_machine`, `configuration`: Raft's safety properties.
+- `leases`, `requests`: lease reads, and the answers that clients get.
+- `recovery`: forced recovery after a lost quorum.
+- `liveness`, `memory`: progress of a healed cluster, and bounded memory.
+- `coverage`: counters for rare situations.
 """
 
 from collections.abc import Callable, Sequence
@@ -58,40 +66,48 @@ if TYPE_CHECKING:
     from leto_sim.world.time import Clock
 
 SendListener: TypeAlias = Callable[[ObservedNode, Send], None]
-# Looked up once: reaching into an enumeration takes longer than what is done with it here.
+# Cached, because looking up an enum member is slower than the comparisons that use it.
 _CANDIDATE: Final = RoleName.CANDIDATE
 _LEADER: Final = RoleName.LEADER
 
 
 @attrs.define
 class _PreviousState:
-    summary: "StatusSummary"  # after the event before
+    """A node's state before the current event, and how that event has changed its log."""
+
+    summary: "StatusSummary"  # as of the end of the previous event
     configuration: Configuration
-    has_rewritten: bool = False  # in this event: its log, or its configuration
-    truncated_from: Index | None = None  # in this event: its log, from there on
+    has_rewritten: bool = False  # the event wrote entries, a truncation or a snapshot
+    truncated_from: Index | None = None  # the first index that the event truncated
 
 
 class Checkers:
-    """The checkers of one run. `trusts_clocks`: clocks err no more than leases allow."""
+    """All checkers of one Raft group, and the hooks through which the simulator feeds them.
+
+    `trusts_clocks` says that clock drift stays within the bound that leases tolerate.
+    """
 
     def __init__(self, *, trusts_clocks: bool = True, config: Config | None = None) -> None:
-        self.on_change: Callable[[], None] | None = None  # a user's invariants
-        self.on_forced: Callable[[Configuration], None] | None = None  # by an operator
-        self.now: Callable[[], Micros] = int  # of the world, once a life has shown it
-        self._nodes: dict[NodeId, ObservedNode] = {}  # each in its latest life
+        self.on_change: Callable[[], None] | None = None  # checks the user's invariants
+        self.on_forced: Callable[[Configuration], None] | None = None  # called on a forced recovery
+        self.now: Callable[[], Micros] = int  # virtual time; set by `attach_clock`
+        self._nodes: dict[NodeId, ObservedNode] = {}  # each node's latest incarnation
         self._durable_states: dict[NodeId, DurableState] = {}
-        self._all_durable_states: dict[NodeId, DurableState] = {}  # the lost ones too, as they were
+        self._all_durable_states: dict[NodeId, DurableState] = {}  # includes lost disks
         self._previous: dict[NodeId, _PreviousState] = {}
-        self._leader_before: NodeId | None = None  # of a node that an operator orders something
+        # Known to a node before it handles a forced recovery.
+        self._leader_before: NodeId | None = None
         self.coverage = CoverageCounter()
         self.ledger = CommittedLog()
         self.configurations = ConfigurationChecker(self.ledger)
         self.safety = StateMachineSafety(self.ledger)
         self.determinism = DeterminismChecker()
-        # Where clocks err more than leases allow, reads by lease alone may be old.
-        may_be_old = (ReadPolicy.STALE,) if trusts_clocks else (ReadPolicy.STALE, ReadPolicy.LEASE)
+        # If clocks drift more than leases tolerate, lease reads may be stale.
+        stale_policies = (
+            (ReadPolicy.STALE,) if trusts_clocks else (ReadPolicy.STALE, ReadPolicy.LEASE)
+        )
         self.requests = RequestChecker(
-            self.safety, self.ledger, self.configurations, self._nodes, may_be_old
+            self.safety, self.ledger, self.configurations, self._nodes, stale_policies
         )
         self.leases = LeaseChecker(
             self.configurations, self._durable_states, trusts_clocks=trusts_clocks
@@ -102,16 +118,16 @@ class Checkers:
         self.forced_recoveries = ForcedRecoveryChecker(self._elections)
         self._logs = LogMatchingChecker()
         self._durability = DurabilityChecker(self._nodes)
-        attest, votes = self._durability.on_send, self._elections.on_send
+        check_durable, check_votes = self._durability.on_send, self._elections.on_send
         self.send_listeners: dict[type[Message], tuple[SendListener, ...]]
-        self.send_listeners = dict.fromkeys(get_args(Message), (attest,)) | {
-            AppendEntriesResponse: (self._on_append_response, attest),
-            InstallSnapshot: (self.coverage.on_snapshot_chunk_sent, attest),
-            PreVote: (votes, attest),
-            PreVoteResponse: (votes, attest),
-            RequestVote: (votes, attest),
-            RequestVoteResponse: (votes, attest),
-            TimeoutNow: (self._on_timeout_now, self.leases.on_send, attest),
+        self.send_listeners = dict.fromkeys(get_args(Message), (check_durable,)) | {
+            AppendEntriesResponse: (self._on_append_response, check_durable),
+            InstallSnapshot: (self.coverage.on_snapshot_chunk_sent, check_durable),
+            PreVote: (check_votes, check_durable),
+            PreVoteResponse: (check_votes, check_durable),
+            RequestVote: (check_votes, check_durable),
+            RequestVoteResponse: (check_votes, check_durable),
+            TimeoutNow: (self._on_timeout_now, self.leases.on_send, check_durable),
         }
 
     @property
@@ -123,6 +139,7 @@ class Checkers:
         return self.ledger.last.index
 
     def on_node_started(self, node: ObservedNode) -> None:
+        """Register a new incarnation of a node, and check the state that it has recovered."""
         self._nodes[node.node_id] = node
         self._durable_states[node.node_id] = self._all_durable_states[node.node_id] = (
             node.durable_state
@@ -137,7 +154,7 @@ class Checkers:
         self.coverage.on_node_started(node)
 
     def fork_for_split(self, index: Index) -> "Checkers":
-        """The checkers of a new group, whose log is this group's up to that index."""
+        """Return checkers for a new shard that shares this shard's log up to `index`."""
         new = Checkers()
         new.coverage, new.on_change = self.coverage, self.on_change
         new.ledger.inherit(self.ledger, index)
@@ -146,7 +163,7 @@ class Checkers:
         return new
 
     def on_node_joins_shard(self, node: ObservedNode, old: Self, applied: Index) -> None:
-        """A node of another group is about to order its first write in this group."""
+        """Adopt a node from the shard checked by `old`, before its first write in this shard."""
         self._nodes[node.node_id] = node
         self._previous[node.node_id] = _PreviousState(
             node.status.summary, node.status.configuration
@@ -156,18 +173,22 @@ class Checkers:
         self._elections.on_node_joins_shard(node, old._elections)
 
     def on_disk_joins_shard(self, node: ObservedNode, old: Self) -> None:
-        """That write is about to be durable: the node's disk counts only in this group."""
+        """Move a node's disk from `old` to this shard, as its first write here becomes durable."""
         old._durable_states.pop(node.node_id, None)
         self._durable_states[node.node_id] = self._all_durable_states[node.node_id] = (
             node.durable_state
         )
 
     def attach_clock(self, node: ObservedNode, clock: "Clock", now: Callable[[], Micros]) -> None:
-        """The world shows what the node is told in this life (`before_event`, `after_event`), and when."""
+        """Register a node's clock and the source of virtual time.
+
+        From now on, the simulator must call `before_event` and `after_event` for this incarnation.
+        """
         self.now = now
         self.leases.on_node_started(node, clock, now)
 
     def on_node_ended(self, node: ObservedNode) -> None:
+        """Forget the volatile state of a node that has crashed or stopped."""
         self._terms.on_leader_lost(node)
         self.requests.on_node_ended(node)
         self.coverage.on_node_ended(node)
@@ -176,16 +197,16 @@ class Checkers:
         del self._durable_states[node_id]
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
-        """The node orders a write. Called before `node.memory` performs it."""
+        """Check a write that the node has issued, before it is applied to `node.memory_log`."""
         if write.hard_state is not None:
             self._elections.on_write_issued(node, write.hard_state)
             self.leases.on_write_issued(node, write.hard_state)
-        truncates, names = write.truncate_from is not None, write.snapshot is not None
+        truncates, has_snapshot = write.truncate_from is not None, write.snapshot is not None
         if truncates:
             self._previous[node.node_id].truncated_from = write.truncate_from
-            if write.cluster_id is None:  # or it drops entries of the group that it leaves
+            if write.cluster_id is None:  # otherwise it drops entries of the shard that it leaves
                 self.ledger.check_truncation(node, write)
-        if truncates or names:
+        if truncates or has_snapshot:
             self.coverage.on_write_issued(node, write)
         if write.entries and node.status.role in (_LEADER, _CANDIDATE):
             for entry in write.entries:
@@ -195,25 +216,33 @@ class Checkers:
                     self._on_forced_entry(node, entry.id, entry.payload)
                 elif node.status.role is _LEADER:
                     self.configurations.check_promoted(node, entry.payload, self._durable_states)
-        if truncates or names or write.entries:
+        if truncates or has_snapshot or write.entries:
             self._previous[node.node_id].has_rewritten = True
             self.configurations.on_write_issued(node, write)
 
     def _on_forced_entry(
         self, node: ObservedNode, entry: EntryId, configuration: Configuration
     ) -> None:
-        """An operator gives a quorum up: another history begins, with what this node holds."""
-        agreed = self.ledger.last_matching_index(node.memory_log)
-        forcing = ForcedRecovery(
-            at_us=self.now(), entry=entry, configuration=configuration, last_kept_index=agreed
+        """Check a forced configuration entry, and make the checkers discard the lost history.
+
+        After a forced recovery, the history continues from this node's log.
+        """
+        last_kept_index = self.ledger.last_matching_index(node.memory_log)
+        recovery = ForcedRecovery(
+            at_us=self.now(),
+            entry=entry,
+            configuration=configuration,
+            last_kept_index=last_kept_index,
         )
-        before = self.configurations.latest_in_log(node)
-        if not self.forced_recoveries.check_and_record(node, forcing, before, self._durable_states):
+        old_configuration = self.configurations.latest_in_log(node)
+        if not self.forced_recoveries.check_and_record(
+            node, recovery, old_configuration, self._durable_states
+        ):
             return
-        if self.on_forced is not None:  # before anything is forgotten: a dying node may write
+        if self.on_forced is not None:  # call it first: a node may still write while it is stopped
             self.on_forced(configuration)
         self.coverage.record(CoveragePoint.QUORUM_GIVEN_UP)
-        for historian in (
+        for checker in (
             self.ledger,
             self.configurations,
             self._elections,
@@ -222,10 +251,10 @@ class Checkers:
             self._logs,
             self.determinism,
         ):
-            historian.on_forced_recovery(forcing)
+            checker.on_forced_recovery(recovery)
 
     def on_write_durable(self, node: ObservedNode, write: Write) -> None:
-        """A write is about to be durable. Called before `node.durable_state` performs it."""
+        """Check a write that is becoming durable, before it is applied to `node.durable_state`."""
         if write.hard_state is not None:
             self._elections.on_write_durable(node, write.hard_state)
         self._logs.on_write_durable(node, write)
@@ -233,6 +262,7 @@ class Checkers:
             self._durability.check_truncation(node, write)
 
     def on_send(self, node: ObservedNode, send: Send) -> None:
+        """Pass an outgoing message to the checkers that are registered for its type."""
         for listener in self.send_listeners[type(send.message)]:
             listener(node, send)
 
@@ -248,7 +278,7 @@ class Checkers:
     def before_event(
         self, node: "ObservedCore", event: MessageReceived | ConfigurationForced
     ) -> None:
-        """The node is about to handle a message, or an operator's order."""
+        """Record the node's state just before it handles a message or a forced recovery."""
         if type(event) is ConfigurationForced:
             self._leader_before = node.status.leader
             return
@@ -262,18 +292,21 @@ class Checkers:
         elif isinstance(message, PreVote | RequestVote | TimeoutNow):
             self.leases.before_message(node, event.sender, message)
 
-    def after_event(self, node: "ObservedCore", event: Event, shown: Micros) -> None:
-        """The node has handled an event; its clock shows that. Called after `check_state_change`."""
+    def after_event(self, node: "ObservedCore", event: Event, node_time: Micros) -> None:
+        """Check how a node has reacted to an event. Must be called after `check_state_change`.
+
+        `node_time` is the reading of the node's own clock.
+        """
         if type(event) is MessageReceived:
             message = event.message
-            self._terms.after_message(node, event.sender, message, shown)
-            is_asked = type(message) is PreVote and not message.needs_space
-            if is_asked and self._elections.has_granted_pre_vote:
-                self._terms.on_vote_granted(node, event.sender, shown)
+            self._terms.after_message(node, event.sender, message, node_time)
+            is_normal_pre_vote = type(message) is PreVote and not message.needs_space
+            if is_normal_pre_vote and self._elections.has_granted_pre_vote:
+                self._terms.on_vote_granted(node, event.sender, node_time)
             if isinstance(event.message, AppendEntriesResponse | InstallSnapshotResponse):
                 self._durability.check_match_index(node, event.sender)
         elif type(event) is TimerFired and node.status.role is _LEADER:
-            self._terms.on_leader_timer(node, shown)
+            self._terms.on_leader_timer(node, node_time)
             self.leases.on_leader_timer(node)
         elif type(event) is PeerGone:
             self._terms.on_leader_lost(node)
@@ -281,12 +314,13 @@ class Checkers:
             self.forced_recoveries.after_request(node, self._leader_before)
 
     def on_request(self, node: ObservedNode, event: RequestEvent) -> None:
-        """A client asks the node for something. Called before it is told."""
+        """Record a client's request, before the node handles it."""
         if type(event) is ConfigurationForced:
             self.forced_recoveries.add_request(node.node_id, event)
         self.requests.on_request(node, event, self.now())
 
     def on_answer(self, node: ObservedNode, answer: Answer) -> None:
+        """Check a node's answer to a client's request."""
         outcome = answer.outcome
         if type(outcome) is Refused:
             self.forced_recoveries.remove_request(node.node_id, answer.request_id)
@@ -300,36 +334,46 @@ class Checkers:
         self.requests.on_applied(node, entries)
 
     def check_state_change(self, node: ObservedNode) -> None:
-        """The node has handled an event. Most change nothing here: that must cost little."""
+        """Check the changes of role, term, commit index and log that an event has caused.
+
+        This runs after every event, and most events change nothing, so that case returns early.
+        """
         before = self._previous[node.node_id]
-        standing = node.status.summary
-        if standing == before.summary and not before.has_rewritten:
+        summary = node.status.summary
+        if summary == before.summary and not before.has_rewritten:
             return
         check_monotonic(node, before.summary, before.truncated_from)
         if before.has_rewritten:
             self.configurations.check_active_configuration(node)
-        if standing[2] != before.summary[2]:
+        if summary[2] != before.summary[2]:
             self._on_commit_advanced(node, before)
-        if standing[:2] != before.summary[:2]:  # another role, or the same one in another term
-            if standing[0] is _LEADER:
+        if summary[:2] != before.summary[:2]:  # role or term has changed
+            if summary[0] is _LEADER:
                 self._elections.on_elected(node)
-            elif standing[0] is _CANDIDATE and not self.forced_recoveries.has_request(node):
+            elif summary[0] is _CANDIDATE and not self.forced_recoveries.has_request(node):
                 self._elections.on_became_candidate(node, before.configuration)
-        before.summary, before.configuration = standing, node.status.configuration
+        before.summary, before.configuration = summary, node.status.configuration
         before.has_rewritten, before.truncated_from = False, None
         if self.on_change is not None:
             self.on_change()
 
     def _on_commit_advanced(self, node: ObservedNode, before: _PreviousState) -> None:
+        """Record newly committed entries, and check that it was safe to commit them."""
         if node.status.role is _LEADER is before.summary[0]:
             check_commits_own_term(node)
-        fresh = self.ledger.on_commit_advanced(node)
-        if fresh:
-            now = node.status.configuration
-            # A joint configuration is left when it is committed, by both of its quorums:
-            # what follows in the same event has no part in that.
-            same = before.configuration is now or before.configuration.is_joint
-            configurations = (before.configuration,) if same else (before.configuration, now)
+        newly_committed = self.ledger.on_commit_advanced(node)
+        if newly_committed:
+            current = node.status.configuration
+            # A joint configuration ends when both of its quorums have committed it. The
+            # configuration that follows it within the same event played no part in that.
+            only_previous_counts = before.configuration is current or before.configuration.is_joint
+            configurations = (
+                (before.configuration,) if only_previous_counts else (before.configuration, current)
+            )
             check_committed(
-                node, fresh[-1], configurations, self._durable_states, self._all_durable_states
+                node,
+                newly_committed[-1],
+                configurations,
+                self._durable_states,
+                self._all_durable_states,
             )

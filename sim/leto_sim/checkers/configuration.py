@@ -1,7 +1,11 @@
-"""Configurations: each node acts by the last of its log, and quorums of successive ones intersect.
+"""Checks of cluster configurations and membership changes (§4.1, §4.3).
 
-Else two leaders of one term could be elected, or two entries committed at one index (§4.1, §4.3).
-Quorums are counted anew here: the code that is judged would hide its own mistake.
+Invariants:
+    1. Each node uses the last configuration in its log.
+    2. Quorums of successive configurations intersect. Otherwise two leaders could be elected in one
+       term, or two entries committed at one index.
+
+Quorum counting is reimplemented here, so that a bug in the code under test cannot hide itself.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -26,30 +30,35 @@ MEMBERS_ARE_DISTINCT: Final = "members have ids, names and addresses of their ow
 USES_LATEST_CONFIGURATION: Final = "a node acts by the last configuration of its log"
 SNAPSHOT_CONFIGURATION_MATCHES: Final = "a snapshot names the configuration as of its index"
 PROMOTED_WHEN_CAUGHT_UP: Final = "a member has a vote once it has caught up"
-_VOTER: Final = MemberRole.VOTER  # looked up once
+_VOTER: Final = MemberRole.VOTER  # cached for speed
 _LEADER: Final = RoleName.LEADER
 
 
 def has_quorum(configuration: Configuration, holds: Callable[[NodeId], bool]) -> bool:
-    """Whether more than half of the voters hold; of a joint configuration, of both parts (§4.3)."""
+    """Return whether a majority of the voters satisfy the predicate `holds`.
+
+    A joint configuration needs a majority of both its old and its new voters (§4.3).
+    """
     if not _is_majority(configuration.members, holds):
         return False
     return not configuration.outgoing or _is_majority(configuration.outgoing, holds)
 
 
-def _is_majority(members: Iterable[Member], holds: Callable[[NodeId], bool]) -> bool:
-    votes = [holds(member.node_id) for member in members if member.role is _VOTER]
+def _is_majority(members: Iterable[Member], predicate: Callable[[NodeId], bool]) -> bool:
+    votes = [predicate(member.node_id) for member in members if member.role is _VOTER]
     return 2 * sum(votes) > len(votes)
 
 
 class ConfigurationChecker:
+    """A checker that tracks the configuration entries of each node's log, and validates them."""
+
     def __init__(self, ledger: "CommittedLog") -> None:
         self._ledger = ledger
-        self.latest: Configuration | None = None  # of all logs
-        self.issued: dict[EntryId, Configuration] = {}  # ever, by any node
+        self.latest: Configuration | None = None  # the newest one in any log
+        self.issued: dict[EntryId, Configuration] = {}  # all that any node has ever appended
         self._latest_id: EntryId = BEFORE_LOG
-        self._split_indexes: tuple[Index, ...] = ()  # behind each, other nodes continue the log
-        # Of each log: where each configuration stands, oldest first.
+        self._split_indexes: tuple[Index, ...] = ()  # where this shard split off with new members
+        # For each node, the configurations in its log with their indexes, oldest first.
         self._histories: dict[NodeId, list[tuple[Index, Configuration]]] = {}
 
     def latest_in_log(self, node: ObservedNode) -> Configuration:
@@ -57,98 +66,124 @@ class ConfigurationChecker:
         return history[-1][1] if history else EMPTY_CONFIGURATION
 
     def configurations_since(self, node: ObservedNode, index: Index) -> Sequence[Configuration]:
-        """The configuration as of that index in the node's log, and all behind it."""
-        known = self._histories[node.node_id]
-        first = max((at for at, (where, _) in enumerate(known) if where <= index), default=0)
-        return [configuration for _, configuration in known[first:]]
+        """Return the configuration in effect at `index` in the node's log, and all later ones."""
+        history = self._histories[node.node_id]
+        first = max(
+            (position for position, (entry_index, _) in enumerate(history) if entry_index <= index),
+            default=0,
+        )
+        return [configuration for _, configuration in history[first:]]
 
     def all_committed(self) -> Iterator[Configuration]:
         return (self.issued[entry] for entry in self._committed_ids())
 
     def last_committed(self, until: Index | None = None) -> Configuration | None:
-        """The last one that is known to be committed, until that index. O(configurations)."""
-        known = [e for e in self._committed_ids() if until is None or e.index <= until]
-        return self.issued[max(known)] if known else None
+        """Return the last committed configuration, up to index `until`. O(configurations)."""
+        entry_ids = [e for e in self._committed_ids() if until is None or e.index <= until]
+        return self.issued[max(entry_ids)] if entry_ids else None
 
     def committed_and_pending(self, logs: Collection[LogImage]) -> Sequence[Configuration]:
-        """The last committed one, and those behind it that one of the logs holds."""
+        """Return the last committed configuration, and the later ones that any of `logs` holds."""
         last = max(self._committed_ids(), default=None)
         if last is None:
             return ()
-        behind = [entry for entry in self.issued if entry.index > last.index]
-        held = [e for e in behind if any(log.id_at(e.index) == e for log in logs)]
-        return [self.issued[entry] for entry in (last, *held)]
+        later = [entry for entry in self.issued if entry.index > last.index]
+        pending = [e for e in later if any(log.id_at(e.index) == e for log in logs)]
+        return [self.issued[entry] for entry in (last, *pending)]
 
     def _committed_ids(self) -> Iterator[EntryId]:
         return (entry for entry in self.issued if self._ledger.id_at(entry.index) == entry)
 
-    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
-        self.issued = {e: c for e, c in self.issued.items() if not forcing.discards_term(e.term)}
+    def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
+        """Forget the configurations of the terms that a forced recovery discards."""
+        self.issued = {e: c for e, c in self.issued.items() if not recovery.discards_term(e.term)}
         self._latest_id = BEFORE_LOG
 
     def inherit(self, old: Self, until: Index) -> None:
-        self.issued = {entry: one for entry, one in old.issued.items() if entry.index <= until}
+        """Copy the parent shard's configurations up to `until`, the index of the split."""
+        self.issued = {
+            entry: configuration
+            for entry, configuration in old.issued.items()
+            if entry.index <= until
+        }
         self._split_indexes = (*old._split_indexes, until)
 
     def on_node_joins_shard(self, node: ObservedNode, old: Self) -> None:
         self._histories[node.node_id] = list(old._histories[node.node_id])
 
     def on_node_started(self, node: ObservedNode) -> None:
+        """Rebuild a node's configuration history from its disk, and check which one it uses."""
         self._histories[node.node_id] = []
-        mark = node.durable_state.snapshot
-        if mark is not None:
-            self._reset_to_snapshot(node, mark)
+        snapshot = node.durable_state.snapshot
+        if snapshot is not None:
+            self._reset_to_snapshot(node, snapshot)
             if self.latest is None:
-                self.latest = self.issued[mark.last_included] = mark.configuration
+                self.latest = self.issued[snapshot.last_included] = snapshot.configuration
         self._record_entries(node, node.durable_state.log.entries)
         self.check_active_configuration(node)
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
-        """Called before `node.memory` performs a write that changes the log or names a snapshot."""
-        index, mark = write.truncate_from, write.snapshot
+        """Update a node's configuration history for a write that changes its log or snapshot.
+
+        Called before the write is applied to `node.memory_log`. A snapshot must carry the
+        configuration that was committed as of its index.
+        """
+        index, snapshot = write.truncate_from, write.snapshot
         if index is not None:
             history = self._histories[node.node_id]
-            self._histories[node.node_id] = [known for known in history if known[0] < index]
+            self._histories[node.node_id] = [item for item in history if item[0] < index]
         self._record_entries(node, write.entries)
-        if mark is not None:
-            expected = self.last_committed(mark.last_included.index)
-            if expected is not None and mark.configuration != expected:
-                what = f"names {_format_voters(mark.configuration)}, not {_format_voters(expected)}"
-                raise node_violation(SNAPSHOT_CONFIGURATION_MATCHES, node, what)
-            self._reset_to_snapshot(node, mark)
+        if snapshot is not None:
+            expected = self.last_committed(snapshot.last_included.index)
+            if expected is not None and snapshot.configuration != expected:
+                explanation = f"names {_format_voters(snapshot.configuration)}, not {_format_voters(expected)}"
+                raise node_violation(SNAPSHOT_CONFIGURATION_MATCHES, node, explanation)
+            self._reset_to_snapshot(node, snapshot)
 
     def check_active_configuration(self, node: ObservedNode) -> None:
+        """Check that the node uses the last configuration in its log (§4.1)."""
         expected, configuration = self.latest_in_log(node), node.status.configuration
         if configuration is not expected and configuration != expected:
-            what = f"acts by {_format_voters(configuration)}, not {_format_voters(expected)}"
-            raise node_violation(USES_LATEST_CONFIGURATION, node, what)
+            explanation = f"acts by {_format_voters(configuration)}, not {_format_voters(expected)}"
+            raise node_violation(USES_LATEST_CONFIGURATION, node, explanation)
 
-    def _reset_to_snapshot(self, node: ObservedNode, mark: "SnapshotMark") -> None:
-        index = mark.last_included.index
-        later = [known for known in self._histories[node.node_id] if known[0] > index]
-        self._histories[node.node_id] = [(index, mark.configuration), *later]
+    def _reset_to_snapshot(self, node: ObservedNode, snapshot: "SnapshotMark") -> None:
+        """Replace the node's configuration history up to the snapshot with the snapshot's own."""
+        index = snapshot.last_included.index
+        later = [item for item in self._histories[node.node_id] if item[0] > index]
+        self._histories[node.node_id] = [(index, snapshot.configuration), *later]
 
     def _record_entries(self, node: ObservedNode, entries: Sequence["Entry"]) -> None:
+        """Check the configurations among `entries`, and append them to the node's history."""
         history = self._histories[node.node_id]
         for entry in entries:
-            configuration, at = entry.payload, entry.id.index
-            if type(configuration) is not Configuration or (history and at <= history[0][0]):
-                continue  # or behind a snapshot
+            configuration, index = entry.payload, entry.id.index
+            if type(configuration) is not Configuration or (history and index <= history[0][0]):
+                continue  # not a configuration, or covered by the snapshot
             before = (
-                EMPTY_CONFIGURATION if at - 1 in self._split_indexes else self.latest_in_log(node)
+                EMPTY_CONFIGURATION
+                if index - 1 in self._split_indexes
+                else self.latest_in_log(node)
             )
             _check_members(node, configuration, before)
             if node.status.role is _LEADER and not configuration.is_forced:
                 self._check_change(node, entry.id, after=history[-1][0] if history else 0)
-            history.append((at, configuration))
+            history.append((index, configuration))
             self.issued[entry.id] = configuration
             if entry.id > self._latest_id:
                 self._latest_id, self.latest = entry.id, configuration
 
     def check_promoted(
-        self, node: ObservedNode, after: Configuration, platters: "Mapping[NodeId, DurableState]"
+        self,
+        node: ObservedNode,
+        after: Configuration,
+        durable_states: "Mapping[NodeId, DurableState]",
     ) -> None:
-        """Who has joined holds the log as it was then: else a quorum would wait for it (§4.2.1)."""
+        """Check that each joining member that `after` promotes to voter has caught up (§4.2.1).
+
+        Its disk must hold the log up to the entry that added it; otherwise a quorum would have to
+        wait for it.
+        """
         before = self.latest_in_log(node)
         for member in after.members:
             joining = before.member(member.node_id)
@@ -158,27 +193,35 @@ class ConfigurationChecker:
                 or joining.role is not MemberRole.JOINING
             ):
                 continue
-            holding = [
-                at for at, one in self._histories[node.node_id] if one.member(member.node_id)
+            member_indexes = [
+                index
+                for index, configuration in self._histories[node.node_id]
+                if configuration.member(member.node_id)
             ]
-            is_known = holding[0] > self._histories[node.node_id][0][0]  # a snapshot may be later
-            admitted = holding[0] if is_known else 0
-            durable_state = platters.get(member.node_id)
-            if durable_state is not None and durable_state.last.index < admitted:
-                what = f"gives {member.name} a vote, whose log ends at {durable_state.last}, before {admitted}"
-                raise node_violation(PROMOTED_WHEN_CAUGHT_UP, node, what)
+            # Otherwise the entry that added the member may have been compacted away.
+            is_known = member_indexes[0] > self._histories[node.node_id][0][0]
+            added_index = member_indexes[0] if is_known else 0
+            durable_state = durable_states.get(member.node_id)
+            if durable_state is not None and durable_state.last.index < added_index:
+                explanation = f"gives {member.name} a vote, whose log ends at {durable_state.last}, before {added_index}"
+                raise node_violation(PROMOTED_WHEN_CAUGHT_UP, node, explanation)
 
     def _check_change(self, node: ObservedNode, change: EntryId, *, after: Index) -> None:
-        """Needs the one before committed, and an entry of its own term (§4.1; raft-dev 2015-07)."""
+        """Check that a leader does not append a configuration change too early.
+
+        The previous configuration, at index `after`, must be committed, and so must an entry of the
+        leader's own term (§4.1; raft-dev 2015-07).
+        """
         committed = self._ledger.id_at(node.status.commit_index)
-        is_own = change.term == node.status.current_term  # else a copy of an earlier leader's
+        is_own_term = change.term == node.status.current_term  # else appended by an earlier leader
         is_early = committed is not None and committed.term < change.term
-        if is_own and (is_early or after > node.status.commit_index):
-            what = f"appends {change} after the one at {after}; committed is {committed}"
-            raise node_violation(ONE_CHANGE_AT_A_TIME, node, what)
+        if is_own_term and (is_early or after > node.status.commit_index):
+            explanation = f"appends {change} after the one at {after}; committed is {committed}"
+            raise node_violation(ONE_CHANGE_AT_A_TIME, node, explanation)
 
 
 def _check_members(node: ObservedNode, after: Configuration, before: Configuration) -> None:
+    """Check that `after` has distinct members, and that its quorums intersect `before`'s."""
     ids = [member.node_id for member in after.members]
     names, addresses = {m.name for m in after.members}, {m.address for m in after.members}
     if ids != sorted(set(ids)) or len(names) != len(ids) or len(addresses) != len(ids):
@@ -190,14 +233,14 @@ def _check_members(node: ObservedNode, after: Configuration, before: Configurati
 
 
 @lru_cache(maxsize=1_000)
-def quorums_intersect(one: Configuration, other: Configuration) -> bool:
-    """Whether every quorum of the one shares a node with every one of the other. O(2^voters)."""
-    voters = sorted({m.node_id for c in (one, other) for m in (*c.members, *c.outgoing)})
+def quorums_intersect(first: Configuration, second: Configuration) -> bool:
+    """Return whether every quorum of `first` overlaps every quorum of `second`. O(2^voters)."""
+    voters = sorted({m.node_id for c in (first, second) for m in (*c.members, *c.outgoing)})
     return not any(
-        has_quorum(one, set(some).__contains__)
-        and has_quorum(other, set(voters).difference(some).__contains__)
+        has_quorum(first, set(subset).__contains__)
+        and has_quorum(second, set(voters).difference(subset).__contains__)
         for size in range(len(voters) + 1)
-        for some in combinations(voters, size)
+        for subset in combinations(voters, size)
     )
 
 

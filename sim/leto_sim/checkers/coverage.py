@@ -1,4 +1,4 @@
-"""Rare situations, which are counted: a campaign that never sees them proves little."""
+"""Counters for rare situations. A campaign that never reaches them proves little."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -15,10 +15,12 @@ if TYPE_CHECKING:
 
 _BOTH_LEVELS = ("node", "server")
 _NODE_LEVEL = ("node",)
-_SPLIT_RUNS = ("divided",)  # only some seeds of whole servers divide
+_SPLIT_RUNS = ("divided",)  # only some server-level seeds split a shard
 
 
 class CoveragePoint(Enum):
+    """A rare situation, with its description and the simulation levels that can reach it."""
+
     LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES = (
         "a leader ends with entries not committed yet",
         _BOTH_LEVELS,
@@ -44,59 +46,66 @@ class CoveragePoint(Enum):
     WRITE_OVERTAKEN = "a write enters the log, and its slot has moved by then", _SPLIT_RUNS
     JOINED_NEW_GROUP = "an empty node joins a group that a division has made", _SPLIT_RUNS
 
-    def __init__(self, sentence: str, levels: tuple[str, ...]) -> None:
-        self.description = sentence
+    def __init__(self, description: str, levels: tuple[str, ...]) -> None:
+        self.description = description
         self.levels = levels
 
     @property
     def title(self) -> str:
-        """Its name for people, such as `log truncated`."""
+        """The name shown in reports, such as `log truncated`."""
         return self.name.lower().replace("_", " ")
 
 
 def coverage_points_of(level: str) -> tuple[CoveragePoint, ...]:
-    return tuple(situation for situation in CoveragePoint if level in situation.levels)
+    return tuple(point for point in CoveragePoint if level in point.levels)
 
 
 class CoverageCounter:
+    """A counter of the coverage points that one run reaches."""
+
     def __init__(self) -> None:
         self._counts = Counter[str]()  # by title
-        # The commands that clients have sent, and how (`applications.any_command`).
+        # How often clients have sent each command variant (alone, in MULTI, ...).
         self.commands = Counter[str]()
-        self._chunks: dict[tuple[NodeId, NodeId], tuple[int, int]] = {}  # transfer, and its end
+        # For each (sender, receiver): the latest snapshot transfer, and the end offset of its last
+        # chunk.
+        self._chunks: dict[tuple[NodeId, NodeId], tuple[int, int]] = {}
 
     @property
     def counts(self) -> Mapping[str, int]:
-        """By title, in the order of the list; what never occurred is left out."""
-        titles = [situation.title for situation in CoveragePoint]
+        """The count of each coverage point that was reached, by title, in definition order."""
+        titles = [point.title for point in CoveragePoint]
         return {title: self._counts[title] for title in titles if title in self._counts}
 
-    def record(self, situation: CoveragePoint) -> None:
-        self._counts[situation.title] += 1
+    def record(self, point: CoveragePoint) -> None:
+        self._counts[point.title] += 1
 
     def on_node_started(self, node: ObservedNode) -> None:
-        mark = node.durable_state.snapshot
-        if mark is not None and mark.last_included.index:
+        """Count a restart from a snapshot."""
+        snapshot = node.durable_state.snapshot
+        if snapshot is not None and snapshot.last_included.index:
             self.record(CoveragePoint.RESTARTED_FROM_SNAPSHOT)
 
     def on_node_ended(self, node: ObservedNode) -> None:
+        """Count a leader that stops with uncommitted entries."""
         is_leader = node.status.role is RoleName.LEADER
         if is_leader and node.memory_log.last.index > node.status.commit_index:
             self.record(CoveragePoint.LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES)
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
-        """A node truncates its log, or names a snapshot; `node.memory` is as before."""
+        """Count log truncations and snapshot installs, before `node.memory_log` has changed."""
         index, last = write.truncate_from, node.memory_log.last.index
         if index is not None and index <= last:
             self.record(CoveragePoint.LOG_TRUNCATED)
             dropped = node.memory_log.entries_between(index - 1, last)
             if any(isinstance(entry.payload, Configuration) for entry in dropped):
                 self.record(CoveragePoint.CONFIGURATION_ROLLED_BACK)
-        mark = write.snapshot
-        if mark is not None and mark.last_included.index > node.status.last_applied:
+        snapshot = write.snapshot
+        if snapshot is not None and snapshot.last_included.index > node.status.last_applied:
             self.record(CoveragePoint.SNAPSHOT_INSTALLED)
 
     def on_snapshot_chunk_sent(self, node: ObservedNode, send: Send) -> None:
+        """Count a resumed snapshot transfer, recognised by a chunk whose offset skips ahead."""
         link, chunk = (node.node_id, send.to), send.message
         assert type(chunk) is InstallSnapshot, "only those are shown here"
         transfer, end = self._chunks.get(link, (0, 0))

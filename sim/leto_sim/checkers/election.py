@@ -1,6 +1,6 @@
-"""Who votes, who may be elected, and who leads (§3.4, §3.6.1, §3.10, §9.6).
+"""Checks of votes, elections and terms (§3.4, §3.6.1, §3.10, §9.6).
 
-Votes are counted on the voters' disks: so a vote that a candidate counts twice is noticed.
+Votes are counted from the voters' disks, so a candidate that counts a vote twice is detected.
 """
 
 from collections.abc import Set as AbstractSet
@@ -46,62 +46,72 @@ STALE_TERM_IGNORED: Final = "what was said in an earlier term counts for nothing
 ADOPTS_LATEST_TERM: Final = "a node that has heard of a later term is in it"
 LEADER_STICKINESS: Final = "a voter that follows a live leader elects no other"
 CHECK_QUORUM: Final = "a leader that no quorum answers steps down"
-_LEADER: Final = RoleName.LEADER  # looked up once
+_LEADER: Final = RoleName.LEADER  # cached for speed
 
 
 class ElectionChecker:
+    """A checker that records all candidates, votes and leaders, and verifies election safety."""
+
     def __init__(self) -> None:
         self.leaders: dict[Term, NodeId] = {}
-        self._votes: dict[tuple[NodeId, Term], NodeId] = {}  # a node without its disk is a new one
-        self._voters: dict[tuple[Term, NodeId], set[NodeId]] = {}  # durable, by candidate
-        self._candidates: dict[Term, dict[NodeId, EntryId]] = {}  # and where their logs ended
-        self._term_and_vote: dict[
-            NodeId, tuple[Term, NodeId | None]
-        ] = {}  # term and vote of each node
-        self._pre_vote_rounds: dict[NodeId, int] = {}  # the latest round of pre-votes
+        self._votes: dict[tuple[NodeId, Term], NodeId] = {}  # a wiped node gets a new id
+        self._voters: dict[tuple[Term, NodeId], set[NodeId]] = {}  # durable votes, by candidate
+        self._candidates: dict[Term, dict[NodeId, EntryId]] = {}  # with their last entries
+        # The term and vote that each node wrote last.
+        self._term_and_vote: dict[NodeId, tuple[Term, NodeId | None]] = {}
+        self._pre_vote_rounds: dict[NodeId, int] = {}  # each node's latest pre-vote round
         self._pre_vote_grants: dict[tuple[NodeId, int], set[NodeId]] = {}
-        self.has_granted_pre_vote = False  # a pre-vote, since this was last set
-        self._transfer_targets: set[tuple[NodeId, Term]] = set()  # sent by a leader
+        self.has_granted_pre_vote = False  # reset before each received message
+        self._transfer_targets: set[tuple[NodeId, Term]] = set()  # (node, term) of each TimeoutNow
 
     def is_transfer_target(self, node_id: "NodeId", term: "Term") -> bool:
-        """Whether a leader has asked this node to lead in its place, in that term."""
+        """Return whether a leader has transferred leadership of `term` to this node."""
         return (node_id, term) in self._transfer_targets
 
-    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
-        self.leaders = {t: n for t, n in self.leaders.items() if not forcing.discards_term(t)}
+    def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
+        """Forget the leaders of the terms that a forced recovery discards."""
+        self.leaders = {t: n for t, n in self.leaders.items() if not recovery.discards_term(t)}
 
     def on_node_joins_shard(self, node: ObservedNode, old: Self) -> None:
-        """A node brings its term and its vote from another group, where that term has begun."""
+        """Import a node's term, its vote and that term's candidates from its previous shard."""
         term = node.status.current_term
         self._candidates[term] = old._candidates.get(term, {}) | self._candidates.get(term, {})
         if node.node_id in old._term_and_vote:
             self._term_and_vote[node.node_id] = old._term_and_vote[node.node_id]
 
     def on_write_issued(self, node: ObservedNode, hard_state: "HardState") -> None:
+        """Check a new term or vote: the term needs a candidate, whose log must be up to date."""
         term, voted_for = hard_state.current_term, hard_state.voted_for
         if self._term_and_vote.get(node.node_id) == (term, voted_for) and voted_for != node.node_id:
-            return  # something else has changed; a candidate may have lost its vote, and found more
+            # Term and vote are unchanged. A vote for itself is recorded again: the candidate may
+            # have lost that vote in a crash, and have a longer log by now.
+            return
         self._term_and_vote[node.node_id] = term, voted_for
-        own = node.memory_log.last
+        own_last = node.memory_log.last
         if voted_for == node.node_id:
-            self._candidates.setdefault(term, {})[voted_for] = own
+            self._candidates.setdefault(term, {})[voted_for] = own_last
             return
         candidates = self._candidates.get(term, {})
-        is_founding = term == BOOTSTRAP_ENTRY.term and own == BEFORE_LOG
-        if term and not candidates and not is_founding:
+        is_bootstrap = term == BOOTSTRAP_ENTRY.term and own_last == BEFORE_LOG
+        if term and not candidates and not is_bootstrap:
             raise node_violation(TERM_HAS_CANDIDATE, node, f"enters term {term}, which has none")
         if voted_for is None:
             return
-        last = candidates.get(voted_for)
-        if last is None:
+        candidate_last = candidates.get(voted_for)
+        if candidate_last is None:
             raise node_violation(TERM_HAS_CANDIDATE, node, f"votes in term {term} for {voted_for}")
-        if last < own:
+        if candidate_last < own_last:
             raise node_violation(
-                CANDIDATE_UP_TO_DATE, node, f"has {own}, and votes for {voted_for} with {last}"
+                CANDIDATE_UP_TO_DATE,
+                node,
+                f"has {own_last}, and votes for {voted_for} with {candidate_last}",
             )
 
     def on_write_durable(self, node: ObservedNode, hard_state: "HardState") -> None:
-        """Term and vote are replaced on the disk. `node.durable_state` still holds the old ones."""
+        """Record a durable vote, and check that no earlier term or vote is forgotten.
+
+        `node.durable_state` still holds the previous hard state.
+        """
         before, term = node.durable_state.hard_state, hard_state.current_term
         if term < before.current_term:
             raise node_violation(ONE_VOTE, node, f"forgets its term: {before} -> {hard_state}")
@@ -115,20 +125,22 @@ class ElectionChecker:
         return self._voters.get((term, candidate), frozenset())
 
     def on_send(self, node: ObservedNode, send: Send) -> None:
+        """Check that a vote is durable before it is sent, and track pre-vote rounds and grants."""
         match send.message:
             case RequestVote(term=term):
                 self._check_vote_durable(node, term, node.node_id)
             case RequestVoteResponse(term=term, vote_granted=True):
                 self._check_vote_durable(node, term, send.to)
-            case PreVote(round=number):
-                self._pre_vote_rounds[node.node_id] = number
-            case PreVoteResponse(round=number, vote_granted=True):
-                self._pre_vote_grants.setdefault((send.to, number), set()).add(node.node_id)
+            case PreVote(round=round_number):
+                self._pre_vote_rounds[node.node_id] = round_number
+            case PreVoteResponse(round=round_number, vote_granted=True):
+                self._pre_vote_grants.setdefault((send.to, round_number), set()).add(node.node_id)
                 self.has_granted_pre_vote = True
             case _:
                 pass
 
     def _check_vote_durable(self, node: ObservedNode, term: "Term", candidate: "NodeId") -> None:
+        """Check that the node's disk holds this vote, or already a later term."""
         self._record_vote(node, term, candidate)
         durable = node.durable_state.hard_state
         vote = (durable.current_term, durable.voted_for)
@@ -136,6 +148,7 @@ class ElectionChecker:
             raise node_violation(ONE_VOTE, node, f"votes for {candidate}; {durable} is durable")
 
     def _record_vote(self, node: ObservedNode, term: "Term", candidate: "NodeId") -> None:
+        """Record a vote, and check that the node has not voted for another node in this term."""
         first = self._votes.setdefault((node.node_id, term), candidate)
         if first != candidate:
             raise node_violation(
@@ -145,10 +158,13 @@ class ElectionChecker:
     def on_timeout_now(
         self, node: ObservedNode, send: Send, durable_state: "DurableState | None"
     ) -> None:
-        """A leader asks another node, which has that disk, to campaign (§3.10)."""
+        """Check that a leadership transfer goes to an eligible voter with the whole log (§3.10).
+
+        `durable_state` is the target's disk; None if that disk was lost.
+        """
         message, to = send.message, send.to
         assert type(message) is TimeoutNow, "only those are shown here"
-        if not message.needs_space:  # else it needs pre-votes, too
+        if not message.needs_space:  # otherwise the target still needs pre-votes
             self._transfer_targets.add((to, message.term + 1))
         member = node.status.configuration.member(to)
         if member is None or not member.is_voter or not member.priority:
@@ -159,7 +175,7 @@ class ElectionChecker:
             durable_state is None
             or durable_state.hard_state.current_term > node.status.current_term
         ):
-            return  # it is gone, or follows another one by now
+            return  # the target is gone, or has moved on to a later term
         if not durable_state.contains(node.memory_log.last):
             raise node_violation(
                 TRANSFER_TARGET_UP_TO_DATE,
@@ -168,18 +184,23 @@ class ElectionChecker:
             )
 
     def on_became_candidate(self, node: ObservedNode, before: Configuration) -> None:
-        """The node has become a candidate, and no operator has ordered it."""
+        """Check that a new candidate won a pre-vote, or is the target of a leadership transfer.
+
+        `before` is the configuration in which it collected pre-votes. Not called for forced
+        recoveries.
+        """
         term = node.status.current_term
         grants = self._pre_vote_grants.get(
             (node.node_id, self._pre_vote_rounds.get(node.node_id, 0)), set()
         )
-        is_sent = self.is_transfer_target(node.node_id, term)
-        if not is_sent and not has_quorum(before, (grants | {node.node_id}).__contains__):
+        is_transfer = self.is_transfer_target(node.node_id, term)
+        if not is_transfer and not has_quorum(before, (grants | {node.node_id}).__contains__):
             raise node_violation(
                 PRE_VOTE_QUORUM, node, f"campaigns in term {term}, granted by {grants}"
             )
 
     def on_elected(self, node: ObservedNode) -> None:
+        """Check that a new leader is the only one of its term, with a quorum of durable votes."""
         term = node.status.current_term
         if term in self.leaders:
             raise node_violation(ONE_LEADER, node, f"leads term {term} after {self.leaders[term]}")
@@ -200,67 +221,82 @@ _RESPONSE_TYPES: Final = (
 
 
 def _capture_state(node: "ObservedCore") -> dict[object, object]:
-    known: dict[object, object] = {"standing": node.status.summary}
-    for node_id, each in node.status.followers_by_id.items():
-        known[node_id] = each.match_index, each.next_index, each.acked_round
-    return known | {
-        held.path: held.size
-        for held in core_container_sizes(node)
-        if held.field != "Leader.progress"
+    """Capture the state that a stale response must not change: status, progress, queue sizes."""
+    state: dict[object, object] = {"standing": node.status.summary}
+    for node_id, progress in node.status.followers_by_id.items():
+        state[node_id] = progress.match_index, progress.next_index, progress.acked_round
+    return state | {
+        container.path: container.size
+        for container in core_container_sizes(node)
+        if container.field != "Leader.progress"
     }
 
 
 class TermChecker:
-    """What a node makes of the terms that it hears of, where the world shows what it is told."""
+    """A checker of how nodes react to the terms in messages, and to silence.
+
+    It verifies that stale responses are ignored, that later terms are adopted, leader stickiness
+    (§4.2.3) and check quorum (§6.2).
+    """
 
     def __init__(self, config: Config) -> None:
         self._quorum_timeout_us = 2 * config.election_timeout_max_us
-        self._stickiness_us = (
-            config.election_timeout_min_us
-        )  # so long a leader's word binds a voter
-        # Of each follower: its term, the leader in it, and when it last heard that.
+        # How long after a leader's message a voter must reject other candidates.
+        self._stickiness_us = config.election_timeout_min_us
+        # For each follower: its term, its leader, and the time of that leader's last message.
         self._last_leader_contact: dict[NodeId, tuple[Term, NodeId | None, Micros]] = {}
+        # The receiver's term and leader just before the current message.
         self._term_and_leader_before: tuple[Term, NodeId | None] = (
             0,
             None,
-        )  # before it hears a candidate
-        # What a node knew that hears something of an earlier term; members may come and go with it.
+        )
+        # The node's state before it handles a stale response; empty for other messages. Its keys
+        # may differ afterwards, because members can be added or removed meanwhile.
         self._state_before: dict[object, object] = {}
-        # Of each leader: its term and configuration, and when each node answered in that.
+        # For each leader: its term, its configuration, and each node's last response time in them.
         self._responses_by_leader: dict[
             NodeId, tuple[Term, Configuration, dict[NodeId, Micros]]
         ] = {}
 
     def before_message(self, node: "ObservedCore", message: Message) -> None:
-        is_late = message.term < node.status.current_term and isinstance(message, _RESPONSE_TYPES)
-        self._state_before = _capture_state(node) if is_late else {}
+        """Capture the node's state, to compare it after the message has been handled."""
+        is_stale_response = message.term < node.status.current_term and isinstance(
+            message, _RESPONSE_TYPES
+        )
+        self._state_before = _capture_state(node) if is_stale_response else {}
         self._term_and_leader_before = node.status.current_term, node.status.leader
 
     def on_leader_lost(self, node: ObservedNode) -> None:
-        """The node has been told that a peer has died, or has died itself."""
+        """Release a node from leader stickiness: it has stopped, or learned that a peer died."""
         self._last_leader_contact.pop(node.node_id, None)
 
     def on_vote_granted(self, node: ObservedNode, candidate: "NodeId", now: "Micros") -> None:
-        """The node has granted a candidate something, which no leader has sent."""
-        term, leader, heard_at = self._last_leader_contact.get(node.node_id, (0, None, 0))
+        """Check that a node granted no vote or pre-vote while its leader was still active.
+
+        Not called for leadership transfers, which are exempt.
+        """
+        term, leader, last_seen_at = self._last_leader_contact.get(node.node_id, (0, None, 0))
         if (
             leader is not None
             and (term, leader) == self._term_and_leader_before
-            and now - heard_at < self._stickiness_us
+            and now - last_seen_at < self._stickiness_us
         ):
-            what = f"supports {candidate} {format_duration(now - heard_at)} after a word of {leader}, which leads"
-            raise node_violation(LEADER_STICKINESS, node, what)
+            explanation = f"supports {candidate} {format_duration(now - last_seen_at)} after a word of {leader}, which leads"
+            raise node_violation(LEADER_STICKINESS, node, explanation)
 
     def after_message(
         self, node: "ObservedCore", sender: "NodeId", message: Message, now: "Micros"
     ) -> None:
+        """Check the node's handling of a message's term, and record leader/follower contact."""
         role, term, _, _ = node.status.summary
-        known = _capture_state(node) if self._state_before else {}
-        if any(known.get(what, before) != before for what, before in self._state_before.items()):
+        state_after = _capture_state(node) if self._state_before else {}
+        if any(
+            state_after.get(key, before) != before for key, before in self._state_before.items()
+        ):
             raise node_violation(STALE_TERM_IGNORED, node, f"counts in term {term} {message}")
-        # Candidates may not disturb a leader (§4.2.3), and a hung disk cannot store a term.
-        is_free = isinstance(message, PreVote | RequestVote) or node.status.disk_has_hung
-        if message.term > term and not is_free:
+        # Candidates must not disrupt a leader (§4.2.3), and a hung disk cannot store a term.
+        may_keep_term = isinstance(message, PreVote | RequestVote) or node.status.disk_has_hung
+        if message.term > term and not may_keep_term:
             raise node_violation(ADOPTS_LATEST_TERM, node, f"stays in term {term} after {message}")
         if sender == node.status.leader and message.term == term and not node.status.disk_has_hung:
             if isinstance(message, AppendEntries):
@@ -271,24 +307,26 @@ class TermChecker:
             and term > self._term_and_leader_before[0]
         ):
             self.on_vote_granted(node, sender, now)
-        is_answer = isinstance(message, AppendEntriesResponse | InstallSnapshotResponse)
-        if role is _LEADER and is_answer and message.term == term:
+        is_response = isinstance(message, AppendEntriesResponse | InstallSnapshotResponse)
+        if role is _LEADER and is_response and message.term == term:
             self._response_times(node)[sender] = now
 
     def on_leader_timer(self, node: ObservedNode, now: "Micros") -> None:
-        answers, since = self._response_times(node), now - self._quorum_timeout_us
+        """Check that a node that still leads has had recent responses from a quorum."""
+        response_times, since = self._response_times(node), now - self._quorum_timeout_us
 
-        def is_heard(node_id: "NodeId") -> bool:  # from when it is first looked for, at least
-            return node_id == node.node_id or answers.setdefault(node_id, now) >= since
+        def has_responded(node_id: "NodeId") -> bool:  # a node's timeout starts at its first lookup
+            return node_id == node.node_id or response_times.setdefault(node_id, now) >= since
 
-        if not has_quorum(node.status.configuration, is_heard):
+        if not has_quorum(node.status.configuration, has_responded):
             raise node_violation(
                 CHECK_QUORUM, node, f"leads term {node.status.current_term}, unanswered"
             )
 
     def _response_times(self, node: ObservedNode) -> dict["NodeId", "Micros"]:
+        """Return each follower's last response time; reset when term or configuration changes."""
         term, configuration = node.status.current_term, node.status.configuration
-        known = self._responses_by_leader.get(node.node_id)
-        if known is None or known[0] != term or known[1] is not configuration:
-            known = self._responses_by_leader[node.node_id] = (term, configuration, {})
-        return known[2]
+        cached = self._responses_by_leader.get(node.node_id)
+        if cached is None or cached[0] != term or cached[1] is not configuration:
+            cached = self._responses_by_leader[node.node_id] = (term, configuration, {})
+        return cached[2]

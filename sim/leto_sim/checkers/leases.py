@@ -1,7 +1,12 @@
-"""Leases rest on promises, and promises are kept (§6.4.1), also by a node that has restarted.
+"""Checks of leader leases (§6.4.1).
 
-While a leader's configuration is not committed, the promises of a quorum of the one before are
-enough: no node is elected without a member of it (§4.1, §4.3).
+A follower that acknowledges a lease request promises not to vote until the lease ends.
+
+Invariants:
+    1. A node keeps its promises, even across a restart.
+    2. A leader's lease is backed by the promises of a quorum. While its configuration is
+       uncommitted, a quorum of the previous one suffices: no node can be elected without one of
+       those members (§4.1, §4.3).
 """
 
 from collections.abc import Callable
@@ -31,75 +36,85 @@ LEASES_PROMISED: Final = "a lease rests on the promises of a quorum"
 
 @attrs.frozen
 class _LeasePromise:
-    """To the leader of `term`; `until` is what the node's own clock shows then."""
+    """A promise to the leader of `term` not to vote before `until`, by the voter's own clock."""
 
     term: Term
     until: Micros
     lease_us: Micros
-    restart_extension_us: Micros = 0  # so much longer a restart binds it: for the whole lease again
+    restart_extension_us: Micros = 0  # extra time because a restart waits a full lease again
 
 
 @attrs.define
 class _Voter:
+    """The lease state of one node, as the checker has observed it."""
+
     clock: Clock
-    started_at: Micros  # by that clock
-    # The last one of each length: a restart may make it forget the long ones alone.
+    started_at: Micros  # by `clock`
+    # The latest promise for each lease duration: a restart may forget only the long ones.
     promises: dict[Micros, _LeasePromise] = attrs.field(factory=dict[Micros, _LeasePromise])
-    promised_until: Micros = 0  # the end of the longest
-    exempt_vote: tuple[Term, NodeId | None] = (0, None)  # may be voted for all the same
+    promised_until: Micros = 0  # the latest end of any promise
+    exempt_vote: tuple[Term, NodeId | None] = (0, None)  # a vote allowed by a leadership transfer
     vote: tuple[Term, NodeId | None] = (0, None)
-    # What acknowledging each round promises: the least of what its messages ask for, since a
-    # node whose disk hangs may have ignored any.
+    # The promise that acknowledging each (term, round) would make. It is the shortest one that the
+    # round's messages request, because a node with a hung disk may have ignored any of them.
     promises_by_round: dict[tuple[Term, int], _LeasePromise] = attrs.field(
         factory=dict[tuple[Term, int], _LeasePromise]
     )
-    transferred_in_term: Term = 0  # it has asked another node to lead
+    transferred_in_term: Term = 0  # the last term in which it sent TimeoutNow
 
 
 @attrs.define(eq=False)
 class LeaseChecker:
+    """A checker that tracks the voters' lease promises, and verifies leases against them."""
+
     _configurations: ConfigurationChecker
     _durable_states: dict[NodeId, DurableState]
     _trusts_clocks: bool
-    has_seen_lease: bool = False  # there are no leases, most often
+    has_seen_lease: bool = False  # false in most runs, which then skip these checks
     _voters: dict[NodeId, _Voter] = attrs.Factory(dict)
-    _now: Callable[[], Micros] = int  # of the world, once there is one
+    _now: Callable[[], Micros] = int  # virtual time; set when the first node starts
 
     def on_node_started(self, node: ObservedNode, clock: Clock, now: Callable[[], Micros]) -> None:
+        """Carry the promises of a node's previous incarnation over to its new clock."""
         self._now = now
-        before = self._voters.get(node.node_id)
+        previous = self._voters.get(node.node_id)
         voter = self._voters[node.node_id] = _Voter(clock, clock.reading_at(now()))
-        if before is None:
+        if previous is None:
             return
-        voter.vote = before.vote
-        for lease_us, promise in before.promises.items():
-            lasting = promise.until - self._lost_on_restart_us(node.durable_state, lease_us)
-            left_us = max(
-                lasting - before.clock.reading_at(now()), 0
-            )  # the clocks' rates may differ
-            until, anew_us = clock.reading_at(now()) + left_us, lease_us - left_us
+        voter.vote = previous.vote
+        for lease_us, promise in previous.promises.items():
+            remembered_until = promise.until - self._lost_on_restart_us(
+                node.durable_state, lease_us
+            )
+            # The two clocks may run at different rates.
+            left_us = max(remembered_until - previous.clock.reading_at(now()), 0)
+            until, extension_us = clock.reading_at(now()) + left_us, lease_us - left_us
             voter.promises[lease_us] = attrs.evolve(
-                promise, until=until, restart_extension_us=anew_us
+                promise, until=until, restart_extension_us=extension_us
             )
             voter.promised_until = max(voter.promised_until, until)
 
-    # --- what voters promise -----------------------------------------------------------------
+    # --- Promises of voters ------------------------------------------------------------------
 
     def before_message(self, node: ObservedNode, sender: NodeId, message: Message) -> None:
+        """Check that the node remembers its promises, and record what this message requests.
+
+        AppendEntries may request a promise; a leadership transfer exempts one vote from promises.
+        """
         voter = self._voters[node.node_id]
-        shown = voter.clock.reading_at(self._now())
-        is_bound = voter.started_at < shown < voter.promised_until
-        if is_bound and voter.promised_until > node.status.promised_until:
-            raise _broken_promise_error(node, "has forgotten its promise", voter, shown)
+        node_time = voter.clock.reading_at(self._now())
+        has_active_promise = voter.started_at < node_time < voter.promised_until
+        if has_active_promise and voter.promised_until > node.status.promised_until:
+            raise _broken_promise_error(node, "has forgotten its promise", voter, node_time)
         match message:
             case AppendEntries(lease_us=lease_us) if lease_us or voter.promises_by_round:
-                # One that asks for nothing may repeat a round whose first word was ignored.
+                # A message without a lease may repeat a round whose first message was ignored.
                 self.has_seen_lease = True
-                promise = _LeasePromise(message.term, shown + lease_us, lease_us)
-                asked_before = voter.promises_by_round.setdefault(
+                promise = _LeasePromise(message.term, node_time + lease_us, lease_us)
+                earlier_promise = voter.promises_by_round.setdefault(
                     (message.term, message.round), promise
                 )
-                if promise.until < asked_before.until:
+                if promise.until < earlier_promise.until:
                     voter.promises_by_round[message.term, message.round] = promise
             case RequestVote(is_transfer=True) if message.term >= voter.exempt_vote[0]:
                 voter.exempt_vote = (message.term, sender)
@@ -109,25 +124,29 @@ class LeaseChecker:
                 pass
 
     def on_send(self, node: ObservedNode, send: Send) -> None:
+        """Record the promise that an acknowledgement makes, or the start of a transfer."""
         voter, message = self._voters.get(node.node_id), send.message
         if voter is None:
             return
         if type(message) is TimeoutNow:
             voter.transferred_in_term = message.term
         elif type(message) is AppendEntriesResponse and voter.promises_by_round:
-            done = (message.term, message.round)
-            promise = voter.promises_by_round.get(done)
+            acked_round = (message.term, message.round)
+            promise = voter.promises_by_round.get(acked_round)
             if promise is None:
                 return
-            known = voter.promises.get(promise.lease_us)
-            if known is None or (promise.term, promise.until) > (known.term, known.until):
+            existing = voter.promises.get(promise.lease_us)
+            if existing is None or (promise.term, promise.until) > (existing.term, existing.until):
                 voter.promises[promise.lease_us] = promise
                 voter.promised_until = max(voter.promised_until, promise.until)
             voter.promises_by_round = {
-                round_: later for round_, later in voter.promises_by_round.items() if round_ >= done
+                round_: later
+                for round_, later in voter.promises_by_round.items()
+                if round_ >= acked_round
             }
 
     def on_write_issued(self, node: ObservedNode, hard_state: HardState) -> None:
+        """Check that the node does not vote while one of its promises is in force."""
         voter = self._voters.get(node.node_id)
         vote = (hard_state.current_term, hard_state.voted_for)
         if voter is None or vote == voter.vote:
@@ -137,9 +156,10 @@ class LeaseChecker:
         if vote[1] is not None and vote != voter.exempt_vote and now < voter.promised_until:
             raise _broken_promise_error(node, f"votes in term {vote[0]}", voter, now)
 
-    # --- what leaders rely on ------------------------------------------------------------------
+    # --- Leases of leaders -------------------------------------------------------------------
 
     def on_lease_read(self, node: ObservedNode, read: Readable) -> None:
+        """Check that the lease behind a lease read is unexpired and backed by a quorum."""
         leader = self._voters.get(node.node_id)
         if leader is None or read.valid_until is None:
             return
@@ -148,11 +168,15 @@ class LeaseChecker:
         self._check_lease(node, read.valid_until)
 
     def on_leader_timer(self, node: ObservedNode) -> None:
-        """A leader has just looked for how long it may answer alone."""
+        """Check the lease that a leader has just recomputed on its timer."""
         if self.has_seen_lease and node.status.is_ready:
             self._check_lease(node, node.status.leased_until)
 
     def _check_lease(self, node: ObservedNode, valid_until: Micros | None) -> None:
+        """Check that a quorum's promises last until `valid_until`, by the leader's clock.
+
+        A leader that has started a leadership transfer must not hold a lease at all.
+        """
         if valid_until is None or not self._trusts_clocks:
             return
         leader, term = self._voters[node.node_id], node.status.current_term
@@ -161,45 +185,55 @@ class LeaseChecker:
         def has_promised(node_id: NodeId) -> bool:
             return node_id == node.node_id or self._has_promised(node_id, term, expires)
 
-        # The last one that is committed, and those behind it.
-        possible = self._configurations.configurations_since(node, node.status.commit_index)
-        is_promised = any(has_quorum(one, has_promised) for one in (possible[0], possible[-1]))
+        # The last committed configuration, and all later ones.
+        configurations = self._configurations.configurations_since(node, node.status.commit_index)
+        is_promised = any(
+            has_quorum(configuration, has_promised)
+            for configuration in (configurations[0], configurations[-1])
+        )
         if leader.transferred_in_term == term or not is_promised:
             raise node_violation(LEASES_PROMISED, node, f"has an unpromised lease of term {term}")
 
     def _has_promised(self, node_id: NodeId, term: Term, expires: Micros) -> bool:
+        """Return whether the node's promise to the leader of `term` lasts until `expires`.
+
+        `expires` is in virtual time, not by a node's clock.
+        """
         durable_state = self._durable_states.get(node_id)
         if durable_state is None:
-            return True  # a node whose disk is lost never votes again
+            return True  # a node that has lost its disk never votes again
         voter = self._voters[node_id]
         for promise in voter.promises.values():
             forgotten_us = self._lost_on_restart_us(durable_state, promise.lease_us)
-            until = (
-                promise.until + promise.restart_extension_us - forgotten_us
-            )  # if it restarts meanwhile
+            # The worst case: the node restarts in the meantime.
+            until = promise.until + promise.restart_extension_us - forgotten_us
             if promise.term == term and voter.clock.world_time_of(until) >= expires:
                 return True
         return False
 
     def _lost_on_restart_us(self, durable_state: DurableState, lease_us: Micros) -> Micros:
-        """How much of such a lease a start from that disk would not know of."""
-        mark = durable_state.snapshot
-        known_us = 0 if mark is None else mark.configuration.lease_us
-        if known_us >= lease_us:
-            return 0  # as most often
-        included = 0 if mark is None else mark.last_included.index
-        held = [
+        """Return how much of a lease of `lease_us` a node would forget if it restarted now.
+
+        After a restart, it honours only the longest lease among the configurations on its disk.
+        """
+        snapshot = durable_state.snapshot
+        snapshot_lease_us = 0 if snapshot is None else snapshot.configuration.lease_us
+        if snapshot_lease_us >= lease_us:
+            return 0  # the common case
+        snapshot_index = 0 if snapshot is None else snapshot.last_included.index
+        logged_leases_us = [
             configuration.lease_us
             for entry, configuration in self._configurations.issued.items()
-            if entry.index > included and durable_state.log.id_at(entry.index) == entry
+            if entry.index > snapshot_index and durable_state.log.id_at(entry.index) == entry
         ]
-        return max(lease_us - max(known_us, *held, 0), 0)
+        return max(lease_us - max(snapshot_lease_us, *logged_leases_us, 0), 0)
 
 
 def _broken_promise_error(
-    node: ObservedNode, what: str, voter: _Voter, now: Micros
+    node: ObservedNode, explanation: str, voter: _Voter, now: Micros
 ) -> PropertyViolated:
-    promise = max(voter.promises.values(), key=lambda each: each.until)
-    left, lease = format_duration(promise.until - now), format_duration(promise.lease_us)
-    what += f"; its lease of {lease} in term {promise.term} lasts {left} more"
-    return node_violation(PROMISES_KEPT, node, what)
+    """Build the violation for a broken promise, with the time that the promise had left."""
+    promise = max(voter.promises.values(), key=lambda promise_made: promise_made.until)
+    remaining, lease = format_duration(promise.until - now), format_duration(promise.lease_us)
+    explanation += f"; its lease of {lease} in term {promise.term} lasts {remaining} more"
+    return node_violation(PROMISES_KEPT, node, explanation)

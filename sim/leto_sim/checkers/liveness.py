@@ -1,6 +1,7 @@
-"""A healed cluster is healthy: its leader stays, clients are answered, and all members agree.
+"""Liveness checks: a healed cluster keeps its leader, answers in time, and converges.
 
-A run looks while clients are at work; then they stop, and it must come to `has_converged`.
+A run polls `LivenessChecker` while clients are active. Then it stops the clients, and waits for
+`has_converged`.
 """
 
 from collections.abc import Collection
@@ -17,12 +18,12 @@ if TYPE_CHECKING:
 
 LEADER_IS_STABLE: Final = "a healthy cluster keeps its leader"
 ANSWERS_IN_TIME: Final = "a healthy cluster answers within an election timeout"
-_WARMUP_TIMEOUTS: Final = 2  # election timeouts that a leader leads before it is judged
-_CHECKED_TIMEOUTS: Final = 20  # and for so many more
+_WARMUP_TIMEOUTS: Final = 2  # election timeouts after an election before checks begin
+_CHECKED_TIMEOUTS: Final = 20  # election timeouts for which the checks must then pass
 
 
 class LivenessChecker:
-    """Watches a healed cluster; a request may take `slack_us` more than an election timeout."""
+    """A checker for a healed cluster. A request may take an election timeout plus `slack_us`."""
 
     def __init__(self, checkers: "Checkers", config: Config, slack_us: "Micros" = 0) -> None:
         self._checkers = checkers
@@ -30,31 +31,36 @@ class LivenessChecker:
         self._request_timeout_us = self._election_timeout_us + slack_us
         self._leader: ObservedNode | None = None
         self._term: Term = 0
-        self._leader_since: Micros = 0  # it leads that term
+        self._leader_since: Micros = 0  # when `_leader` was first seen to lead `_term`
 
     def poll(self, leader: ObservedNode | None) -> bool:
-        """See who leads, and which requests wait. Whether the cluster has proven healthy."""
-        now, before = self._checkers.now(), self._leader
+        """Check that the leader is stable and that no request is overdue.
+
+        Return whether the cluster has now been healthy for long enough.
+        """
+        now, previous_leader = self._checkers.now(), self._leader
         led_us, settled_at = (
             now - self._leader_since,
             self._leader_since + _WARMUP_TIMEOUTS * self._election_timeout_us,
         )
         term = 0 if leader is None else leader.status.current_term
-        if leader is not before or term != self._term:
-            # A leader may hand over to a member of higher priority, and a TimeoutNow may come late.
-            voter = leader or before  # a leader has voted for itself, a former one for its heir
-            heir = None if voter is None else voter.status.voted_for
-            is_sent = heir is not None and self._checkers.is_transfer_target(
-                heir, term or self._term + 1
+        if leader is not previous_leader or term != self._term:
+            # A leader may transfer to a member of higher priority, and a TimeoutNow may be late.
+            voter = leader or previous_leader  # either one has voted for the new leader
+            successor = None if voter is None else voter.status.voted_for
+            is_transfer = successor is not None and self._checkers.is_transfer_target(
+                successor, term or self._term + 1
             )
-            if before is not None and now >= settled_at and not is_sent:
-                what = f"led term {self._term} for {format_duration(led_us)}, and leads no more"
-                raise node_violation(LEADER_IS_STABLE, before, what)
+            if previous_leader is not None and now >= settled_at and not is_transfer:
+                explanation = (
+                    f"led term {self._term} for {format_duration(led_us)}, and leads no more"
+                )
+                raise node_violation(LEADER_IS_STABLE, previous_leader, explanation)
             self._leader, self._term, self._leader_since = leader, term, now
             return False
         if leader is None or now < settled_at:
             return False
-        # Those that were made earlier may wait for a node that the storm has left behind.
+        # Older requests may be waiting for a node that still lags because of the faults.
         for request in self._checkers.requests.open_requests.values():
             if settled_at <= request.requested_at < now - self._request_timeout_us:
                 raise node_violation(ANSWERS_IN_TIME, leader, f"leads, and {request}")
@@ -62,20 +68,21 @@ class LivenessChecker:
 
 
 def has_converged(leader: ObservedNode | None, nodes: Collection[ObservedNode]) -> bool:
-    """Whether all members that run agree with the leader, and none is on its way in or out."""
+    """Return whether all running members match the leader, with no change in progress."""
     if leader is None or leader.status.configuration.is_joint:
         return False
     members = leader.status.configuration.members
-    running = [node for node in nodes if any(node.node_id == one.node_id for one in members)]
+    running = [node for node in nodes if any(node.node_id == member.node_id for member in members)]
     is_changing = any(member.role is MemberRole.JOINING for member in members)
     return not is_changing and all(_matches_leader(node, leader) for node in running)
 
 
 def _matches_leader(node: ObservedNode, leader: ObservedNode) -> bool:
-    status, theirs, last = node.status, leader.status, leader.memory_log.last
+    """Return whether a node has the leader's term, log and configuration, fully applied."""
+    status, leader_status, last = node.status, leader.status, leader.memory_log.last
     return (
-        (status.current_term, status.leader) == (theirs.current_term, leader.node_id)
+        (status.current_term, status.leader) == (leader_status.current_term, leader.node_id)
         and node.memory_log.last == node.durable_state.last == last
         and status.last_applied == last.index
-        and status.configuration == theirs.configuration
+        and status.configuration == leader_status.configuration
     )

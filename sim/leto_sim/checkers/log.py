@@ -1,9 +1,11 @@
-"""Logs: what is in them, what is committed of it, and that this stays (§3.5, §3.6, figure 3.2).
+"""Checks of log replication, commitment and durability (§3.5, §3.6, figure 3.2).
 
-Log matching is checked by induction: an entry has the same content and predecessor in every log.
-An entry is committed only if no voter without it could be elected by what is on the disks. What a
-node tells others, its disk holds, and goes on holding (§3.8); a message of an earlier term than the
-disk's was overtaken while it waited: no node counts it.
+Invariants:
+    1. Log matching, by induction: an entry has the same content and predecessor in every log.
+    2. An entry is committed only if, given the disks' contents, no voter without it can be elected.
+    3. A node sends only what is durable, and keeps what it has acknowledged (§3.8). A message of an
+       earlier term than the disk's is exempt: it became stale while it was queued, and no node
+       counts it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -34,57 +36,72 @@ ACKNOWLEDGED_ENTRIES_KEPT: Final = "acknowledged entries stay until a later lead
 MATCH_INDEX_IS_DURABLE: Final = "a leader counts only entries that the follower's disk holds"
 HARD_STATE_WRITTEN: Final = "a node's disk holds its term and its vote"
 _ACKNOWLEDGEMENTS: Final = (AppendEntriesResponse, InstallSnapshotResponse)
-_LEADER: Final = RoleName.LEADER  # looked up once
+_LEADER: Final = RoleName.LEADER  # cached for speed
 
 StatusSummary: TypeAlias = tuple[RoleName, Term, Index, Index]
 
 
-def check_monotonic(node: ObservedNode, before: StatusSummary, truncated: Index | None) -> None:
-    now = node.status.summary
-    if now[1] < before[1] or now[2] < before[2] or now[3] < before[3]:
-        raise node_violation(MONOTONIC_PROGRESS, node, f"goes back from {before} to {now}")
-    if now[3] > now[2]:
+def check_monotonic(
+    node: ObservedNode, before: StatusSummary, truncated_from: Index | None
+) -> None:
+    """Check that term, commit index and applied index never decrease, and leaders only append.
+
+    A summary is (role, term, commit index, last applied). `truncated_from` is the first index that
+    the current event has truncated, if any.
+    """
+    after = node.status.summary
+    if after[1] < before[1] or after[2] < before[2] or after[3] < before[3]:
+        raise node_violation(MONOTONIC_PROGRESS, node, f"goes back from {before} to {after}")
+    if after[3] > after[2]:
         raise node_violation(
-            MONOTONIC_PROGRESS, node, f"applies entry {now[3]}, and commits {now[2]}"
+            MONOTONIC_PROGRESS, node, f"applies entry {after[3]}, and commits {after[2]}"
         )
-    if truncated is not None and now[0] is _LEADER and now[:2] == before[:2]:
+    if truncated_from is not None and after[0] is _LEADER and after[:2] == before[:2]:
         raise node_violation(
-            APPEND_ONLY, node, f"leads term {now[1]}, and truncates entry {truncated}"
+            APPEND_ONLY, node, f"leads term {after[1]}, and truncates entry {truncated_from}"
         )
 
 
 class LogMatchingChecker:
+    """A checker of the log matching property (figure 3.2)."""
+
     def __init__(self) -> None:
-        # Every one that was ever durable, with the one before it.
+        # Every entry that was ever durable on any node, with the id of its predecessor.
         self._entries: dict[tuple[Term, Index], tuple[Entry, EntryId | None]] = {}
 
-    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
-        for key in [key for key in self._entries if forcing.discards_term(key[0])]:
+    def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
+        """Forget the entries of the terms that a forced recovery discards."""
+        for key in [key for key in self._entries if recovery.discards_term(key[0])]:
             del self._entries[key]
 
     def on_write_durable(self, node: ObservedNode, write: Write) -> None:
-        """Entries reach the disk. `node.durable_state` is still as it was before the write."""
+        """Check that each entry has the same content and predecessor as in every other log.
+
+        Called before the write is applied to `node.durable_state`.
+        """
         if not write.entries:
             return
         previous = node.durable_state.log.id_at(write.entries[0].id.index - 1)
         for entry in write.entries:
             key = (entry.id.term, entry.id.index)
-            known = self._entries.setdefault(key, (entry, previous))
-            if known[0] is not entry and known[0] != entry:
+            first_seen = self._entries.setdefault(key, (entry, previous))
+            if first_seen[0] is not entry and first_seen[0] != entry:
                 raise node_violation(LOG_MATCHING, node, f"stores another entry {entry.id}")
-            is_not_leader = known[1] is not previous and known[1] != previous
-            if is_not_leader or (previous is not None and entry.id.term < previous.term):
-                what = f"stores {entry.id} behind {previous}, after {known[1]} was there"
-                raise node_violation(LOG_MATCHING, node, what)
+            has_other_predecessor = first_seen[1] is not previous and first_seen[1] != previous
+            if has_other_predecessor or (previous is not None and entry.id.term < previous.term):
+                explanation = (
+                    f"stores {entry.id} behind {previous}, after {first_seen[1]} was there"
+                )
+                raise node_violation(LOG_MATCHING, node, explanation)
             previous = entry.id
 
 
 class CommittedLog:
-    """The committed entries: what any node has taken for committed, as its log had it."""
+    """The ids of all entries that any node has considered committed."""
 
     def __init__(self) -> None:
         self._ids: list[EntryId] = [BEFORE_LOG]
-        self._terms: list[Term] = [0]  # of the node that was the first to know it committed
+        self._terms: list[Term] = [0]  # the term in which each entry was first seen committed
 
     @property
     def last(self) -> EntryId:
@@ -94,7 +111,7 @@ class CommittedLog:
         return self._ids[index] if index < len(self._ids) else None
 
     def on_commit_advanced(self, node: ObservedNode) -> Sequence[EntryId]:
-        """The node knows more entries to be committed: returns those that no node knew of."""
+        """Check the node's commit index against this log; return the newly committed entries."""
         commit_index = node.status.commit_index
         known = self.id_at(commit_index)
         if known is not None:
@@ -103,51 +120,64 @@ class CommittedLog:
                     COMMITTED_NEVER_LOST, node, f"commits another entry than {known}"
                 )
             return ()
-        fresh = [
+        newly_committed = [
             entry.id for entry in node.memory_log.entries_between(self.last.index, commit_index)
         ]
-        if not fresh or fresh[0].index != self.last.index + 1 or fresh[-1].index != commit_index:
+        if (
+            not newly_committed
+            or newly_committed[0].index != self.last.index + 1
+            or newly_committed[-1].index != commit_index
+        ):
             raise node_violation(
                 COMMITTED_NEVER_LOST, node, f"commits entry {commit_index} without it"
             )
-        self._ids.extend(fresh)
-        self._terms.extend([node.status.current_term] * len(fresh))
-        return fresh
+        self._ids.extend(newly_committed)
+        self._terms.extend([node.status.current_term] * len(newly_committed))
+        return newly_committed
 
     def last_matching_index(self, log: "LogImage") -> Index:
-        """The last committed entry that the log holds in its place. O(those that it lacks)."""
+        """Return the index of the last committed entry that `log` holds. O(mismatching entries)."""
         index = min(log.last.index, self.last.index)
         while index > log.before_log.index and log.id_at(index) != self._ids[index]:
             index -= 1
         return index
 
     def inherit(self, old: Self, until: Index) -> None:
+        """Copy the parent shard's committed entries up to `until`, the index of the split."""
         self._ids, self._terms = old._ids[: until + 1], old._terms[: until + 1]
 
-    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
-        del self._ids[forcing.last_kept_index + 1 :]
-        del self._terms[forcing.last_kept_index + 1 :]
+    def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
+        """Forget the committed entries that a forced recovery has lost."""
+        del self._ids[recovery.last_kept_index + 1 :]
+        del self._terms[recovery.last_kept_index + 1 :]
 
     def check_truncation(self, node: ObservedNode, write: Write) -> None:
-        """What is committed stays, except in an earlier term than its commitment's (figure 3.7)."""
+        """Check that a truncation drops no committed entry.
+
+        A node may drop one only in a term before the one in which it was committed (figure 3.7).
+        """
         index, status = write.truncate_from, node.status
         assert index is not None, "only those are shown here"
-        known = self.id_at(index)
-        if known is None or node.memory_log.id_at(index) != known or write.snapshot is not None:
-            return  # what a snapshot replaces it also contains
+        committed = self.id_at(index)
+        if (
+            committed is None
+            or node.memory_log.id_at(index) != committed
+            or write.snapshot is not None
+        ):
+            return  # no committed entry is dropped, or the snapshot contains it
         if index <= status.commit_index or status.current_term >= self._terms[index]:
-            raise node_violation(COMMITTED_NEVER_LOST, node, f"drops {known} from its log")
+            raise node_violation(COMMITTED_NEVER_LOST, node, f"drops {committed} from its log")
 
 
 BOOTSTRAP_ENTRY: Final = EntryId(term=1, index=1)
-"""Blank nodes found a cluster by an entry that comes as if a leader had committed it."""
+"""The first entry of a new cluster. Blank nodes treat it as if a leader had committed it."""
 
 
-# --- what it takes to commit -------------------------------------------------------------------
+# --- Conditions for committing -----------------------------------------------------------------
 
 
 def check_commits_own_term(node: ObservedNode) -> None:
-    """A leader has committed more: entries of earlier terms only along with its own (§3.6.2)."""
+    """Check that a leader advances its commit index only to an entry of its own term (§3.6.2)."""
     _, term, commit_index, _ = node.status.summary
     last = node.memory_log.id_at(commit_index)
     if last is not None and last.term != term:
@@ -158,69 +188,83 @@ def check_committed(
     node: ObservedNode,
     entry: EntryId,
     configurations: Iterable[Configuration],
-    living: "Mapping[NodeId, DurableState]",
-    ever: "Mapping[NodeId, DurableState]",
+    live_disks: "Mapping[NodeId, DurableState]",
+    all_disks: "Mapping[NodeId, DurableState]",
 ) -> None:
-    """The node is the first to take the entry for committed, by one of these configurations."""
+    """Check that a newly committed entry is durable on a quorum, and every future leader has it.
 
-    def holds(node_id: NodeId) -> bool:  # a lost disk's word still counts: it votes for no other
-        return node_id in ever and ever[node_id].contains(entry)
+    Each condition must hold in at least one of `configurations`. `live_disks` are the disks that
+    still exist; `all_disks` includes the lost ones.
+    """
 
-    is_founding = entry == BOOTSTRAP_ENTRY and len(node.status.configuration.members) == 1
-    if not is_founding and not any(has_quorum(one, holds) for one in configurations):
-        holders = sorted(filter(holds, ever))
+    def has_entry(node_id: NodeId) -> bool:  # a lost disk counts: its node never votes again
+        return node_id in all_disks and all_disks[node_id].contains(entry)
+
+    is_bootstrap = entry == BOOTSTRAP_ENTRY and len(node.status.configuration.members) == 1
+    if not is_bootstrap and not any(
+        has_quorum(candidate_configuration, has_entry) for candidate_configuration in configurations
+    ):
+        holders = sorted(filter(has_entry, all_disks))
         raise node_violation(DURABLE_QUORUM, node, f"commits {entry}, durable only on {holders}")
-    usurpers = [
-        _find_electable_without(entry, living, configuration) for configuration in configurations
+    electable = [
+        _find_electable_without(entry, live_disks, configuration)
+        for configuration in configurations
     ]
-    if None not in usurpers:
-        what = f"commits {entry}, and {usurpers[0]} could be elected without it"
-        raise node_violation(LEADER_COMPLETENESS, node, what)
+    if None not in electable:
+        explanation = f"commits {entry}, and {electable[0]} could be elected without it"
+        raise node_violation(LEADER_COMPLETENESS, node, explanation)
 
 
 def _find_electable_without(
-    entry: EntryId, platters: "Mapping[NodeId, DurableState]", configuration: Configuration
+    entry: EntryId, durable_states: "Mapping[NodeId, DurableState]", configuration: Configuration
 ) -> NodeId | None:
-    """A voter without the entry for whose log a quorum would vote (§3.6.1)."""
+    """Return a voter that lacks `entry` but could still win an election (§3.6.1), or None."""
     for candidate in configuration.voters:
-        durable_state = platters.get(candidate)
+        durable_state = durable_states.get(candidate)
         if durable_state is None or durable_state.contains(entry):
             continue
         would_vote = {
-            voter for voter, other in platters.items() if durable_state.last >= other.last
+            voter for voter, other in durable_states.items() if durable_state.last >= other.last
         }
         if has_quorum(configuration, would_vote.__contains__):
             return candidate
     return None
 
 
-# --- what disks go on holding --------------------------------------------------------------------
+# --- Durability ----------------------------------------------------------------------------------
 
 
 class DurabilityChecker:
+    """A checker that nodes send only durable state, and keep the entries that they acknowledge."""
+
     def __init__(self, nodes: Mapping[NodeId, ObservedNode]) -> None:
         self._nodes = nodes
-        self._acked: dict[NodeId, tuple[Term, Index]] = {}  # the most, in the latest term
+        self._acked: dict[NodeId, tuple[Term, Index]] = {}  # each node's highest acknowledgement
 
     def on_node_started(self, node: ObservedNode) -> None:
-        found, last = node.durable_state.hard_state, node.durable_state.log.last_index
-        check_hard_state_written(node, found)
+        """Check that a node has recovered its hard state and every entry that it acknowledged."""
+        hard_state, last_index = node.durable_state.hard_state, node.durable_state.log.last_index
+        check_hard_state_written(node, hard_state)
         term, acked = self._acked.get(node.node_id, (0, 0))
-        if (found.current_term, last) < (term, acked):
-            what = f"finds a log up to {last}, and has acknowledged entry {acked}"
-            raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, what)
+        if (hard_state.current_term, last_index) < (term, acked):
+            explanation = f"finds a log up to {last_index}, and has acknowledged entry {acked}"
+            raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, explanation)
 
     def check_truncation(self, node: ObservedNode, write: "Write") -> None:
-        """A write that truncates is about to be durable. `node.durable_state` is as before it."""
+        """Check that a truncation drops acknowledged entries only in a later term.
+
+        Called before the write is applied to `node.durable_state`.
+        """
         index, hard_state = write.truncate_from, write.hard_state or node.durable_state.hard_state
         assert index is not None, "only those are shown here"
         term, acked = self._acked.get(node.node_id, (0, 0))
-        # What a snapshot replaces it also contains.
+        # A snapshot contains the entries that it replaces.
         if hard_state.current_term <= term and index <= acked and write.snapshot is None:
-            what = f"drops entry {index}, and has acknowledged entry {acked}"
-            raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, what)
+            explanation = f"drops entry {index}, and has acknowledged entry {acked}"
+            raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, explanation)
 
     def on_send(self, node: ObservedNode, send: "Send") -> None:
+        """Check that a message's term and match index are durable; record the acknowledgement."""
         message, durable_state = send.message, node.durable_state
         term, durable_term = message.term, durable_state.hard_state.current_term
         if durable_term < term:
@@ -230,27 +274,35 @@ class DurabilityChecker:
         if durable_term == term and isinstance(message, _ACKNOWLEDGEMENTS):
             index = message.match_index
             if index > durable_state.log.last_index:
-                what = f"acknowledges entry {index}, and holds {durable_state.last}"
-                raise node_violation(SENDS_ONLY_DURABLE, node, what)
+                explanation = f"acknowledges entry {index}, and holds {durable_state.last}"
+                raise node_violation(SENDS_ONLY_DURABLE, node, explanation)
             if index and (term, index) > self._acked.get(node.node_id, (0, 0)):
                 self._acked[node.node_id] = term, index
 
     def check_match_index(self, node: ObservedNode, sender: NodeId) -> None:
-        """A leader has handled what a follower answers: of whatever term that was."""
-        follower, view = self._nodes.get(sender), node.status.followers_by_id.get(sender)
-        if follower is None or view is None or not view.match_index:
+        """Check that the leader's match index for `sender` is durable on that follower.
+
+        Called after each response, whatever its term. A follower in a later term is exempt.
+        """
+        follower, progress = self._nodes.get(sender), node.status.followers_by_id.get(sender)
+        if follower is None or progress is None or not progress.match_index:
             return
-        counted, durable_state = node.memory_log.id_at(view.match_index), follower.durable_state
-        if counted is None or durable_state.contains(counted):
+        matched_entry, durable_state = (
+            node.memory_log.id_at(progress.match_index),
+            follower.durable_state,
+        )
+        if matched_entry is None or durable_state.contains(matched_entry):
             return
         if durable_state.hard_state.current_term <= node.status.current_term:
             raise node_violation(
-                MATCH_INDEX_IS_DURABLE, node, f"counts {sender} for {counted}: {durable_state.last}"
+                MATCH_INDEX_IS_DURABLE,
+                node,
+                f"counts {sender} for {matched_entry}: {durable_state.last}",
             )
 
 
 def check_hard_state_written(node: ObservedNode, written: "HardState") -> None:
-    """The node has started, or handled an event: this is the last that was written of it."""
-    known = node.status.hard_state
-    if known != written:
-        raise node_violation(HARD_STATE_WRITTEN, node, f"is {known}; written is {written}")
+    """Check that the node's term and vote equal the hard state that it last wrote."""
+    in_memory = node.status.hard_state
+    if in_memory != written:
+        raise node_violation(HARD_STATE_WRITTEN, node, f"is {in_memory}; written is {written}")

@@ -1,7 +1,7 @@
-"""What a program holds is bounded: every container that can be reached from it, and how full it is.
+"""Leak detection: walk a node's object graph, and check the size of every container in it.
 
-A new container is found by itself, and must be empty when its owner is at rest unless a bound is
-stated: for `leto.raft` here, for servers in `leto_sim.server_level.bounds`.
+New containers are discovered automatically. Each must be empty while its owner is idle, unless a
+bound is declared: here for `leto.raft`, and in `leto_sim.server_level.bounds` for servers.
 """
 
 from collections import deque
@@ -16,75 +16,78 @@ from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.result import PropertyViolated
 
 BOUNDED_MEMORY: Final = "what a node holds is bounded"
-DEFAULT_SIZE_MAX: Final = 1_000  # more than few clients, few nodes and small windows give it to do
+DEFAULT_SIZE_MAX: Final = 1_000  # generous for simulations with few clients and nodes
 
-# Not looked into: the log, which snapshots bound, and a table that never changes.
+# Not inspected: the log, whose size snapshots limit, and a constant table.
 CORE_SKIPPED_FIELDS: Final = frozenset(
     {"Log._entries", "Log._term_starts", "Log._cumulative_bytes", "Node._handler_of"}
 )
 CORE_BUSY_BOUNDS: Final = {
-    "State.actions": 0,  # nothing is left of an event
-    "State.proposals": 10_000,  # bounded by their bytes: very small ones are very many
+    "State.actions": 0,  # drained after every event
+    "State.proposals": 10_000,  # limited by bytes, so tiny proposals can be numerous
 }
 _CONTAINERS: Final = (dict, list, deque, set, bytearray)
 _LEAF_TYPES: Final = frozenset({int, str, bytes, bool, float, type(None), tuple, frozenset})
 
 
 class ContainerSize(NamedTuple):
-    path: str  # from the object where the walk began
-    field: str  # `Class.attribute`; `[]` behind it for what is in another container
+    """The number of elements in one container, and where the container was found."""
+
+    path: str  # the attribute path from the root of the walk
+    field: str  # `Class.attribute`, plus `[]` for each level of nesting in containers
     size: int
 
 
-Bounds: TypeAlias = Mapping[str, int]  # by place
-Excess: TypeAlias = tuple[str, str, int]  # which node holds it, where, and how much
+Bounds: TypeAlias = Mapping[str, int]  # the largest allowed size, by `ContainerSize.field`
+Excess: TypeAlias = tuple[str, str, int]  # node name, path and size of an oversized container
 
 
 class ObjectWalker:
-    """The way through the objects of a package, but for some places; others are leaves."""
+    """A traversal of the mutable objects of one package. All other objects are leaves."""
 
-    def __init__(self, package: str, closed: frozenset[str]) -> None:
+    def __init__(self, package: str, skipped_fields: frozenset[str]) -> None:
         self._package = package
-        self._skipped_fields = closed
+        self._skipped_fields = skipped_fields
         self._fields: dict[type, Sequence[tuple[str, str]]] = {}
 
     def container_sizes(self, root: object, name: str) -> Iterator[ContainerSize]:
+        """Yield the size of each non-empty container reachable from `root`, breadth first."""
         seen = {id(root)}
-        ahead = deque([(root, name, name)])
-        while ahead:
-            thing, path, place = ahead.popleft()
-            if isinstance(thing, _CONTAINERS):
-                yield ContainerSize(path, place, len(cast("Sized", thing)))
-                inside = [(one, path + "[]", place + "[]") for one in _elements_of(thing)]
+        queue = deque([(root, name, name)])
+        while queue:
+            value, path, field = queue.popleft()
+            if isinstance(value, _CONTAINERS):
+                yield ContainerSize(path, field, len(cast("Sized", value)))
+                children = [(element, path + "[]", field + "[]") for element in _elements_of(value)]
             else:
-                inside = [
-                    (getattr(thing, attribute, None), f"{path}.{attribute}", where)
-                    for attribute, where in self._fields_of(thing)
+                children = [
+                    (getattr(value, attribute, None), f"{path}.{attribute}", child_field)
+                    for attribute, child_field in self._fields_of(value)
                 ]
-            for found in inside:
-                if self._should_visit(found[0]) and id(found[0]) not in seen:
-                    seen.add(id(found[0]))
-                    ahead.append(found)
+            for child in children:
+                if self._should_visit(child[0]) and id(child[0]) not in seen:
+                    seen.add(id(child[0]))
+                    queue.append(child)
 
-    def _should_visit(self, thing: object) -> bool:
-        if type(thing) in _LEAF_TYPES:
+    def _should_visit(self, value: object) -> bool:
+        """Return whether `value` is a non-empty container, or has fields to inspect."""
+        if type(value) in _LEAF_TYPES:
             return False
-        return bool(thing if isinstance(thing, _CONTAINERS) else self._fields_of(thing))
+        return bool(value if isinstance(value, _CONTAINERS) else self._fields_of(value))
 
-    def _fields_of(self, thing: object) -> Sequence[tuple[str, str]]:
-        kind = type(thing)
-        fields = self._fields.get(kind)
+    def _fields_of(self, value: object) -> Sequence[tuple[str, str]]:
+        """Return (attribute, `Class.attribute`) for each field to inspect; cached per class."""
+        cls = type(value)
+        fields = self._fields.get(cls)
         if fields is None:
-            # Of a value that never changes its holder is asked how many it has.
-            is_value = attrs.has(kind) and attrs.inspect(kind).is_frozen
+            # Frozen objects cannot grow; only their number in a container matters.
+            is_frozen = attrs.has(cls) and attrs.inspect(cls).is_frozen
             names: Iterable[str] = ()
-            if kind.__module__.startswith(self._package) and not is_value:
-                names = dict.fromkeys(
-                    (*_declared_attributes(kind), *getattr(thing, "__dict__", ()))
-                )
-            places = [(name, f"{kind.__name__}.{name}") for name in names]
-            fields = self._fields[kind] = [
-                one for one in places if one[1] not in self._skipped_fields
+            if cls.__module__.startswith(self._package) and not is_frozen:
+                names = dict.fromkeys((*_declared_attributes(cls), *getattr(value, "__dict__", ())))
+            pairs = [(name, f"{cls.__name__}.{name}") for name in names]
+            fields = self._fields[cls] = [
+                pair for pair in pairs if pair[1] not in self._skipped_fields
             ]
         return fields
 
@@ -94,72 +97,78 @@ def _elements_of(container: object) -> Iterable[object]:
         return [*cast("dict[object, object]", container).values()]
     if isinstance(container, list | deque):
         return [*cast("Iterable[object]", container)]
-    return ()  # of sets and bytearrays nothing is reached that could hold anything
+    return ()  # sets and bytearrays hold no mutable objects
 
 
-def _declared_attributes(kind: type) -> list[str]:
-    """The slots of a class and its bases; of a compiled one its attributes, which is the same."""
+def _declared_attributes(cls: type) -> list[str]:
+    """Return the slots of a class and its bases, or the equivalent for a mypyc class."""
     declared: list[str | Sequence[str]] = [
         vars(base).get("__slots__", vars(base).get("__mypyc_attrs__", ()))
-        for base in reversed(kind.__mro__)
+        for base in reversed(cls.__mro__)
     ]
-    names = [name for one in declared for name in ([one] if isinstance(one, str) else one)]
+    names = [name for slots in declared for name in ([slots] if isinstance(slots, str) else slots)]
     return [name for name in names if name != "__weakref__"]
 
 
 def find_excess(
-    name: str, holdings: Iterable[ContainerSize], bounds: Bounds, otherwise: int = 0
+    name: str, sizes: Iterable[ContainerSize], bounds: Bounds, default_bound: int = 0
 ) -> Iterator[Excess]:
-    for path, place, size in holdings:
-        if size > bounds.get(place, otherwise):
+    """Yield the containers that exceed their entry in `bounds`, or else the default bound."""
+    for path, field, size in sizes:
+        if size > bounds.get(field, default_bound):
             yield name, path, size
 
 
-def check_bounds(name: str, holdings: Iterable[ContainerSize], bounds: Bounds) -> None:
-    for _, path, size in find_excess(name, holdings, bounds, DEFAULT_SIZE_MAX):
+def check_bounds(name: str, sizes: Iterable[ContainerSize], bounds: Bounds) -> None:
+    """Raise `PropertyViolated` if a container of the node called `name` exceeds its bound."""
+    for _, path, size in find_excess(name, sizes, bounds, DEFAULT_SIZE_MAX):
         raise PropertyViolated(BOUNDED_MEMORY, f"{name} holds {size} in {path}", node=name)
 
 
 class IdleMemoryCheck:
-    """Waits until each container has held nothing more, though never all at the same time."""
+    """A check that each container is within its idle bound at some poll, not all at once."""
 
-    def __init__(self, find: Callable[[], Iterator[Excess]]) -> None:
-        self._find_excess = find
-        self._overfull: dict[tuple[str, str], int] | None = None  # by node and path
+    def __init__(self, find_oversized: Callable[[], Iterator[Excess]]) -> None:
+        self._find_excess = find_oversized
+        self._overfull: dict[tuple[str, str], int] | None = None  # by node name and path
 
     def poll(self) -> None:
-        found = {(name, path): size for name, path, size in self._find_excess()}
-        before = found if self._overfull is None else self._overfull
-        self._overfull = {place: size for place, size in found.items() if place in before}
+        """Measure again, and keep only the containers that were oversized at every poll."""
+        oversized = {(name, path): size for name, path, size in self._find_excess()}
+        before = oversized if self._overfull is None else self._overfull
+        self._overfull = {key: size for key, size in oversized.items() if key in before}
 
     @property
     def has_passed(self) -> bool:
         return self._overfull is not None and not self._overfull
 
     def raise_violation(self) -> None:
-        """There was time enough: what holds something still will keep it."""
+        """Raise `PropertyViolated` if a container is still oversized; called at the deadline."""
         for (name, path), size in (self._overfull or {}).items():
-            what = f"{name} holds {size} in {path} while nothing is to be done"
-            raise PropertyViolated(BOUNDED_MEMORY, what, node=name)
+            explanation = f"{name} holds {size} in {path} while nothing is to be done"
+            raise PropertyViolated(BOUNDED_MEMORY, explanation, node=name)
 
 
-# --- the core of a node ------------------------------------------------------------------------
+# --- The Raft core ------------------------------------------------------------------------------
 
 _CORE_WALKER: Final = ObjectWalker("leto.", CORE_SKIPPED_FIELDS)
 
 
 class ObservedCore(ObservedNode, Protocol):
+    """An observed node that also exposes its `Node` object."""
+
     @property
     def node(self) -> Node: ...
 
 
 def core_idle_bounds(core: ObservedNode) -> Bounds:
+    """Return the bounds of the containers that may be non-empty in an idle Raft core."""
     log = core.memory_log.entries
-    changes = sum(isinstance(entry.payload, Configuration) for entry in log)
+    configuration_count = sum(isinstance(entry.payload, Configuration) for entry in log)
     return {
-        "ConfigurationHistory._history": 1 + changes,
+        "ConfigurationHistory._history": 1 + configuration_count,
         "Leader.progress": len(core.status.configuration.members),
-        "Leader.leased_rounds": 1,  # the latest one that a quorum has promised
+        "Leader.leased_rounds": 1,  # the latest round that a quorum has promised
     }
 
 
@@ -172,7 +181,7 @@ def check_busy_memory(core: ObservedCore) -> None:
 
 
 def make_idle_check(cores: Callable[[], Sequence[ObservedCore]]) -> IdleMemoryCheck:
-    """To be awaited once these are not asked for anything more."""
+    """Return a check that the cores release their memory once they get no more requests."""
 
     def find() -> Iterator[Excess]:
         for core in cores():

@@ -1,7 +1,7 @@
-"""Going on without a lost quorum: what an operator may force, and what it may cost.
+"""Checks of forced recovery: when an operator may replace a lost quorum, and what may be lost.
 
-A forced log begins a history of its own. Each checker that remembers entries or terms is told
-(`forced`), and forgets what only the lost nodes knew.
+A forced recovery starts a new history. Each checker that remembers entries or terms has an
+`on_forced_recovery` hook, which discards what only the lost nodes knew.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -28,35 +28,43 @@ SURVIVORS_LOSE_NOTHING: Final = "a forced configuration loses no entry of a surv
 
 @attrs.frozen(kw_only=True)
 class ForcedRecovery:
-    """A quorum is given up: with this entry another history begins."""
+    """A recovery from a lost quorum. A new history starts with the forced `entry`."""
 
     at_us: Micros
     entry: EntryId
     configuration: Configuration
-    last_kept_index: Index  # up to here the forced log is what was committed
+    last_kept_index: Index  # the forced log matches the committed log up to here
 
     def discards_index(self, index: Index) -> bool:
         return index > self.last_kept_index
 
     def discards_term(self, term: Term) -> bool:
-        """Whether the survivors come to that term for the first time, whichever node led it."""
+        """Return whether the old history's `term` is void, because the survivors will reuse it."""
         return term >= self.entry.term
 
 
 class ForcedRecoveryChecker:
+    """A checker that each forced recovery is requested and needed, and loses no survivor's data."""
+
     def __init__(self, elections: "ElectionChecker") -> None:
         self.recoveries: list[ForcedRecovery] = []
         self._elections = elections
-        # That are not answered: another one may come while the first is carried out.
+        # Unanswered requests. A second one may arrive while the first is in progress.
         self._requests: dict[NodeId, dict[RequestId, ConfigurationForced]] = {}
 
     def on_node_started(self, node: ObservedNode) -> None:
-        """An order that the world sees arrive ends with the life that it was given to."""
-        orders = self._requests.get(node.node_id, {})
-        self._requests[node.node_id] = {k: o for k, o in orders.items() if not o.survivors}
+        """Drop the requests made to the node's previous incarnation.
+
+        Requests without a list of survivors stay, because the simulator cannot see when they
+        arrive.
+        """
+        requests = self._requests.get(node.node_id, {})
+        self._requests[node.node_id] = {
+            request_id: request for request_id, request in requests.items() if not request.survivors
+        }
 
     def add_request(self, node_id: NodeId, event: ConfigurationForced) -> None:
-        """An operator orders the node to go on with these survivors; with none if unknown."""
+        """Record an operator's request. Its `survivors` are empty if they are not known."""
         self._requests.setdefault(node_id, {})[event.request_id] = event
 
     def remove_request(self, node_id: NodeId, request_id: RequestId) -> None:
@@ -66,40 +74,51 @@ class ForcedRecoveryChecker:
         return bool(self._requests.get(node.node_id))
 
     def after_request(self, node: ObservedNode, leader: NodeId | None) -> None:
-        """The node has handled an order; that was the leader that it knew before."""
+        """Check that a node that knew a `leader` has not campaigned for a forced recovery."""
         if leader is not None and node.status.role is RoleName.CANDIDATE:
             raise node_violation(ONLY_WITHOUT_QUORUM, node, f"asks survivors, and follows {leader}")
 
     def check_and_record(
         self,
         node: ObservedNode,
-        forcing: ForcedRecovery,
+        recovery: ForcedRecovery,
         before: Configuration,
-        platters: "Mapping[NodeId, DurableState]",
+        durable_states: "Mapping[NodeId, DurableState]",
     ) -> bool:
-        """Whether it counts: another node, in a later term, may have made it pointless."""
-        voters = sorted(m.node_id for m in forcing.configuration.members if m.is_voter)
-        orders = self._requests.get(node.node_id, {})
-        carried_out = [k for k, order in orders.items() if sorted(order.survivors) in ([], voters)]
-        if not carried_out:
-            ordered = [order.survivors for order in orders.values()]
-            raise node_violation(FORCED_AS_ORDERED, node, f"goes on with {voters}, not {ordered}")
-        if orders[carried_out[0]].survivors:
-            del orders[carried_out[0]]
+        """Check a forced configuration, and record it unless it is obsolete.
+
+        It must match an operator's request, its voters must not be a quorum of `before`, and each
+        of them must have voted for this node and have no newer log. Return false if a recovery in
+        the same or a later term has superseded it.
+        """
+        voters = sorted(m.node_id for m in recovery.configuration.members if m.is_voter)
+        requests = self._requests.get(node.node_id, {})
+        matching_ids = [
+            request_id
+            for request_id, request in requests.items()
+            if sorted(request.survivors) in ([], voters)
+        ]
+        if not matching_ids:
+            requested = [request.survivors for request in requests.values()]
+            raise node_violation(FORCED_AS_ORDERED, node, f"goes on with {voters}, not {requested}")
+        if requests[matching_ids[0]].survivors:
+            del requests[matching_ids[0]]
         if has_quorum(before, frozenset(voters).__contains__):
             raise node_violation(ONLY_WITHOUT_QUORUM, node, f"goes on with {voters}, which are one")
-        term = forcing.entry.term
+        term = recovery.entry.term
         electors = self._elections.voters_of(term, node.node_id)
         for survivor in voters:
             if survivor not in electors:
                 raise node_violation(SURVIVORS_LOSE_NOTHING, node, f"has no vote of {survivor}")
-            durable_state = platters.get(survivor)
+            durable_state = durable_states.get(survivor)
             if durable_state is None or durable_state.hard_state.current_term > term:
-                continue  # it is gone, or follows another one by now
+                continue  # the survivor is gone, or has moved on to a later term
             if durable_state.last > node.memory_log.last and survivor != node.node_id:
-                what = f"ends with {node.memory_log.last}, and {survivor} with {durable_state.last}"
-                raise node_violation(SURVIVORS_LOSE_NOTHING, node, what)
-        if self.recoveries and self.recoveries[-1].entry.term >= forcing.entry.term:
+                explanation = (
+                    f"ends with {node.memory_log.last}, and {survivor} with {durable_state.last}"
+                )
+                raise node_violation(SURVIVORS_LOSE_NOTHING, node, explanation)
+        if self.recoveries and self.recoveries[-1].entry.term >= recovery.entry.term:
             return False
-        self.recoveries.append(forcing)
+        self.recoveries.append(recovery)
         return True

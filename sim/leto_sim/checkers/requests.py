@@ -1,7 +1,7 @@
-"""What clients were told is true, and each was told once.
+"""Checks that each client request gets exactly one answer, and that the answer is true.
 
-A read rests on the word of a quorum since it was asked for (§6.4): without that it is luck if
-there is no later leader.
+A ReadIndex read must be confirmed by a quorum after it was requested (§6.4). Without that, it is
+correct only by luck, when no newer leader happens to exist.
 """
 
 from collections.abc import Collection, Sequence
@@ -51,48 +51,52 @@ RequestEvent: TypeAlias = (
 
 @attrs.define
 class UnansweredRequest:
-    """A request without answer, and how the cluster stood when it was made."""
+    """A pending request, with the cluster's state at the time when it was made."""
 
     node_id: NodeId
-    data: bytes | None  # of a proposal
+    data: bytes | None  # None unless it is a proposal
     commit_index: Index
     sequence: int
     requested_at: Micros
     event: RequestEvent
-    leader: NodeId | None  # as the node knew it
+    leader: NodeId | None  # the leader that the node knew then
 
     def __str__(self) -> str:
-        what = "a proposal" if self.data is not None else str(self.event)
-        asked = f"asked {format_duration(self.requested_at)} into the run, when its leader was {self.leader}"
-        return f"{self.node_id} has not answered {what}, {asked}"
+        description = "a proposal" if self.data is not None else str(self.event)
+        timing = f"asked {format_duration(self.requested_at)} into the run, when its leader was {self.leader}"
+        return f"{self.node_id} has not answered {description}, {timing}"
 
 
 @attrs.define(eq=False)
 class RequestChecker:
+    """A checker that matches the nodes' answers and applied entries against clients' requests."""
+
     _safety: "StateMachineSafety"
     _ledger: "CommittedLog"
     _configurations: ConfigurationChecker
     _nodes: "Mapping[NodeId, ObservedNode]"
     _stale_policies: Collection[ReadPolicy]
     open_requests: dict[RequestId, UnansweredRequest] = attrs.Factory(dict)
-    # The last answer of each node to each kind of request, for reports.
+    # Each node's last answer to each type of request, for reports.
     last_answers: dict[tuple[NodeId, type[RequestEvent]], Outcome] = attrs.Factory(dict)
-    _proposed: dict[bytes, EntryId | None] = attrs.Factory(dict)  # and where it was applied
+    # Each proposal's data, and the entry in which it was applied, if any.
+    _proposed: dict[bytes, EntryId | None] = attrs.Factory(dict)
     _refused: set[bytes] = attrs.Factory(set)
-    _request_count: int = 0  # of requests: the time that counts here
-    # By leader and term, the latest last: how many requests had been made at each answer.
+    _request_count: int = 0  # a logical clock that ticks with each request
+    # For each (leader, term), most recently active last: `_request_count` at each follower's latest
+    # acknowledgement.
     _follower_acks: dict[tuple[NodeId, Term], dict[NodeId, int]] = attrs.Factory(dict)
 
     def on_request(self, node: ObservedNode, event: RequestEvent, now: Micros) -> None:
-        """A client asks the node for something. Proposals must all differ in their data."""
-        asked: list[tuple[RequestId, bytes | None]]
+        """Record a request as pending. No two proposals may have the same data."""
+        requests: list[tuple[RequestId, bytes | None]]
         if isinstance(event, CommandsProposed):
-            asked = [(proposal.request_id, proposal.data) for proposal in event.proposals]
+            requests = [(proposal.request_id, proposal.data) for proposal in event.proposals]
             self._proposed |= dict.fromkeys([proposal.data for proposal in event.proposals])
         else:
-            asked = [(event.request_id, None)]
+            requests = [(event.request_id, None)]
         committed = self._ledger.last.index
-        for request_id, data in asked:
+        for request_id, data in requests:
             assert request_id not in self.open_requests, f"request {request_id} is made twice"
             self._request_count += 1
             self.open_requests[request_id] = UnansweredRequest(
@@ -100,12 +104,17 @@ class RequestChecker:
             )
 
     def on_append_response(self, node: ObservedNode, send: Send) -> None:
-        led = send.to, send.message.term
-        followers = self._follower_acks.pop(led, {})
+        """Record that a follower has acknowledged its leader after all requests made so far."""
+        leader_and_term = send.to, send.message.term
+        followers = self._follower_acks.pop(leader_and_term, {})
         followers[node.node_id] = self._request_count
-        self._follower_acks[led] = followers
+        self._follower_acks[leader_and_term] = followers
 
     def on_answer(self, node: ObservedNode, answer: Answer) -> None:
+        """Check an answer to a pending request.
+
+        A committed write must have been applied, a refused one must not, and a read must be fresh.
+        """
         request, outcome = self.open_requests.pop(answer.request_id, None), answer.outcome
         if request is None or request.node_id != node.node_id:
             raise node_violation(ONE_ANSWER, node, f"gives {answer}, which no client waits for")
@@ -120,9 +129,11 @@ class RequestChecker:
                 )
         elif type(outcome) is Readable and outcome.policy not in self._stale_policies:
             if outcome.index < request.commit_index or node.status.last_applied < outcome.index:
-                what = f"reads at {outcome.index}, and has applied {node.status.last_applied}"
+                explanation = (
+                    f"reads at {outcome.index}, and has applied {node.status.last_applied}"
+                )
                 raise node_violation(
-                    FRESH_READS, node, f"{what}; committed was entry {request.commit_index}"
+                    FRESH_READS, node, f"{explanation}; committed was entry {request.commit_index}"
                 )
             if outcome.policy is ReadPolicy.INDEX and not self._is_confirmed(node, request):
                 raise node_violation(
@@ -130,50 +141,63 @@ class RequestChecker:
                 )
 
     def _is_confirmed(self, node: ObservedNode, request: UnansweredRequest) -> bool:
-        """Whether some leader was followed by a quorum, in one term, since the request."""
-        alone: tuple[tuple[NodeId, Term], dict[NodeId, int]] = (node.node_id, 0), {}
-        for (leader_id, _), followers in (*reversed(self._follower_acks.items()), alone):
+        """Return whether a quorum has acknowledged one leader, in one term, since the request."""
+        single_voter: tuple[tuple[NodeId, Term], dict[NodeId, int]] = (node.node_id, 0), {}
+        for (leader_id, _), followers in (*reversed(self._follower_acks.items()), single_voter):
             leader = self._nodes.get(leader_id)
             if leader is None:
                 continue
-            quorum = {leader_id, *(n for n, at in followers.items() if at >= request.sequence)}
-            possible = self._configurations.configurations_since(leader, request.commit_index)
-            if any(has_quorum(each, quorum.__contains__) for each in possible):
+            quorum = {
+                leader_id,
+                *(
+                    follower
+                    for follower, sequence in followers.items()
+                    if sequence >= request.sequence
+                ),
+            }
+            configurations = self._configurations.configurations_since(leader, request.commit_index)
+            if any(
+                has_quorum(configuration, quorum.__contains__) for configuration in configurations
+            ):
                 return True
         return False
 
     def on_node_ended(self, node: ObservedNode) -> None:
+        """Drop the pending requests of a node that has stopped; they will never be answered."""
         for request_id in [k for k, r in self.open_requests.items() if r.node_id == node.node_id]:
             del self.open_requests[request_id]
 
-    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
+    def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
+        """Stop requiring pending reads to see the entries that a forced recovery has lost."""
         for request in self.open_requests.values():
-            request.commit_index = min(request.commit_index, forcing.last_kept_index)
+            request.commit_index = min(request.commit_index, recovery.last_kept_index)
 
     def on_applied(self, node: ObservedNode, entries: Sequence[Entry]) -> None:
         for entry in entries:
             payload = entry.payload
-            # Seen before is judged before: were it refused since, that would have been noticed.
+            # Skip entries that were already checked; `on_answer` detects a later refusal.
             if type(payload) is Command and self._proposed.get(payload.data) is not entry.id:
                 self._check_applied(node, entry.id, payload.data)
 
     def _check_committed(
         self, node: ObservedNode, request: UnansweredRequest, entry_id: EntryId
     ) -> None:
+        """Check that the node itself has applied the entry that it reports, with this data."""
         entry = self._safety.entry_at(entry_id.index)
         if entry is None or (entry.id is not entry_id and entry.id != entry_id):
-            what = f"acknowledges {entry_id}; applied is {entry}"
+            explanation = f"acknowledges {entry_id}; applied is {entry}"
         elif self._safety.is_from_snapshot(node, entry_id.index):
-            what = f"acknowledges {entry_id} from a snapshot, which has no result"
+            explanation = f"acknowledges {entry_id} from a snapshot, which has no result"
         elif request.data is not None and (
             type(entry.payload) is not Command or entry.payload.data != request.data
         ):
-            what = f"acknowledges {entry_id}, which is another proposal"
+            explanation = f"acknowledges {entry_id}, which is another proposal"
         else:
             return
-        raise node_violation(ACKNOWLEDGED_SURVIVES, node, what)
+        raise node_violation(ACKNOWLEDGED_SURVIVES, node, explanation)
 
     def _check_applied(self, node: ObservedNode, entry: EntryId, data: bytes) -> None:
+        """Check that applied data was proposed, was not refused, and appears in only one entry."""
         if data in self._refused:
             raise node_violation(REFUSED_NEVER_APPLIED, node, f"applies {entry}, which was refused")
         if data not in self._proposed:

@@ -1,6 +1,7 @@
-"""State machines: each applies what is committed, in order (figure 3.2, §5.1).
+"""Checks that state machines apply the same committed entries, in order (figure 3.2, §5.1).
 
-They are also compared with one that is never restored: two nodes may agree and both be wrong.
+Contents are also compared with a reference machine that is never restored from a snapshot, because
+two nodes can agree and both be wrong.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,11 +29,14 @@ RESTORE_ROUND_TRIPS: Final = "restore() brings back what snapshot() gave"
 _DISPLAY_BYTES_MAX: Final = 160
 
 DiffFormatter: TypeAlias = Callable[[bytes, bytes, object], tuple[str, str]]
-"""Puts the difference of two contents into words; also gets the machine of the second, or None."""
+"""A function that describes two differing snapshots, returning one text for each.
+
+Its third argument is the machine that produced the second snapshot, or None.
+"""
 
 
 class ReferenceMachine(Protocol):
-    """The checkers' own machine, which is never restored. It may have `begin_entry(index)`, too."""
+    """A state machine that only replays the log. It may also define `begin_entry(index)`."""
 
     def apply(self, command: bytes) -> bytes: ...
 
@@ -40,17 +44,19 @@ class ReferenceMachine(Protocol):
 
 
 class StateMachineSafety:
+    """A checker of the entries that nodes apply, and of the contents that result."""
+
     def __init__(self, ledger: "CommittedLog") -> None:
         self._ledger = ledger
-        self._applied: dict[Index, Entry] = {}  # as by the first node
-        self._applied_until: dict[EntryId, dict[Index, Entry]] = {}  # by the forced entry
+        self._applied: dict[Index, Entry] = {}  # as applied by the first node to do so
+        self._applied_until: dict[EntryId, dict[Index, Entry]] = {}  # before each recovery
         self._last_applied: dict[NodeId, Index] = {}
-        self._restored_index: dict[NodeId, Index] = {}  # up to where by a snapshot, in this life
-        self._contents: dict[Index, tuple[bytes, str]] = {}  # and the first node that held it
+        self._restored_index: dict[NodeId, Index] = {}  # of the last snapshot restored since start
+        self._contents: dict[Index, tuple[bytes, str]] = {}  # with the node that reported it first
         self._format_diff: DiffFormatter = format_bytes_diff
         self._new_reference: Callable[[], ReferenceMachine] | None = None
         self._command_offset = 0
-        self.may_differ = False  # from now on: a fault has changed what a node holds
+        self.may_differ = False  # set once a fault has deliberately changed a node's data
 
     def set_reference(
         self,
@@ -58,7 +64,7 @@ class StateMachineSafety:
         command_at: int = 0,
         format_diff: DiffFormatter | None = None,
     ) -> None:
-        """`command_at`: there the command begins in an entry's data."""
+        """Set the factory of the reference machine; commands start at byte `command_at`."""
         self._format_diff = format_diff or format_bytes_diff
         self._new_reference, self._command_offset = machine, command_at
         self._reference, self._reference_index = machine(), 0
@@ -67,7 +73,7 @@ class StateMachineSafety:
         return self._applied.get(index)
 
     def commands(self, until: "ForcedRecovery | None" = None) -> Sequence[bytes]:
-        """Return the data of the applied commands in order: now, or just before a forcing."""
+        """Return the applied commands in order: now, or just before the recovery `until`."""
         applied = self._applied if until is None else self._applied_until[until.entry]
         payloads = (applied[index].payload for index in sorted(applied))
         return [payload.data for payload in payloads if isinstance(payload, Command)]
@@ -76,26 +82,29 @@ class StateMachineSafety:
         self._last_applied[node.node_id] = self._restored_index[node.node_id] = at
 
     def inherit(self, old: Self, until: Index) -> None:
-        self._applied = {index: one for index, one in old._applied.items() if index <= until}
+        """Copy the parent shard's applied entries up to `until`, and its reference factory."""
+        self._applied = {index: entry for index, entry in old._applied.items() if index <= until}
         if old._new_reference is not None:
             self.set_reference(old._new_reference, old._command_offset, old._format_diff)
 
-    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
-        self._applied_until[forcing.entry] = self._applied
-        self._applied = {i: e for i, e in self._applied.items() if not forcing.discards_index(i)}
-        self._contents = {i: c for i, c in self._contents.items() if not forcing.discards_index(i)}
-        if self._new_reference is not None and forcing.discards_index(self._reference_index):
+    def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
+        """Archive the applied entries, and discard all that depends on the lost ones."""
+        self._applied_until[recovery.entry] = self._applied
+        self._applied = {i: e for i, e in self._applied.items() if not recovery.discards_index(i)}
+        self._contents = {i: c for i, c in self._contents.items() if not recovery.discards_index(i)}
+        if self._new_reference is not None and recovery.discards_index(self._reference_index):
             self._reference, self._reference_index = self._new_reference(), 0
 
     def on_applied(self, node: ObservedNode, entries: Sequence[Entry]) -> None:
-        at = self._last_applied[node.node_id]
+        """Check that entries are applied in order, committed, durable, and equal on all nodes."""
+        last_applied = self._last_applied[node.node_id]
         for entry in entries:
             index = entry.id.index
-            if index != at + 1:
+            if index != last_applied + 1:
                 raise node_violation(
-                    STATE_MACHINE_SAFETY, node, f"applies {entry.id} after index {at}"
+                    STATE_MACHINE_SAFETY, node, f"applies {entry.id} after index {last_applied}"
                 )
-            at = index
+            last_applied = index
             first = self._applied.get(index)
             if first is None:
                 if self._ledger.id_at(index) != entry.id:
@@ -109,63 +118,71 @@ class StateMachineSafety:
             raise node_violation(
                 STATE_MACHINE_SAFETY, node, f"applies {entries[-1].id}, not durable"
             )
-        self._last_applied[node.node_id] = at
+        self._last_applied[node.node_id] = last_applied
 
     def on_restored(self, node: ObservedNode, index: Index, content: bytes | None) -> None:
-        """From a snapshot with that content; None if it is there no more."""
+        """Record a restore from a snapshot, and check its `content` if that is still available."""
         self._last_applied[node.node_id] = self._restored_index[node.node_id] = index
         if content is not None:
             self.check_content(node, index, content)
 
     def is_from_snapshot(self, node: ObservedNode, index: Index) -> bool:
-        """Whether the node's state machine has not applied that itself: it knows no result."""
+        """Return whether the node got entry `index` through a snapshot, and so has no result."""
         return index <= self._restored_index[node.node_id]
 
     def check_content(self, node: ObservedNode, index: Index, content: bytes) -> None:
+        """Compare a node's content at `index` with other nodes' and the reference machine's."""
         if self.may_differ:
             return
         other, other_name = self._contents.setdefault(index, (content, node.name))
         if other != content:
             ours, theirs = self._format_diff(content, other, None)
-            what = f"as of entry {index} {node.name} holds {ours}, and {other_name} {theirs}"
-            raise PropertyViolated(SAME_CONTENT, what, node=node.name)
+            explanation = f"as of entry {index} {node.name} holds {ours}, and {other_name} {theirs}"
+            raise PropertyViolated(SAME_CONTENT, explanation, node=node.name)
         if self._new_reference is None or index <= self._reference_index:
             return
-        for at in range(self._reference_index + 1, index + 1):
-            entry = self._applied.get(at)
+        for entry_index in range(self._reference_index + 1, index + 1):
+            entry = self._applied.get(entry_index)
             if entry is None:
                 raise node_violation(
-                    SNAPSHOT_MATCHES_LOG, node, f"is at {index}, but none applied entry {at}"
+                    SNAPSHOT_MATCHES_LOG,
+                    node,
+                    f"is at {index}, but none applied entry {entry_index}",
                 )
             if isinstance(entry.payload, Command):
                 if hasattr(self._reference, "begin_entry"):
-                    self._reference.begin_entry(at)
+                    self._reference.begin_entry(entry_index)
                 self._reference.apply(entry.payload.data[self._command_offset :])
         self._reference_index = index
-        if (fold := self._reference.snapshot()) != content:
-            ours, theirs = self._format_diff(content, fold, self._reference)
-            what = (
+        if (expected := self._reference.snapshot()) != content:
+            ours, theirs = self._format_diff(content, expected, self._reference)
+            explanation = (
                 f"as of entry {index} {node.name} holds {ours}; the log's commands lead to {theirs}"
             )
-            raise PropertyViolated(SNAPSHOT_MATCHES_LOG, what, node=node.name)
+            raise PropertyViolated(SNAPSHOT_MATCHES_LOG, explanation, node=node.name)
 
 
 @attrs.define
 class _FirstResult:
+    """The outcome of a command on the first node that applied it."""
+
     result: bytes
-    content: bytes | None  # afterwards; None if it was not looked at
+    content: bytes | None  # the snapshot after the command; None if none was taken
     node: str
 
 
 class DeterminismChecker:
-    """Remembers what each command returned, and what it led to, when it was first applied."""
+    """A checker that a command gives the same result and content each time it is applied."""
 
     def __init__(self) -> None:
         self._first_results: dict[tuple[Index, int], _FirstResult] = {}
 
-    def on_forced_recovery(self, forcing: "ForcedRecovery") -> None:
+    def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
+        """Forget the results of the entries that a forced recovery has lost."""
         self._first_results = {
-            p: first for p, first in self._first_results.items() if not forcing.discards_index(p[0])
+            key: first
+            for key, first in self._first_results.items()
+            if not recovery.discards_index(key[0])
         }
 
     def check_result(
@@ -176,65 +193,70 @@ class DeterminismChecker:
         result: bytes,
         content: bytes | None,
         *,
-        nth: int = 0,  # of the commands in that entry
+        nth: int = 0,  # the position of the command within its entry
     ) -> None:
+        """Record a command's first result and content, or compare them with the recorded ones."""
         first = self._first_results.get((index, nth))
         if first is None:
             self._first_results[index, nth] = _FirstResult(result, content, node.name)
             return
         if first.result != result:
-            verb, before, now = "returned", first.result, result
+            verb, before, current = "returned", first.result, result
         elif content is not None and first.content is not None and first.content != content:
-            verb, before, now = "led to", first.content, content
+            verb, before, current = "led to", first.content, content
         else:
             return
-        once = "earlier" if first.node == node.name else f"on {first.node}"
-        contrast = (
-            f"{format_bytes(now, before)} on {node.name}, and {format_bytes(before, now)} {once}"
-        )
-        what = f"entry {index}, {format_bytes(command)}, {verb} {contrast}"
-        raise PropertyViolated(DETERMINISM, what, node=node.name)
+        first_origin = "earlier" if first.node == node.name else f"on {first.node}"
+        contrast = f"{format_bytes(current, before)} on {node.name}, and {format_bytes(before, current)} {first_origin}"
+        explanation = f"entry {index}, {format_bytes(command)}, {verb} {contrast}"
+        raise PropertyViolated(DETERMINISM, explanation, node=node.name)
 
 
 def call_checked(
-    node: str, verb: str, perform: Callable[..., object], *arguments: bytes, where: str = ""
+    node: str, method_name: str, method: Callable[..., object], *arguments: bytes, where: str = ""
 ) -> bytes:
-    """What a method of a user's machine returns, which is bytes; it never raises."""
+    """Call a method of a user's state machine, and check that it returns bytes without raising.
+
+    `node`, `method_name` and `where` serve only to describe a violation.
+    """
     try:
-        returned = perform(*arguments)
-    except Exception as mistake:
-        what = f"{_format_call(verb, arguments)}{where} raised {type(mistake).__name__}: {mistake}"
-        raise PropertyViolated(NEVER_RAISES, what, node=node) from mistake
+        returned = method(*arguments)
+    except Exception as error:
+        explanation = (
+            f"{_format_call(method_name, arguments)}{where} raised {type(error).__name__}: {error}"
+        )
+        raise PropertyViolated(NEVER_RAISES, explanation, node=node) from error
     if isinstance(returned, bytes):
         return returned
-    if verb == "restore":
-        return b""  # nothing is to be returned
-    what = f"{_format_call(verb, arguments)}{where} returned a {type(returned).__name__}, not bytes"
-    raise PropertyViolated(RETURNS_BYTES, what, node=node)
+    if method_name == "restore":
+        return b""  # `restore` has no result
+    explanation = f"{_format_call(method_name, arguments)}{where} returned a {type(returned).__name__}, not bytes"
+    raise PropertyViolated(RETURNS_BYTES, explanation, node=node)
 
 
 def restore_checked(node: str, machine: StateMachine, content: bytes, *, is_compared: bool) -> None:
-    """Restores a user's machine; if so wished, looks at once whether it holds that content."""
+    """Restore a user's state machine; if `is_compared`, check that it then holds `content`."""
     call_checked(node, "restore", machine.restore, content)
-    if is_compared and (held := call_checked(node, "snapshot", machine.snapshot)) != content:
-        what = f"holds {format_bytes(held, content)} after restore({format_bytes(content, held)})"
-        raise PropertyViolated(RESTORE_ROUND_TRIPS, what, node=node)
+    if is_compared and (restored := call_checked(node, "snapshot", machine.snapshot)) != content:
+        explanation = f"holds {format_bytes(restored, content)} after restore({format_bytes(content, restored)})"
+        raise PropertyViolated(RESTORE_ROUND_TRIPS, explanation, node=node)
 
 
-def _format_call(verb: str, arguments: Sequence[bytes]) -> str:
-    return f"{verb}({', '.join(map(format_bytes, arguments))})"
+def _format_call(method_name: str, arguments: Sequence[bytes]) -> str:
+    return f"{method_name}({', '.join(map(format_bytes, arguments))})"
 
 
 def format_bytes(content: bytes, other: bytes = b"") -> str:
-    """The bytes for the eyes; of long ones the part where they begin to differ from the other."""
+    """Format bytes for display. Of long content, show where it starts to differ from `other`."""
     if len(content) <= _DISPLAY_BYTES_MAX:
         return repr(content)
     pairs = enumerate(zip(content, other, strict=False))
-    differs_at = next((at for at, (ours, theirs) in pairs if ours != theirs), len(other))
+    differs_at = next((offset for offset, (ours, theirs) in pairs if ours != theirs), len(other))
     start = max(0, min(differs_at, len(content)) - _DISPLAY_BYTES_MAX // 4)
-    piece = content[start : start + _DISPLAY_BYTES_MAX]
-    return f"{len(content)} bytes, from {start} on {piece!r}"
+    excerpt = content[start : start + _DISPLAY_BYTES_MAX]
+    return f"{len(content)} bytes, from {start} on {excerpt!r}"
 
 
-def format_bytes_diff(ours: bytes, theirs: bytes, _fold: object = None) -> tuple[str, str]:
+def format_bytes_diff(ours: bytes, theirs: bytes, _reference: object = None) -> tuple[str, str]:
+    """Format two differing snapshots for display; this is the default `DiffFormatter`."""
     return format_bytes(ours, theirs), format_bytes(theirs, ours)
