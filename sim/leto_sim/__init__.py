@@ -1,8 +1,8 @@
-"""A deterministic world for Leto: simulated time, network, disks, clients, faults and checkers.
+"""A deterministic simulator for Leto: virtual time, network, disks, clients, faults and checkers.
 
-To test a state machine of your own, begin with `simulate`, `CommandWorkload` and `check_machine`:
-`docs/reference/simulation-library.md`. A name is loaded when it is first used, so a program that
-needs one part does not wait for the others.
+To test your own state machine, start with `simulate`, `CommandWorkload` and `check_machine`; see
+`docs/reference/simulation-library.md`. The public names are imported lazily, so a program loads
+only the parts that it uses.
 """
 
 from importlib import import_module
@@ -82,6 +82,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
+    """Import a public name on first use (PEP 562)."""
     if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     try:
@@ -91,7 +92,10 @@ def __getattr__(name: str) -> object:
 
 
 def missing_dependency_error(error: ModuleNotFoundError) -> ModuleNotFoundError:
-    """Return an error that says how to install the missing package; `error` if Leto itself is missing."""
+    """Return an error that explains how to install a missing third-party package.
+
+    If the missing module is part of Leto, return `error` unchanged.
+    """
     package = str(error.name).partition(".")[0]
     if package in {"leto", "leto_sim"}:
         return error

@@ -1,7 +1,7 @@
-"""Many seeds, on as many processors as there are: a campaign.
+"""Campaigns: a range of seeds, simulated in parallel.
 
-Its state file lets an interrupted campaign go on. The seeds run in any `Executor`, usually
-`leto_sim.process_pool`; on other machines a seed may be lost with its worker, and is run again.
+Seeds run in any `Executor`, usually that of `leto_sim.process_pool`. If a remote worker is lost,
+its seed is retried. A state file lets an interrupted campaign resume.
 """
 
 import json
@@ -25,27 +25,27 @@ from leto_sim.world.randomness import stream
 STATE_FORMAT: Final = 1
 SIMULATOR_FAILED: Final = "the simulator failed"
 CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 4, 5, 5, 7)
-_SIZES_BEFORE_SPLIT: Final = (1, 2, 3, 3)  # further nodes join
-_SUBMITTED_PER_JOB: Final = 3  # so that no process waits for the next seed
-_POLL_INTERVAL_SECONDS: Final = 0.2  # whether it is over
-_WORKER_LOSSES_MAX: Final = 3  # of a seed: then it is what ends its workers
+_SIZES_BEFORE_SPLIT: Final = (1, 2, 3, 3)  # smaller, because more nodes join before the split
+_SUBMITTED_PER_JOB: Final = 3  # keeps seeds queued, so that no worker is idle
+_POLL_INTERVAL_SECONDS: Final = 0.2  # how often to check whether the campaign should stop
+_WORKER_LOSSES_MAX: Final = 3  # after this many lost workers, the seed itself is blamed
 
 
 @attrs.frozen(kw_only=True)
 class Campaign:
-    """Which runs there are. Two campaigns that are equal are the same runs."""
+    """The parameters of a campaign. Equal campaigns perform identical runs."""
 
     level: str
     first_seed: int
     last_seed: int
-    nodes: int | None = None  # None: each seed draws its own
+    nodes: int | None = None  # None: each seed chooses its cluster size
     events_max: int = 10_000
-    divides: bool = False  # in every run
+    divides: bool = False  # whether every run splits a shard
 
 
 @attrs.frozen(kw_only=True)
 class SeedFailure:
-    """A violation, or a failure of the simulator, and all that is needed to see it again."""
+    """A property violation or simulator crash, with the parameters that reproduce it."""
 
     property_name: str
     explanation: str
@@ -54,34 +54,39 @@ class SeedFailure:
     nodes: int
     events_max: int
     divides: bool = False
-    traceback: str = ""  # of an exception, by which the run has ended
+    traceback: str = ""  # set if the run ended with an exception
 
     def command_line(self, name: str) -> str:
-        """The command that does that with the run, such as `replay`."""
-        size = f"--level {self.level} --nodes {self.nodes} --events {self.events_max}"
-        return f"leto-sim {name} {self.seed} {size}{' --divide' if self.divides else ''}"
+        """Return the command line that runs subcommand `name`, such as `replay`, on this seed."""
+        flags = f"--level {self.level} --nodes {self.nodes} --events {self.events_max}"
+        return f"leto-sim {name} {self.seed} {flags}{' --divide' if self.divides else ''}"
 
 
 @attrs.frozen(kw_only=True)
 class SeedOutcome:
+    """The outcome of one seed: its result, its failure, or both."""
+
     seed: int
-    result: RunResult | None = None  # None: with an exception
+    result: RunResult | None = None  # None if the run raised an exception or its worker was lost
     failure: SeedFailure | None = None
 
 
 @attrs.define(kw_only=True)
 class CampaignTotals:
+    """Statistics and failures, accumulated over the finished seeds of a campaign."""
+
     done: set[int] = attrs.field(factory=set[int])
     events: int = 0
     virtual_time_us: int = 0
     elections: int = 0
     commits: int = 0
-    seconds: float = 0.0  # of real time; written by whatever runs the campaign
+    seconds: float = 0.0  # wall-clock time; updated by the caller of `run_campaign`
     violations: list[SeedFailure] = attrs.field(factory=list[SeedFailure])
     sometimes: Counter[str] = attrs.field(factory=Counter[str])
-    commands: Counter[str] = attrs.field(factory=Counter[str])  # which, how and where
+    commands: Counter[str] = attrs.field(factory=Counter[str])  # see `RunResult.commands`
 
     def add(self, outcome: SeedOutcome) -> None:
+        """Mark a seed as done, and add its counts and its failure to the totals."""
         self.done.add(outcome.seed)
         if result := outcome.result:
             self.events += result.events
@@ -92,20 +97,25 @@ class CampaignTotals:
             self.commands.update(result.commands)
         if outcome.failure is not None:
             self.violations.append(outcome.failure)
-            self.violations.sort(key=lambda found: found.seed)
+            self.violations.sort(key=lambda failure: failure.seed)
 
     def missed_coverage(self, level: str) -> list[str]:
-        titles = (situation.title for situation in coverage_points_of(level))
+        """Return the titles of the level's coverage points that no run has reached."""
+        titles = (point.title for point in coverage_points_of(level))
         return [title for title in titles if title not in self.sometimes]
 
     def missed_commands(self, level: str) -> list[str]:
-        """Commands that no client had done in one of the ways in which they can come."""
-        return [way for way in level_named(level).command_variants() if way not in self.commands]
+        """Return the command variants (alone, in MULTI, ...) that no client has executed."""
+        return [
+            variant
+            for variant in level_named(level).command_variants()
+            if variant not in self.commands
+        ]
 
 
 def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
-    """Runs a seed of the campaign, usually in another process. An exception is an outcome, too."""
-    result, told = None, ""
+    """Run one seed, usually in a worker process. An exception is returned as a failure."""
+    result, traceback_text = None, ""
     try:
         result = run_seed(
             level_named(campaign.level),
@@ -116,15 +126,16 @@ def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
         )
         if result.violation is None:
             return SeedOutcome(seed=seed, result=result)
-        what = result.violation.property_name, result.violation.explanation
-    except Exception as error:  # noqa: BLE001 - the seeds after this one are to be run, too
-        what = SIMULATOR_FAILED, traceback.format_exception_only(error)[-1].strip()
-        told = "".join(traceback.format_exception(error))
-    found = _make_failure(campaign, seed, *what, traceback=told)
-    return SeedOutcome(seed=seed, result=result, failure=found)
+        name_and_explanation = result.violation.property_name, result.violation.explanation
+    except Exception as error:  # noqa: BLE001 - one crash must not stop the campaign
+        name_and_explanation = SIMULATOR_FAILED, traceback.format_exception_only(error)[-1].strip()
+        traceback_text = "".join(traceback.format_exception(error))
+    failure = _make_failure(campaign, seed, *name_and_explanation, traceback=traceback_text)
+    return SeedOutcome(seed=seed, result=result, failure=failure)
 
 
 def _node_count_for(campaign: Campaign, seed: int) -> int:
+    """Return the campaign's fixed cluster size, or else a size derived from the seed."""
     sizes = _SIZES_BEFORE_SPLIT if campaign.divides else CLUSTER_SIZES
     return campaign.nodes or stream(seed, "cluster size").choice(sizes)
 
@@ -145,34 +156,35 @@ def _make_failure(
 
 
 class ExecutorFailed(Exception):
-    """No seed at all could be run there."""
+    """Raised if the executor could not run a single seed."""
 
 
 def run_campaign(
     campaign: Campaign,
     executor: futures.Executor,
-    tally: CampaignTotals,
+    totals: CampaignTotals,
     *,
     jobs: int,
     is_over: Callable[[], bool] = lambda: False,
     on_outcome: Callable[[SeedOutcome], object] = lambda _: None,
 ) -> None:
-    """Runs the seeds that are not in the tally yet, and adds them.
+    """Run the seeds that `totals` does not contain yet, and add their outcomes to it.
 
-    What is under way when `is_over` is not added: the campaign's next part runs it again.
+    Stop early once `is_over()` returns true. Seeds still in progress are then discarded, and run
+    again when the campaign resumes.
 
     Raises:
-        BrokenExecutor: a process has died, and the executor cannot go on.
-        ExecutorFailed: no seed could be run, and this was the last reason.
+        BrokenExecutor: A worker process died, and the executor cannot continue.
+        ExecutorFailed: No seed could be run; the message is the last error.
     """
     first, last = campaign.first_seed, campaign.last_seed
-    seeds = (seed for seed in range(first, last + 1) if seed not in tally.done)
+    seeds = (seed for seed in range(first, last + 1) if seed not in totals.done)
     running: dict[futures.Future[SeedOutcome], int] = {}
-    losses = Counter[int]()
+    worker_losses = Counter[int]()
     try:
         while not is_over():
-            wanted = jobs * _SUBMITTED_PER_JOB - len(running)
-            for seed in islice(seeds, max(0, wanted)):
+            free_capacity = jobs * _SUBMITTED_PER_JOB - len(running)
+            for seed in islice(seeds, max(0, free_capacity)):
                 running[executor.submit(run_campaign_seed, campaign, seed)] = seed
             if not running:
                 return
@@ -185,13 +197,13 @@ def run_campaign(
                     outcome = future.result()
                 except futures.BrokenExecutor:
                     raise
-                except (Exception, futures.CancelledError) as error:  # noqa: BLE001 - not of `run_campaign_seed`
-                    losses[seed] += 1
-                    if losses[seed] < _WORKER_LOSSES_MAX:
+                except (Exception, futures.CancelledError) as error:  # noqa: BLE001 - the worker was lost
+                    worker_losses[seed] += 1
+                    if worker_losses[seed] < _WORKER_LOSSES_MAX:
                         running[executor.submit(run_campaign_seed, campaign, seed)] = seed
                         continue
-                    outcome = _lost_worker_outcome(campaign, seed, error, tally)
-                tally.add(outcome)
+                    outcome = _lost_worker_outcome(campaign, seed, error, totals)
+                totals.add(outcome)
                 on_outcome(outcome)
     finally:
         for future in running:
@@ -199,31 +211,38 @@ def run_campaign(
 
 
 def _lost_worker_outcome(
-    campaign: Campaign, seed: int, error: BaseException, tally: CampaignTotals
+    campaign: Campaign, seed: int, error: BaseException, totals: CampaignTotals
 ) -> SeedOutcome:
-    told = f"{type(error).__name__}: {error}"
-    if not tally.done:
-        raise ExecutorFailed(told) from error
-    what = f"its worker was lost {_WORKER_LOSSES_MAX} times"
+    """Return a failure for a seed whose worker was lost too often.
+
+    If no seed has finished yet, blame the executor instead, and raise `ExecutorFailed`.
+    """
+    error_text = f"{type(error).__name__}: {error}"
+    if not totals.done:
+        raise ExecutorFailed(error_text) from error
+    explanation = f"its worker was lost {_WORKER_LOSSES_MAX} times"
     return SeedOutcome(
-        seed=seed, failure=_make_failure(campaign, seed, SIMULATOR_FAILED, what, traceback=told)
+        seed=seed,
+        failure=_make_failure(campaign, seed, SIMULATOR_FAILED, explanation, traceback=error_text),
     )
 
 
 class InvalidStateFile(ValueError):
-    """The file is not a campaign's state, or another campaign's."""
+    """Raised if a state file is malformed or belongs to another campaign."""
 
 
 @attrs.frozen(kw_only=True)
 class _State:
+    """The content of a campaign's state file."""
+
     format: int
     campaign: Campaign
-    done: list[tuple[int, int]]  # ranges of seeds, both ends included
+    done: list[tuple[int, int]]  # inclusive ranges of finished seeds
     tally: CampaignTotals
 
 
 def load_state(path: Path, campaign: Campaign) -> CampaignTotals:
-    """What an earlier part of this campaign has found; an empty tally if there is no file."""
+    """Load the totals of an interrupted campaign; return empty totals if there is no file."""
     if not path.exists():
         return CampaignTotals()
     converter = make_converter(forbid_extra_keys=True)
@@ -238,24 +257,28 @@ def load_state(path: Path, campaign: Campaign) -> CampaignTotals:
     return state.tally
 
 
-def save_state(path: Path, campaign: Campaign, tally: CampaignTotals) -> None:
-    seeds = sorted(tally.done)
-    gaps = [(one, other) for one, other in pairwise(seeds) if other != one + 1]
-    firsts = [*seeds[:1], *(other for _, other in gaps)]
-    lasts = [*(one for one, _ in gaps), *seeds[-1:]]
+def save_state(path: Path, campaign: Campaign, totals: CampaignTotals) -> None:
+    """Atomically replace the state file. Finished seeds are stored as ranges."""
+    seeds = sorted(totals.done)
+    gaps = [(seed, next_seed) for seed, next_seed in pairwise(seeds) if next_seed != seed + 1]
+    range_starts = [*seeds[:1], *(next_seed for _, next_seed in gaps)]
+    range_ends = [*(seed for seed, _ in gaps), *seeds[-1:]]
     state = _State(
         format=STATE_FORMAT,
         campaign=campaign,
-        done=list(zip(firsts, lasts, strict=True)),
-        tally=attrs.evolve(tally, done=set()),
+        done=list(zip(range_starts, range_ends, strict=True)),
+        tally=attrs.evolve(totals, done=set()),
     )
-    aside = path.with_name(path.name + ".new")
-    aside.write_text(json.dumps(make_converter().unstructure(state), indent=1), encoding="utf-8")
-    aside.replace(path)
+    temporary = path.with_name(path.name + ".new")
+    temporary.write_text(
+        json.dumps(make_converter().unstructure(state), indent=1), encoding="utf-8"
+    )
+    temporary.replace(path)
 
 
-def build_report(campaign: Campaign, tally: CampaignTotals, *, jobs: int) -> dict[str, object]:
-    seeds = len(tally.done)
+def build_report(campaign: Campaign, totals: CampaignTotals, *, jobs: int) -> dict[str, object]:
+    """Return the campaign's report as JSON-compatible values."""
+    seeds = len(totals.done)
     return {
         "level": campaign.level,
         "first_seed": campaign.first_seed,
@@ -265,28 +288,28 @@ def build_report(campaign: Campaign, tally: CampaignTotals, *, jobs: int) -> dic
         "nodes": campaign.nodes,
         "events_max": campaign.events_max,
         "jobs": jobs,
-        "seconds": round(tally.seconds, 3),
-        "events": tally.events,
-        "events_per_s": round(tally.events / tally.seconds) if tally.seconds else 0,
-        "seeds_per_s": round(seeds / tally.seconds, 3) if tally.seconds else 0,
-        "virtual_seconds": round(tally.virtual_time_us / 1e6, 3),
-        "elections": tally.elections,
-        "commits": tally.commits,
+        "seconds": round(totals.seconds, 3),
+        "events": totals.events,
+        "events_per_s": round(totals.events / totals.seconds) if totals.seconds else 0,
+        "seeds_per_s": round(seeds / totals.seconds, 3) if totals.seconds else 0,
+        "virtual_seconds": round(totals.virtual_time_us / 1e6, 3),
+        "elections": totals.elections,
+        "commits": totals.commits,
         "violations": [
             {
-                "property": found.property_name,
-                "explanation": found.explanation,
-                "level": found.level,
-                "seed": found.seed,
-                "nodes": found.nodes,
-                "replay": found.command_line("replay"),
-                "shrink": None if found.traceback else found.command_line("shrink"),
-                **({"traceback": found.traceback} if found.traceback else {}),
+                "property": failure.property_name,
+                "explanation": failure.explanation,
+                "level": failure.level,
+                "seed": failure.seed,
+                "nodes": failure.nodes,
+                "replay": failure.command_line("replay"),
+                "shrink": None if failure.traceback else failure.command_line("shrink"),
+                **({"traceback": failure.traceback} if failure.traceback else {}),
             }
-            for found in tally.violations
+            for failure in totals.violations
         ],
-        "sometimes": tally.sometimes,
-        "never": tally.missed_coverage(campaign.level),
-        "commands": tally.commands,
-        "never_done": tally.missed_commands(campaign.level),
+        "sometimes": totals.sometimes,
+        "never": totals.missed_coverage(campaign.level),
+        "commands": totals.commands,
+        "never_done": totals.missed_commands(campaign.level),
     }

@@ -1,7 +1,7 @@
-"""A cluster as its users see it: nodes by their names, to look at and to do things to.
+"""The public interface for inspecting a simulated cluster and injecting faults into it.
 
-For invariants, faults, tests, and Leto's own `nemesis`, at either level. It lets no time pass:
-that is the run's, or `simulated_cluster`'s.
+Invariants, custom faults, tests and Leto's own `nemesis` use it at both levels. Nothing here
+advances virtual time; the run or `simulated_cluster` does that.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -19,15 +19,19 @@ if TYPE_CHECKING:
     from leto_sim.nemesis.operator import MachineState
 
 MachineT = TypeVar("MachineT", bound=StateMachine)
-Link: TypeAlias = tuple[str, str]  # from one node to another, by their names
+Link: TypeAlias = tuple[str, str]  # a directed link: (source name, target name)
 
 
 class NodeDown(Exception):
-    """The node does not run: it has neither a role nor a machine."""
+    """Raised when you read the Raft state or the state machine of a node that is not running."""
 
 
 class NodeView:
-    """One node. What it says of itself can be asked only while it runs."""
+    """A live, read-only view of one simulated node.
+
+    `name`, `is_running`, `is_paused` and `lives` are always available. Everything else raises
+    `NodeDown` while the node is not running.
+    """
 
     def __init__(self, name: str, now: "Callable[[], MachineState]") -> None:
         self._name = name
@@ -38,70 +42,78 @@ class NodeView:
 
     @property
     def name(self) -> str:
-        """What people call it."""
+        """The node's name, such as `id1`."""
         return self._name
 
     @property
     def is_running(self) -> bool:
-        """Whether its process lives, paused or not, and has begun to take part."""
+        """True if the node's process is up, even if paused, and its Raft core has started."""
         return self._get_state().node is not None
 
     @property
     def is_paused(self) -> bool:
-        """Whether it lives and gets no processor."""
+        """True if the node's process is up but suspended."""
         return self._get_state().is_paused
 
     @property
     def lives(self) -> int:
-        """How often it was started."""
+        """The number of times that the node has been started."""
         return self._get_state().incarnation_count
 
     @property
     def role(self) -> RoleName:
-        """Its role (figure 3.3)."""
+        """The node's Raft role (figure 3.3)."""
         return self._status.role
 
     @property
     def current_term(self) -> Term:
-        """The latest term it has seen."""
+        """The latest term that the node has seen."""
         return self._status.current_term
 
     @property
     def commit_index(self) -> Index:
-        """The highest entry that it knows to be committed."""
+        """The index of the highest entry that the node knows to be committed."""
         return self._status.commit_index
 
     @property
     def last_applied(self) -> Index:
-        """The highest entry that its machine has applied."""
+        """The index of the highest entry that the node's state machine has applied."""
         return self._status.last_applied
 
     @property
     def last_log_index(self) -> Index:
-        """Where its log ends."""
+        """The index of the last entry in the node's log."""
         return self._status.last_log.index
 
     @property
     def members(self) -> Sequence[str]:
-        """The names of the members, by the latest configuration in its log (§4.1)."""
+        """The names of the members in the latest configuration of the node's log (§4.1)."""
         return [member.name for member in self._status.configuration.members]
 
     @property
     def joining(self) -> Sequence[str]:
-        """The names of members that are to become voters, by its committed configuration."""
+        """The names of the members that are still to become voters, as committed on this node."""
         members = self._status.committed_configuration.members
         return [member.name for member in members if member.role is MemberRole.JOINING]
 
     @property
     def machine(self) -> StateMachine:
-        """Its state machine. Look at it, do not change it."""
-        _ = self._status  # or raises `NodeDown`
+        """The node's state machine. You may inspect it, but must not modify it."""
+        _ = self._status  # raises `NodeDown` if the node is not running
         machine = self._get_state().machine
         assert machine is not None, "without a machine of yours there are only keys and values"
         return machine
 
     def machine_as(self, kind: type[MachineT]) -> MachineT:
-        """Its state machine, of which you know the class."""
+        """Return the node's state machine, typed as the given class.
+
+        Args:
+            kind: The class of the state machine.
+
+        Raises:
+            NodeDown: The node is not running.
+            AssertionError: The state machine is not an instance of `kind`.
+        """
         machine = self.machine
         assert isinstance(machine, kind), f"{self.name} has a {machine!r}, not a {kind.__name__}"
         return machine
@@ -115,189 +127,253 @@ class NodeView:
 
 
 class ClusterView:
-    """All nodes, the links between them, and what may be done to both."""
+    """A simulated cluster: its nodes, and methods that inject and heal faults.
 
-    def __init__(self, level: "Nemesis[Any]") -> None:
-        self._nemesis = level
+    Invariants and custom faults receive one. Nodes are identified by name, such as `"id1"`. No
+    method advances virtual time.
+    """
+
+    def __init__(self, nemesis: "Nemesis[Any]") -> None:
+        self._nemesis = nemesis
 
     @property
     def now_us(self) -> Micros:
-        """Virtual time since the beginning."""
+        """The virtual time since the start of the run, in microseconds."""
         return self._nemesis.cluster.scheduler.now
 
     @property
     def events(self) -> int:
-        """How many events have happened."""
+        """The number of events simulated so far."""
         return self._nemesis.cluster.journal.events
 
     @property
     def nodes(self) -> Sequence[NodeView]:
-        """Every node that is not gone for good, running or not."""
+        """All nodes, running or not, except those that are permanently gone."""
         return [self.node(machine.name) for machine in self._nemesis.machines]
 
     @property
     def running(self) -> Sequence[NodeView]:
-        """The nodes that run, paused or not."""
+        """The running nodes, including paused ones."""
         return [node for node in self.nodes if node.is_running]
 
     @property
     def leader(self) -> NodeView | None:
-        """The leader of the latest term that has one."""
+        """The leader with the highest term, or None if no node is a leader."""
         leader = self._nemesis.cluster.leader
         return None if leader is None else self.node(leader.name)
 
     @property
     def commits(self) -> int:
-        """How many entries are committed."""
+        """The number of committed log entries."""
         return self._nemesis.cluster.checker_set.commits
 
     def node(self, name: str) -> NodeView:
-        """The node of that name; a `KeyError` if there is none, or it is gone for good."""
+        """Return the node with the given name.
+
+        Raises:
+            KeyError: There is no such node, or it is permanently gone.
+        """
         return self._nemesis.node(name)
 
-    # --- processes ----------------------------------------------------------------------
+    # --- Processes ----------------------------------------------------------------------
 
     def crash(self, name: str, *, with_power: bool = True) -> None:
-        """Cuts its power: what its disk has not synced may be lost. Or ends its process alone."""
+        """Crash a node. It stays down until `start` or `heal` is called.
+
+        Args:
+            name: The node to crash.
+            with_power: If true, cut the power, so that unsynced writes may be lost. If false, kill
+                only the process.
+        """
         self._nemesis.crash(name, with_power=with_power)
 
     def start(self, name: str) -> None:
-        """Starts it from its disk, unless it runs."""
+        """Start a node from its disk. Do nothing if it is already running."""
         self._nemesis.cluster.start(self._nemesis.machine(name))
 
     def pause(self, name: str) -> None:
-        """The node gets no processor; its events wait until it is resumed."""
+        """Suspend a node's process. Its events are queued until `resume` is called."""
         if process := self._nemesis.process(name):
             process.pause()
 
     def resume(self, name: str) -> None:
-        """A paused node continues, and handles its events late."""
+        """Resume a paused node, which then handles its queued events."""
         if process := self._nemesis.process(name):
             process.resume()
 
     def slow_down(self, name: str, event_us: Micros) -> None:
-        """To handle one event takes it so long from now on; 0 is as before."""
+        """Make a node take `event_us` microseconds for each event; 0 restores its normal speed."""
         if process := self._nemesis.process(name):
             process.slow_down(event_us)
 
     def run_clock(self, name: str, rate: int) -> None:
-        """Its monotonic clock runs at so many millionths of true time from now on."""
+        """Set the speed of a node's monotonic clock; a `rate` of 1,000,000 is true time."""
         self._nemesis.run_clock(name, rate)
 
     def take_snapshot(self, name: str) -> None:
-        """Asks it for a snapshot."""
+        """Request a snapshot from a node."""
         self._nemesis.take_snapshot(name)
 
-    # --- disks --------------------------------------------------------------------------
+    # --- Disks --------------------------------------------------------------------------
 
     def fail_disk(self, name: str) -> None:
-        """Its next sync fails, and silences it: `start` it again."""
+        """Make a node's next disk sync fail. The node then stops until you `start` it again."""
         self._nemesis.fail_disk(name)
 
     def fail_reads(self, name: str, starts: int) -> None:
-        """Its disk cannot be read, for so many more starts."""
+        """Make a node's disk unreadable for its next `starts` attempts to start."""
         self._nemesis.fail_reads(name, starts)
 
     def stall_disk(self, name: str, for_us: Micros) -> None:
-        """Its disk syncs nothing for a while."""
+        """Delay all syncs of a node's disk for the next `for_us` microseconds."""
         self._nemesis.stall_disk(name, for_us)
 
     def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
-        """Its disk is full, but for a reserve unless `to_the_brim`; or it has room again."""
+        """Fill a node's disk, or free its space again.
+
+        Args:
+            name: The node whose disk is affected.
+            is_full: True to fill the disk, false to free it.
+            to_the_brim: Whether to fill the reserved space as well (server level only).
+        """
         self._nemesis.fill_disk(name, is_full=is_full, to_the_brim=to_the_brim)
 
-    # --- links --------------------------------------------------------------------------
+    # --- Links --------------------------------------------------------------------------
 
     def cut(self, source: str, target: str, *, one_way: bool = False) -> None:
-        """Nothing arrives that the one sends to the other, nor back unless `one_way`."""
+        """Cut the link between two nodes until `heal_links` is called.
+
+        Args:
+            source: The sending node.
+            target: The receiving node.
+            one_way: If true, messages from `target` to `source` still arrive.
+        """
         self._cut([(source, target)] if one_way else [(source, target), (target, source)])
 
     def isolate(self, name: str) -> None:
-        """Cuts it off from all others; clients still reach it."""
+        """Cut a node off from all other nodes. Clients can still reach it."""
         self.partition([name], [node.name for node in self.nodes if node.name != name])
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Nothing arrives between different groups. A node that is in none talks to all."""
+        """Partition the network, so that no message passes between different groups.
+
+        Args:
+            *groups: The node names on each side. A node that is in no group can reach all nodes.
+        """
         sides = [list(group) for group in groups]
-        apart = [(side, other) for side in sides for other in sides if side is not other]
-        self._cut([(one, another) for side, other in apart for one in side for another in other])
+        side_pairs = [(side, other) for side in sides for other in sides if side is not other]
+        self._cut(
+            [(source, target) for side, other in side_pairs for source in side for target in other]
+        )
 
     def heal_links(self) -> None:
-        """Undoes every `cut`, `isolate` and `partition`."""
+        """Undo every `cut`, `isolate` and `partition`."""
         while self._nemesis.link_healers:
             self._nemesis.link_healers.pop()()
 
     def _cut(self, links: Sequence[Link]) -> None:
+        """Cut the links, register them for `heal_links`, and log the event."""
         self._nemesis.link_healers.append(self.sever(links))
-        shown = ", ".join(f"{source}>{target}" for source, target in links)
-        self._nemesis.cluster.log_event(f"cut: {shown}")
+        text = ", ".join(f"{source}>{target}" for source, target in links)
+        self._nemesis.cluster.log_event(f"cut: {text}")
 
     def sever(self, links: Iterable[Link]) -> Callable[[], None]:
-        """Lets nothing pass on these links, until what it returns is called."""
-        network, ends = self._nemesis.cluster.network, self._nemesis.endpoints_of(links)
-        network.cut(ends)
-        return partial(network.restore, ends)
+        """Cut directed links independently of `heal_links`.
+
+        Args:
+            links: Pairs of source and target names.
+
+        Returns:
+            A function that restores these links.
+        """
+        network, endpoints = self._nemesis.cluster.network, self._nemesis.endpoints_of(links)
+        network.cut(endpoints)
+        return partial(network.restore, endpoints)
 
     def clog(self, source: str, target: str, for_us: Micros) -> None:
-        """What the one sends to the other arrives after that time, all at once."""
+        """Hold back traffic from `source` to `target` for `for_us`, then deliver all of it."""
         (link,) = self._nemesis.endpoints_of([(source, target)])
         self._nemesis.cluster.network.clog(link, self.now_us + for_us)
 
     def slow_links(self, links: Iterable[Link], factor: int) -> Callable[[], None]:
-        """Everything takes so many times longer on these links, until what it returns is called."""
-        network, ends = self._nemesis.cluster.network, self._nemesis.endpoints_of(links)
-        network.slow_down(ends, factor)
-        return partial(network.slow_down, ends, 1)
+        """Multiply the latency of directed links.
 
-    # --- healing ------------------------------------------------------------------------
+        Args:
+            links: Pairs of source and target names.
+            factor: The multiplier of the latency.
+
+        Returns:
+            A function that restores the normal latency.
+        """
+        network, endpoints = self._nemesis.cluster.network, self._nemesis.endpoints_of(links)
+        network.slow_down(endpoints, factor)
+        return partial(network.slow_down, endpoints, 1)
+
+    # --- Healing ------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """Mends links and disks, resumes nodes that are paused, starts those that are down."""
+        """Repair all links, disks and clocks, resume paused nodes, and start stopped ones."""
         self.clear_links()
         for node in self.nodes:
             self.heal_node(node.name)
 
     def clear_links(self) -> None:
-        """No link is cut, clogged or slow any more, whatever it was that did it."""
+        """Repair every cut, clogged or slow link, whichever fault caused it."""
         self._nemesis.cluster.network.heal()
 
     def heal_node(self, name: str) -> None:
         """Start or resume the node, and repair its processor, clock and disk."""
         self._nemesis.heal_node(name)
 
-    # --- members ------------------------------------------------------------------------
+    # --- Membership ---------------------------------------------------------------------
 
     @property
     def is_changing(self) -> bool:
-        """Whether a membership change is under way."""
+        """True while a membership change is in progress."""
         return not self._nemesis.operator.is_idle
 
     def add_node(self) -> None:
-        """Has a blank node join, unless there is no leader or another change is under way."""
+        """Start adding an empty node, unless there is no leader or a change is in progress."""
         self._nemesis.operator.add_node()
 
     def remove_node(self, name: str) -> None:
-        """Removes it, unless too few voters would be left, or another change is under way."""
+        """Start removing a node, unless too few voters would remain or a change is in progress."""
         self._nemesis.operator.remove_node(self._nemesis.machine(name))
 
     def lose_disk(self, name: str, *, at_once: bool = False) -> None:
-        """Destroys its data if nothing acknowledged can be lost; a blank node takes its name."""
+        """Destroy a node's data, and replace it with an empty node of the same name.
+
+        Do nothing if that could lose an acknowledged write.
+
+        Args:
+            name: The node that loses its disk.
+            at_once: Whether to replace it in one joint change instead of two changes (node level
+                only).
+        """
         self._nemesis.operator.lose_disk(self._nemesis.machine(name), at_once=at_once)
 
     def transfer_leadership(self, to: str | None = None) -> None:
-        """Asks the leader, if there is one, to hand over: to a name, or to whom it chooses."""
+        """Request a leadership transfer. Do nothing if there is no leader.
+
+        Args:
+            to: The name of the new leader, or None to let the current leader choose.
+        """
         self._nemesis.transfer_leadership(to)
 
     def lose_quorum(self, names: Sequence[str], *, best_first: bool = False) -> None:
-        """Destroys voters for good until no quorum is left; an operator forces the others on.
+        """Destroy voters until the quorum is lost, then force a recovery on the survivors.
 
-        In this order, or those with the longest logs first; as soon as no change is under way.
+        This starts as soon as no membership change is in progress.
+
+        Args:
+            names: The voters to destroy, in order.
+            best_first: Whether to destroy the voters with the longest logs first instead.
         """
         machines = [self._nemesis.machine(name) for name in names]
         self._nemesis.operator.lose_quorum(machines, best_first=best_first)
 
     def attempt_needless_recovery(self, name: str) -> None:
-        """Tells it to go on without the others while a quorum is alive: it must refuse."""
+        """Request a forced recovery from a node while a quorum is alive; it must refuse."""
         self._nemesis.operator.attempt_needless_recovery(self._nemesis.machine(name))
 
     # Names from earlier releases.

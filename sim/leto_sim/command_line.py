@@ -1,7 +1,7 @@
-"""`leto-sim`: the simulator's command line. What the subcommands do: `leto_sim.commands`.
+"""The entry point of `leto-sim`. The subcommands are in `leto_sim.commands`.
 
-Only the command that was asked for is loaded, and not before `main` runs: `--help` is there at
-once, and an interrupt meanwhile is one like any other.
+Only the requested subcommand is imported, and only inside `main`. This keeps `--help` fast, and
+lets `main` handle a Ctrl-C during the import.
 """
 
 import os
@@ -16,15 +16,17 @@ from leto_sim import missing_dependency_error
 from leto_sim.commands import CommandLineError
 
 EXIT_USAGE = 2
-EXIT_INTERRUPTED = 128 + 2  # as a shell says of SIGINT
-EXIT_BROKEN_PIPE = 128 + 13  # as a shell says of SIGPIPE
+EXIT_INTERRUPTED = 128 + 2  # the shell's convention for SIGINT
+EXIT_BROKEN_PIPE = 128 + 13  # the shell's convention for SIGPIPE
 
 
 class SimulatorCommand(Protocol):
+    """The interface of a subcommand's module."""
+
     def add_flags(self, parser: ArgumentParser) -> None: ...
 
     def run(self, arguments: Namespace) -> int:
-        """Returns the exit code."""
+        """Run the subcommand, and return the exit code."""
 
 
 COMMANDS: Final[Mapping[str, str]] = {
@@ -41,18 +43,21 @@ COMMANDS: Final[Mapping[str, str]] = {
 
 
 class _Parser(ArgumentParser):
+    """An argument parser that reports a usage error in a single line."""
+
     def error(self, message: str) -> NoReturn:
         print(f"{self.prog}: {message} (see {self.prog} --help)", file=sys.stderr)
         sys.exit(EXIT_USAGE)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    words = sys.argv[1:] if arguments is None else arguments
-    name = next((word for word in words if not word.startswith("-")), "")
+    """Run `leto-sim` with `arguments` (by default `sys.argv`), and return the exit code."""
+    args = sys.argv[1:] if arguments is None else arguments
+    name = next((arg for arg in args if not arg.startswith("-")), "")
     if isinstance(sys.stdout, TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # a history may have any characters
+        sys.stdout.reconfigure(errors="backslashreplace")  # histories may contain any character
     try:
-        exit_code = _run(name, words)
+        exit_code = _run(name, args)
         sys.stdout.flush()
     except CommandLineError as error:
         print(f"leto-sim {name}: {error}", file=sys.stderr)
@@ -60,38 +65,40 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     except BrokenPipeError:
-        # Else the interpreter complains while it flushes for the last time.
+        # Otherwise the interpreter's final flush of stdout would print an error.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_BROKEN_PIPE
     return exit_code
 
 
 def load_command(name: str) -> SimulatorCommand:
+    """Import a subcommand's module; report a missing dependency as a `CommandLineError`."""
     try:
         return cast("SimulatorCommand", import_module(f"leto_sim.commands.{name}"))
     except ModuleNotFoundError as error:
-        told = missing_dependency_error(error)
-        if told is error:
+        explained_error = missing_dependency_error(error)
+        if explained_error is error:
             raise
-        raise CommandLineError(str(told)) from error
+        raise CommandLineError(str(explained_error)) from error
 
 
-def _run(name: str, words: Sequence[str]) -> int:
+def _run(name: str, args: Sequence[str]) -> int:
+    """Parse `args` with the flags of the subcommand `name`, run it, and return its exit code."""
     command = load_command(name) if name in COMMANDS else None
     parser = _Parser(
         prog="leto-sim",
         description="Simulate clusters of Leto with faults. Each run can be repeated exactly.",
     )
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    for known, purpose in COMMANDS.items():
+    for command_name, purpose in COMMANDS.items():
         subparser = subparsers.add_parser(
-            known, help=purpose, description=f"{purpose.capitalize()}."
+            command_name, help=purpose, description=f"{purpose.capitalize()}."
         )
-        if known == name and command is not None:
+        if command_name == name and command is not None:
             command.add_flags(subparser)
-    options, unknown = parser.parse_known_args(words)
+    options, unknown = parser.parse_known_args(args)
     if unknown:
-        # Not `parse_args`: that would point to the help that has no flags of any subcommand.
+        # `parse_args` would refer to the top-level help, which lists no subcommand's flags.
         _Parser(prog=f"leto-sim {name}").error(f"unrecognized arguments: {' '.join(unknown)}")
     assert command is not None, "argparse has refused all other names"
     return command.run(options)

@@ -1,7 +1,7 @@
-"""What can go wrong, as values: at both levels, with cores alone, with whole servers alone.
+"""The built-in faults, as plain data: for both levels, for node level, and for server level.
 
-Victims are numbers, several of them bit masks: so a fault keeps its meaning when others are taken
-out of the plan.
+Nodes are selected by number (`victim`), and sets of nodes by bit mask (`left`, `right`). So a fault
+keeps its meaning when shrinking removes other faults from the plan.
 """
 
 from enum import Enum
@@ -13,62 +13,68 @@ from leto.raft.types import Micros
 from leto_sim.world.time import format_duration
 
 Victim: TypeAlias = int
-"""A number that picks one of the nodes: the n-th, counted round. Or one of these:"""
+"""The node that a fault affects: an index modulo the number of nodes, or a constant below."""
 
 LEADER: Final = -1
-"""The node that leads when the fault strikes; if there is none, nothing happens."""
+"""The node that leads when the fault is injected. Without a leader, nothing happens."""
 
 RECEIVER: Final = -2
-"""Among whole servers: one in the middle of receiving a snapshot. The fault waits for one."""
+"""A node that is receiving a snapshot (server level). The fault waits until there is one."""
 
 SENDER: Final = -3
-"""Among whole servers: the leader while there is a `RECEIVER`. The fault waits for that, too."""
+"""The leader while there is a `RECEIVER` (server level). The fault waits for that, too."""
 
 
 @attrs.frozen
 class OnNode:
-    """Faults that are no more than their kind have no fields of their own, and no decorator."""
+    """The base of faults that affect one node. A subclass without new fields needs no decorator."""
 
     victim: Victim
 
 
 @attrs.frozen
 class OnNodeForAWhile(OnNode):
+    """The base of faults that affect one node for `for_us`."""
+
     for_us: Micros
 
 
 @attrs.frozen
 class EndsProcess(OnNode):
-    """The process starts again after that time."""
+    """The base of faults that end a node's process, which restarts after `down_us`."""
 
     down_us: Micros
 
 
 @attrs.frozen
 class ForAWhile:
+    """The base of faults that last `for_us` and choose their own targets."""
+
     for_us: Micros
 
 
 @attrs.frozen
 class OnLinks:
+    """The base of faults on the links between two sets of nodes, given as bit masks."""
+
     left: int
     right: int
 
 
-# --- processes and clocks ----------------------------------------------------------------
+# --- Processes and clocks ----------------------------------------------------------------
 
 
 class Crash(EndsProcess):
-    """The process dies with what is not synced, and starts again later."""
+    """A process crash that loses unsynced data, followed by a restart."""
 
 
 class Pause(OnNodeForAWhile):
-    """The process gets no processor."""
+    """A suspension of the node's process."""
 
 
 @attrs.frozen
 class Freeze:
-    """Some processes get no processor for a while, and go on together, as guests of one machine."""
+    """A simultaneous pause of the `left` nodes, like that of virtual machines on one host."""
 
     left: int
     for_us: Micros
@@ -76,7 +82,7 @@ class Freeze:
 
 @attrs.frozen
 class Revolt:
-    """The leader is cut off for a while, and others start anew: what they only remember is gone."""
+    """An isolation of the leader, while other nodes restart and lose their volatile state."""
 
     left: int
     for_us: Micros
@@ -84,40 +90,42 @@ class Revolt:
 
 @attrs.frozen
 class SlowDown(OnNode):
-    event_us: Micros  # to handle one
+    """A slow processor on one node."""
+
+    event_us: Micros  # the time to handle one event
     for_us: Micros
 
 
 @attrs.frozen
 class DriftClock(OnNode):
-    """The node's clock runs at so many millionths of true time for a while."""
+    """A change of the node's clock speed to `rate` millionths of true time, for `for_us`."""
 
     rate: int
     for_us: Micros
 
 
 class TakeSnapshotNow(OnNode):
-    """The node is asked for a snapshot."""
+    """A request to the node to take a snapshot."""
 
 
-# --- links -------------------------------------------------------------------------------
+# --- Links -------------------------------------------------------------------------------
 
 
 @attrs.frozen
 class CutLinks(OnLinks):
-    """Nothing arrives from the `left` nodes at the `right` ones, nor back unless `one_way`."""
+    """A cut of the links from the `left` to the `right` nodes, and back unless `one_way`."""
 
     one_way: bool
     for_us: Micros
 
 
 class CutRing(ForAWhile):
-    """Each node reaches only its two neighbours in the order of their numbers."""
+    """A ring partition: each node can reach only its two neighbours, by node number."""
 
 
 @attrs.frozen
 class FlapLinks(OnLinks):
-    """A partition comes and goes, so many times, each time for that long."""
+    """A partition that appears and heals `times` times, lasting `period_us` each time."""
 
     one_way: bool
     period_us: Micros
@@ -126,29 +134,31 @@ class FlapLinks(OnLinks):
 
 @attrs.frozen
 class Swizzle:
-    """Nodes are isolated one after the other, and come back in another order."""
+    """A swizzle, as in FoundationDB: isolate nodes one by one, and heal them in another order."""
 
     victims: tuple[Victim, ...]
-    healed: tuple[Victim, ...]  # the victims again, in the order in which they come back
-    step_us: Micros  # between two of them
+    healed: tuple[Victim, ...]  # the victims in the order in which they are healed
+    step_us: Micros  # the time between two steps
 
 
 @attrs.frozen
 class ClogLinks(OnLinks):
-    """Links stop, each for an exponential time of that mean; then everything arrives."""
+    """A clog: each link holds back its traffic for an exponential time with mean `mean_us`."""
 
     mean_us: Micros
 
 
 @attrs.frozen
 class SlowLinks(OnLinks):
-    """Everything takes so many times longer from the `left` nodes to the `right` ones."""
+    """A multiplication of the latency from the `left` to the `right` nodes by `factor`."""
 
     factor: int
     for_us: Micros
 
 
 class Direction(Enum):
+    """The direction in which an isolated node's messages are lost."""
+
     BOTH = "both"
     TO_IT = "to it"
     FROM_IT = "from it"
@@ -156,146 +166,158 @@ class Direction(Enum):
 
 @attrs.frozen
 class Isolate(OnNode):
-    direction: Direction  # in which messages are lost; clients still reach it
+    """An isolation of one node from the other nodes. Clients can still reach it."""
+
+    direction: Direction
     for_us: Micros
 
 
-# --- disks -------------------------------------------------------------------------------
+# --- Disks -------------------------------------------------------------------------------
 
 
 class StallDisk(OnNodeForAWhile):
-    """The disk syncs nothing."""
+    """A disk stall: no sync completes."""
 
 
 class FailDisk(EndsProcess):
-    """The next sync fails; the process starts again later, from whatever is on the disk."""
+    """A failure of the next sync. The process later restarts from whatever is on the disk."""
 
 
 @attrs.frozen
 class FillDisk(OnNode):
+    """A disk that is full for `for_us`."""
+
     for_us: Micros
-    to_the_brim: bool = False  # among whole servers: the reserve is full, too
+    to_the_brim: bool = False  # also fill the reserved space (server level)
 
 
 @attrs.frozen
 class FailReads(OnNode):
-    """The disk cannot be read for a while: so many starts fail, one after the other."""
+    """An unreadable disk, which makes the next `starts` attempts to start the node fail."""
 
     starts: int
 
 
 @attrs.frozen
 class LoseDisk(OnNode):
-    """The data is gone, and the node with it, unless that could cost what was acknowledged."""
+    """The loss of a node's data and identity; skipped if acknowledged writes could be lost."""
 
-    at_once: bool = False  # one joint change instead of two, at node level
+    at_once: bool = False  # replace it in one joint change instead of two (node level)
 
 
-# --- members -----------------------------------------------------------------------------
+# --- Membership --------------------------------------------------------------------------
 
 
 @attrs.frozen
 class AddNode:
-    """A blank node joins."""
+    """The addition of an empty node to the cluster."""
 
 
 class RemoveNode(OnNode):
-    """The node is to leave the cluster."""
+    """The removal of a node from the cluster."""
 
 
 class Secede(ForAWhile):
-    """A node joins, and is cut off together with the leader before that makes a voter of it."""
+    """The addition of a node that is cut off together with the leader before its promotion."""
 
 
 class TransferLeadership(OnNode):
-    """The leader is asked to hand over to the node, or to the one it likes best (`LEADER`)."""
+    """A leadership transfer to the victim; with `LEADER`, the leader chooses the target."""
 
 
 @attrs.frozen
 class LoseQuorum:
-    """So many voters are lost for good, in this order, that an operator must force a change."""
+    """The permanent loss of voters, in this order, until an operator must force a recovery."""
 
     victims: tuple[Victim, ...]
-    best_first: bool = False  # instead: the longest logs, and best when the others lack some
+    best_first: bool = False  # instead lose the longest logs, preferably while others lag
 
 
 class ForceInVain(OnNode):
-    """An operator wants a node to go on alone that hears of a leader, or leads: it must refuse."""
+    """A forced recovery requested from a node that knows a leader or leads. It must refuse."""
 
 
-# --- with cores alone: as soon as something happens ---------------------------------------
+# --- Node level: faults that wait for a trigger -------------------------------------------
 
 
 class CrashWhileWriting(EndsProcess):
-    """The process dies as soon as it writes."""
+    """A crash during the node's next write."""
 
 
 @attrs.frozen
 class CrashWhenSending(OnNode):
+    """A crash as soon as the node has sent a message of the type named `message`."""
+
     message: str
     down_us: Micros
 
 
 @attrs.frozen
 class CutOffWhenSending(OnNode):
+    """An isolation of the node as soon as it has sent a message of the type named `message`."""
+
     message: str
     for_us: Micros
 
 
 class TakeSnapshotWhileBusy(OnNode):
-    """The node is asked for a snapshot as soon as its state machine has something to do."""
+    """A snapshot request that arrives as soon as the node's state machine is busy."""
 
 
 class Oust(ForAWhile):
-    """The leader hands over, and is cut off as it asks the next one to lead; clients reach it."""
+    """A leadership transfer whose leader is cut off as it sends TimeoutNow. Clients reach it."""
 
 
 class AskInVain(ForAWhile):
-    """The leader hands over to a node that freezes as it is asked to lead, and that goes on later."""
+    """A leadership transfer whose target is paused when TimeoutNow is sent, and resumes later."""
 
 
 @attrs.frozen
 class Ambush:
-    """The next leaders die so long after their election (figure 3.7), and start again later."""
+    """A crash of each of the next `leaders` leaders, `delay_us` after its election (figure 3.7)."""
 
     leaders: int
     delay_us: Micros
     down_us: Micros
-    unheard: bool = False  # nothing arrives that they said as leaders
+    unheard: bool = False  # also drop everything that they sent as leaders
 
 
 @attrs.frozen
 class AskLeaders:
-    """Each node that takes itself for the leader is asked to read, so many times, by lease or not."""
+    """A series of `times` reads on every node that believes itself to be the leader."""
 
     every_us: Micros
     times: int
-    elections: int  # 0: at once; else as soon as a leader is elected, the next so many ones
+    elections: int  # 0: start now; otherwise start after each of the next N elections
     by_lease: bool
 
 
 class BareQuorum(ForAWhile):
-    """A voter joins, is at once needed for the only quorum that is left, and has a slow disk."""
+    """The addition of a voter with a slow disk, which the only remaining quorum needs at once."""
 
 
-# --- with cores alone: at once ------------------------------------------------------------
+# --- Node level: immediate faults ---------------------------------------------------------
 
 
 @attrs.frozen
 class AdvanceClock(OnNode):
-    by_us: Micros  # back it never goes: it is a monotonic one
+    """A forward jump of the node's monotonic clock."""
+
+    by_us: Micros  # a monotonic clock never goes back
 
 
 class StopClock(OnNodeForAWhile):
-    """The node's clock stands still."""
+    """A stop of the node's clock."""
 
 
 class Strand(ForAWhile):
-    """The leader is cut off, and its clock stands still, so that it leads on alone."""
+    """An isolation of the leader with its clock stopped, so that it never steps down."""
 
 
 @attrs.frozen
 class Storm:
+    """A period in which messages are lost, duplicated and delayed."""
+
     loss: float
     duplication: float
     delay_tail_us: Micros
@@ -303,33 +325,35 @@ class Storm:
 
 
 class StallMachine(OnNodeForAWhile):
-    """The node's state machine applies and restores nothing."""
+    """A stall of the node's state machine: it applies and restores nothing."""
 
 
 @attrs.frozen
 class SpoilChunks(OnNode):
-    """The next pieces of a snapshot that the node reads, so many, come damaged from its disk."""
+    """A corruption of the next `chunks` snapshot chunks that the node reads from its disk."""
 
     chunks: int
 
 
 class CorruptDisk(OnNode):
-    """Something that was synced is damaged: the node refuses to start from it, and is replaced."""
+    """A corruption of synced data. The node refuses to start, and is replaced."""
 
 
 @attrs.frozen
 class Reshape:
-    """Several members come, go, move and change their roles at once, in one joint change."""
+    """A joint change that adds, removes, moves, promotes and demotes several members at once."""
 
     joining: int
-    learning: int  # nodes that join as learners
+    learning: int  # the number of nodes that join as learners
     leaving: tuple[Victim, ...]
-    demoted: tuple[Victim, ...]  # voters that become learners; a learner becomes a voter
+    demoted: tuple[Victim, ...]  # voters become learners, and learners become voters
     priorities: tuple[tuple[Victim, int], ...]
-    moving: tuple[Victim, ...] = ()  # members that are to be dialled elsewhere from now on
+    moving: tuple[Victim, ...] = ()  # members that get a new address
 
 
 class Impossible(Enum):
+    """The ways in which a configuration change can be invalid."""
+
     NO_VOTERS = "no voters"
     NOBODY_TO_LEAD = "nobody to lead"
     NAME_TAKEN = "name taken"
@@ -340,83 +364,89 @@ class Impossible(Enum):
 
 @attrs.frozen
 class Blunder:
-    """An operator asks the leader for what cannot be, and must be refused; no seed draws it."""
+    """An invalid configuration change, which the leader must refuse. No seed generates it."""
 
     impossible: Impossible
 
 
 @attrs.frozen
 class SetLease:
+    """A change of the lease duration by an operator; 0 turns leases off."""
+
     lease_us: Micros
 
 
-# --- with whole servers alone ------------------------------------------------------------
+# --- Server level ------------------------------------------------------------------------
 
 
 class CutPower(EndsProcess):
-    """The machine stops with all that its operating system had not synced; later it boots."""
+    """A power cut that loses all that the operating system has not synced; then a reboot."""
 
 
 class CutPowerWhileSaving(EndsProcess):
-    """The power fails between two steps of the server's next rename or deletion of files."""
+    """A power cut between two steps of the server's next rename or deletion of files."""
 
 
 class StopServer(EndsProcess):
-    """The server is told to stop, and does so in good order."""
+    """A graceful shutdown of the server."""
 
 
 class MoveServer(EndsProcess):
-    """The server dies, starts again later at another address, and an operator has it JOIN anew."""
+    """A crash and a restart at another address, after which an operator sends JOIN again."""
 
 
 class DiskDamage(Enum):
-    FLIPPED = "flipped"  # a bit is another
-    ASTRAY = "astray"  # what was written elsewhere is here
-    LOST = "lost"  # what was written never arrived
+    """The ways in which a disk can corrupt synced data."""
+
+    FLIPPED = "flipped"  # a flipped bit
+    ASTRAY = "astray"  # a misdirected write
+    LOST = "lost"  # a lost write
 
 
 @attrs.frozen
 class DamageDisk(OnNode):
-    """Something that was synced is damaged: the server refuses to go on, and is replaced."""
+    """A corruption of synced data. The server refuses to continue, and is replaced."""
 
     damage: DiskDamage
-    dies: bool  # the process too; it starts again at once
+    dies: bool  # whether the process also crashes, and restarts immediately
 
 
 class ResetStreams(OnNode):
-    """Every connection of the machine breaks."""
+    """A reset of all connections of the machine."""
 
 
 @attrs.frozen
 class JumpClock(OnNode):
-    """The wall clock is set, forwards or back."""
+    """A jump of the wall clock, forwards or backwards."""
 
     by_ms: int
 
 
 class ChangeKey(OnNode):
-    """A key has another value on this node than on the others, as after an error of its memory."""
+    """A silent change of one key's value on this node only, as after a memory error."""
 
 
 @attrs.frozen
 class PassHours:
-    """Every wall clock is set so far ahead of the log's time, and the leader stops in good order."""
+    """A jump of all wall clocks to `by_ms` past the log's time; the leader stops gracefully."""
 
     by_ms: int
 
 
 @attrs.frozen
 class TypeCommand:
+    """A command that an operator sends to one server after another, until one accepts it."""
+
     words: tuple[str, ...]
 
 
-# --- which strike where ------------------------------------------------------------------
+# --- Groups of faults --------------------------------------------------------------------
 
 ProcessFault: TypeAlias = Crash | Pause | SlowDown | DriftClock | TakeSnapshotNow
 DiskFault: TypeAlias = StallDisk | FailDisk | FillDisk | FailReads | LoseDisk
 MemberFault: TypeAlias = RemoveNode | TransferLeadership | ForceInVain
 NodeFault: TypeAlias = ProcessFault | DiskFault | MemberFault | Isolate
-"""What befalls one node, at either level."""
+"""The faults that affect one node, at either level."""
 LinkFault: TypeAlias = CutLinks | CutRing | FlapLinks | Swizzle | ClogLinks | SlowLinks
 CommonFault: TypeAlias = NodeFault | LinkFault | Freeze | Revolt | AddNode | Secede | LoseQuorum
 
@@ -424,13 +454,13 @@ TriggeredFault: TypeAlias = (
     CrashWhileWriting | CrashWhenSending | CutOffWhenSending | TakeSnapshotWhileBusy
 )
 CoreFault: TypeAlias = TriggeredFault | AdvanceClock | StopClock | StallMachine | SpoilChunks
-"""What befalls one running core."""
+"""The node-level faults that affect one running Raft core."""
 CompoundFault: TypeAlias = Oust | AskInVain | Ambush | AskLeaders | BareQuorum | Strand
 ConfigurationFault: TypeAlias = Reshape | Blunder | SetLease
 Fault: TypeAlias = (
     CommonFault | CoreFault | CompoundFault | ConfigurationFault | Storm | CorruptDisk
 )
-"""All that strikes cores."""
+"""All faults of the node level."""
 
 MachineFault: TypeAlias = (
     CutPower
@@ -442,28 +472,32 @@ MachineFault: TypeAlias = (
     | JumpClock
     | ChangeKey
 )
-"""What befalls one machine that runs a whole server."""
+"""The server-level faults that affect one machine."""
 ServerFault: TypeAlias = CommonFault | MachineFault | PassHours | TypeCommand
-"""All that strikes whole servers."""
+"""All faults of the server level."""
 
 
 @attrs.frozen
 class PlannedFault:
+    """A node-level fault, and the virtual time at which it is injected."""
+
     at_us: Micros
     fault: Fault
 
 
 @attrs.frozen
 class PlannedServerFault:
+    """A server-level fault, and the virtual time at which it is injected."""
+
     at_us: Micros
     fault: ServerFault
 
 
-# --- in words ----------------------------------------------------------------------------
+# --- Formatting --------------------------------------------------------------------------
 
 
 def describe_fault(fault: attrs.AttrsInstance) -> str:
-    """The fault as in a scenario file, with units: such as `Crash(victim=leader, down=20 ms)`."""
+    """Format a fault for a trace, with units: `Crash(victim=leader, down=20 ms)`."""
     fields = (
         _describe_field(field.name, getattr(fault, field.name))
         for field in attrs.fields(type(fault))
@@ -472,7 +506,7 @@ def describe_fault(fault: attrs.AttrsInstance) -> str:
 
 
 def _describe_field(name: str, value: object) -> str:
-    """A field; nothing if it says no."""
+    """Format one field of a fault. A false flag gives an empty string."""
     match value:
         case bool():
             return name.replace("_", " ") if value else ""
@@ -481,7 +515,7 @@ def _describe_field(name: str, value: object) -> str:
         case int() if name == "victim" and value < 0:
             return f"{name}={('sender', 'receiver', 'leader')[value]}"
         case int() if name in {"left", "right"}:
-            numbers = (str(number) for number in range(value.bit_length()) if value >> number & 1)
-            return f"{name}={{{', '.join(numbers)}}}"
+            node_numbers = (str(bit) for bit in range(value.bit_length()) if value >> bit & 1)
+            return f"{name}={{{', '.join(node_numbers)}}}"
         case _:
             return f"{name}={value}"

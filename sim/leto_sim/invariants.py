@@ -1,6 +1,6 @@
-"""What users bring besides their machine: what must always hold, and faults of their own.
+"""User-defined invariants and faults, and the classes that run them.
 
-Both act on `ClusterView`; the faults that Leto knows itself are in `leto_sim.faults`.
+Both work on a `ClusterView`. Leto's built-in faults are in `leto_sim.faults`.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,10 +19,16 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class Invariant:
-    """Something that must hold at every moment.
+    """A property of your own that must hold throughout a run.
 
-    `holds` may `assert`, return False, or return a text that says what is wrong; None and True
-    mean that it holds. With `every`, it is asked only once in so many events.
+    It is checked when a node's role, term, commit index, applied index or log changes, and at the
+    end of the run.
+
+    Attributes:
+        name: The name under which a violation is reported.
+        holds: A function of the cluster. It returns True or None if the property holds. Otherwise
+            it returns False or an explanation, or fails an `assert`.
+        every: The minimum number of events between two checks.
     """
 
     name: str
@@ -31,18 +37,18 @@ class Invariant:
 
 
 class InvariantChecker:
-    """Checks each of the user's invariants as often as the invariant asks for."""
+    """A checker of the user's invariants, each at its own interval."""
 
     def __init__(self, invariants: Sequence[Invariant], cluster: "ClusterView") -> None:
         self._cluster = cluster
-        self._next_check_event = dict.fromkeys(
-            invariants, 0
-        )  # the event from which on to look again
+        # For each invariant, the first event at which it is checked again.
+        self._next_check_event = dict.fromkeys(invariants, 0)
 
     def check_due(self) -> None:
+        """Check the invariants whose interval has elapsed."""
         events = self._cluster.events
-        for invariant, due in self._next_check_event.items():
-            if events >= due:
+        for invariant, next_check in self._next_check_event.items():
+            if events >= next_check:
                 self._next_check_event[invariant] = events + invariant.every
                 check_invariant(invariant, self._cluster)
 
@@ -52,62 +58,73 @@ class InvariantChecker:
 
 
 def check_invariant(invariant: Invariant, cluster: "ClusterView") -> None:
+    """Evaluate an invariant, and raise `PropertyViolated` if it does not hold."""
     try:
         verdict = invariant.holds(cluster)
-    except AssertionError as failed:
-        raise PropertyViolated(invariant.name, str(failed) or "it does not hold") from failed
+    except AssertionError as error:
+        raise PropertyViolated(invariant.name, str(error) or "it does not hold") from error
     if verdict is False or (isinstance(verdict, str) and verdict):
         raise PropertyViolated(invariant.name, verdict or "it does not hold")
 
 
 class CustomFault(Protocol):
-    """Something that goes wrong. Its `repr` is what a trace shows."""
+    """The protocol for a fault of your own. Traces show it as `str(fault)`."""
 
     def strike(self, cluster: "ClusterView") -> None:
-        """Goes wrong."""
+        """Inject the fault into `cluster`."""
 
     def mend(self, cluster: "ClusterView") -> None:
-        """Is right again. Also called when the storm is over, if it has not been before."""
+        """Undo the fault. Called when its duration or the run's fault phase ends."""
 
 
 @attrs.frozen(kw_only=True)
 class ScheduledFault:
-    """A fault of a user's, and when it strikes."""
+    """A custom fault, and when to inject it.
+
+    Attributes:
+        fault: The fault to inject.
+        for_us: The time after which the fault is undone.
+        at_us: The virtual time of the injection, or None to let the seed choose.
+        times: The number of injections. If `at_us` is given, there is only one.
+    """
 
     fault: CustomFault
-    for_us: Micros  # then it is mended
-    at_us: Micros | None = None  # None: at a time that the seed decides
-    times: int = 1  # at so many times; of a given time only at that
+    for_us: Micros
+    at_us: Micros | None = None
+    times: int = 1
 
 
 class CustomFaultRunner:
-    """Starts each of the user's faults at its time, and mends the fault afterwards."""
+    """A scheduler that injects each of the user's faults on time, and undoes it afterwards."""
 
     def __init__(
-        self, strikes: Sequence[ScheduledFault], cluster: "World", view: "ClusterView"
+        self, scheduled_faults: Sequence[ScheduledFault], cluster: "World", view: "ClusterView"
     ) -> None:
         self._cluster = cluster
         self._view = view
         self._active_faults: list[CustomFault] = []
         self._is_over = False
-        for number, strike in enumerate(strikes):
-            rng = stream(cluster.scenario.seed, "custom fault", number)
-            drawn = [rng.randrange(cluster.scenario.duration_us) for _ in range(strike.times)]
-            for at_us in drawn if strike.at_us is None else [strike.at_us]:
-                cluster.scheduler.at(at_us, self._inject, strike)
+        for fault_index, scheduled in enumerate(scheduled_faults):
+            rng = stream(cluster.scenario.seed, "custom fault", fault_index)
+            random_times = [
+                rng.randrange(cluster.scenario.duration_us) for _ in range(scheduled.times)
+            ]
+            for at_us in random_times if scheduled.at_us is None else [scheduled.at_us]:
+                cluster.scheduler.at(at_us, self._inject, scheduled)
 
     def heal(self) -> None:
-        """Mend the faults that are active, and start no more faults."""
+        """Undo the active faults, and inject no more."""
         self._is_over = True
         while self._active_faults:
             self._active_faults.pop().mend(self._view)
 
-    def _inject(self, strike: ScheduledFault) -> None:
+    def _inject(self, scheduled: ScheduledFault) -> None:
+        """Inject a fault and schedule its end, unless the fault phase is over."""
         if not self._is_over:
-            self._cluster.log_event(str(strike.fault))
-            self._active_faults.append(strike.fault)
-            strike.fault.strike(self._view)
-            self._cluster.scheduler.after(strike.for_us, self._heal_fault, strike.fault)
+            self._cluster.log_event(str(scheduled.fault))
+            self._active_faults.append(scheduled.fault)
+            scheduled.fault.strike(self._view)
+            self._cluster.scheduler.after(scheduled.for_us, self._heal_fault, scheduled.fault)
 
     def _heal_fault(self, fault: CustomFault) -> None:
         if not self._is_over:

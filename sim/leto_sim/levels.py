@@ -1,7 +1,7 @@
-"""The levels at which Leto is simulated, by name, and what each of them runs.
+"""The simulation levels: `node` simulates the Raft core, and `server` whole servers.
 
-A level is found without importing the other: each must run even where the other's code does not
-import.
+Levels are imported lazily and separately, so that each one works even if the other's code cannot be
+imported.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -19,14 +19,16 @@ LEVELS: Final[Mapping[str, str]] = {
     "node": "leto_sim.node_level.run",
     "server": "leto_sim.server_level.level",
 }
-"""Each level's name, and the module whose `LEVEL` it is."""
+"""The module that defines `LEVEL`, for each level name."""
 
-_SPLITTING_SEEDS: Final = range(1_009, 1 << 64, 10)  # tests and planted bugs rely on lower seeds
+_SPLITTING_SEEDS: Final = range(1_009, 1 << 64, 10)  # tests and mutants rely on lower seeds
 
 ScenarioT = TypeVar("ScenarioT", bound=AnyScenario)
 
 
 class UnknownLevel(ValueError):
+    """Raised for a level name other than `"node"` and `"server"`."""
+
     def __init__(self, name: object) -> None:
         known = " and ".join(f'"{level}"' for level in LEVELS)
         super().__init__(f"no such level {name!r}; there are {known}")
@@ -34,42 +36,64 @@ class UnknownLevel(ValueError):
 
 @attrs.frozen(kw_only=True)
 class Level(Generic[ScenarioT]):
-    """A way to simulate Leto: scenarios of a type of its own, drawn from seeds, and runs of them."""
+    """A simulation level: its scenario type, and the functions that draw and run scenarios.
+
+    Attributes:
+        name: `"node"` or `"server"`.
+        scenario_type: The class of this level's scenarios.
+        draw: Creates a scenario: `draw(seed, *, nodes, events_max)`.
+        without_clients: Returns a copy of a scenario without clients, for manual control.
+        default_system: Returns the built-in state machine and workload for a scenario.
+        new_run: Creates a run: `new_run(scenario, system, *, traced)`.
+        command_variants: Returns the command variants that a campaign should cover, if any.
+        system: The user's system under test, which replaces the default one.
+        draw_with_splits: Like `draw`, but with a shard split; None if the level has no shards.
+    """
 
     name: str
     scenario_type: type[ScenarioT]
-    draw: Callable[..., ScenarioT]  # (seed, *, nodes: int | None, events_max: int)
-    without_clients: Callable[[ScenarioT], ScenarioT]  # for a run that is driven by hand
-    default_system: Callable[[ScenarioT], SystemUnderTest]  # that run in such a scenario
-    new_run: Callable[..., Run]  # (scenario, parts, *, traced: bool)
-    command_variants: Callable[[], Sequence[str]] = (
-        tuple  # in which commands can come, if there are any
-    )
-    system: SystemUnderTest | None = None  # a user's, in place of the usual ones
-    draw_with_splits: Callable[..., ScenarioT] | None = None  # as `draw`, if clusters can divide
+    draw: Callable[..., ScenarioT]
+    without_clients: Callable[[ScenarioT], ScenarioT]
+    default_system: Callable[[ScenarioT], SystemUnderTest]
+    new_run: Callable[..., Run]
+    command_variants: Callable[[], Sequence[str]] = tuple
+    system: SystemUnderTest | None = None
+    draw_with_splits: Callable[..., ScenarioT] | None = None
 
     def scenario_for_seed(
         self, seed: int, *, nodes: int | None, events_max: int, splits: bool = False
     ) -> ScenarioT:
-        """The scenario in which a seed tests Leto itself. Some seeds divide without being asked."""
+        """Return the scenario with which a seed tests Leto itself.
+
+        It splits a shard if the level supports that, and either `splits` is true or the seed is one
+        of the splitting seeds (1009, 1019, ...).
+        """
         splits |= seed in _SPLITTING_SEEDS
         draw = self.draw_with_splits if splits and self.draw_with_splits else self.draw
         return draw(seed, nodes=nodes, events_max=events_max)
 
     def create_run(self, scenario: ScenarioT, *, traced: bool = False) -> Run:
+        """Create a run of the scenario, without starting it. A traced run records event texts."""
         return self.new_run(scenario, self.system or self.default_system(scenario), traced=traced)
 
-    def with_system(self, parts: SystemUnderTest) -> "Level[ScenarioT]":
-        return attrs.evolve(self, system=parts)
+    def with_system(self, system: SystemUnderTest) -> "Level[ScenarioT]":
+        """Return a copy of this level that simulates the given system instead of the default."""
+        return attrs.evolve(self, system=system)
 
 
 def level_named(name: str) -> Level[Any]:
+    """Return the level called `name`, importing it if necessary.
+
+    Raises:
+        UnknownLevel: The name is neither `"node"` nor `"server"`.
+    """
     if name not in LEVELS:
         raise UnknownLevel(name)
     return cast("Level[Any]", import_module(LEVELS[name]).LEVEL)
 
 
 def level_of(scenario: AnyScenario) -> Level[Any]:
+    """Return the level to which a scenario belongs; raise `TypeError` if it is no scenario."""
     for level in map(level_named, LEVELS):
         if isinstance(scenario, level.scenario_type):
             return level
@@ -77,7 +101,7 @@ def level_of(scenario: AnyScenario) -> Level[Any]:
 
 
 def run_scenario(level: Level[Any], scenario: AnyScenario) -> RunResult:
-    """Runs a scenario; if a property is violated, once more to see the last events."""
+    """Run a scenario. If it violates a property, rerun it with tracing to get its last events."""
     result = level.create_run(scenario).run()
     return result if result.violation is None else level.create_run(scenario, traced=True).run()
 
@@ -85,5 +109,6 @@ def run_scenario(level: Level[Any], scenario: AnyScenario) -> RunResult:
 def run_seed(
     level: Level[Any], seed: int, *, nodes: int | None, events_max: int, splits: bool = False
 ) -> RunResult:
+    """Draw the scenario of a seed, and run it with `run_scenario`."""
     scenario = level.scenario_for_seed(seed, nodes=nodes, events_max=events_max, splits=splits)
     return run_scenario(level, scenario)

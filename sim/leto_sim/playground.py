@@ -1,10 +1,10 @@
-"""The cluster of the playground, a web page in which visitors try Raft with three real servers.
+"""The simulated cluster behind the playground, a web page on which visitors try out Raft.
 
-Responsible for one visit: for what visitors can do, and for what the page draws. Both are plain data, since the
-page's JavaScript calls `do`, `advance` and `state` in a Web Worker.
+The page's JavaScript calls `do`, `advance` and `state` in a Web Worker, so actions and state are
+plain data.
 
-A visit repeats itself exactly from its seed and its actions, because each action is kept with the number of
-steps before it. The page writes both into its address.
+Each action is stored with the number of scheduler steps before it. A session can therefore be
+replayed exactly from its seed and its actions, which the page puts into its URL.
 """
 
 import json
@@ -37,7 +37,7 @@ from leto_sim.world.time import MS, SECOND
 if TYPE_CHECKING:
     from leto_sim.view.recording import MessageFlight
 
-_CONFIG: Final = Config(  # a visitor can follow an election, and a snapshot is soon needed
+_CONFIG: Final = Config(  # slow elections to watch, and a short log to force snapshots
     heartbeat_interval_us=250 * MS,
     election_timeout_min_us=1_500 * MS,
     election_timeout_max_us=3_000 * MS,
@@ -51,78 +51,80 @@ _TERMINAL_BEHAVIOUR: Final = ClientBehaviour(
     leave_chance=0.0,
     follows=False,
 )
-_SLOW_MOTION_US: Final = 50 * MS  # so long a command is watched in slow motion
+_SLOW_MOTION_US: Final = 50 * MS  # how long a command is shown in slow motion
 _SLOW_DISK_US: Final = 5 * SECOND
-_FILE_TAIL_BYTES: Final = 256  # of the end of a file
-_LOST_AFTER_EVENTS: Final = 40  # a message that has not arrived by then
+_FILE_TAIL_BYTES: Final = 256  # how much of each file's end is shown
+_LOST_AFTER_EVENTS: Final = 40  # a message still in flight after this many is shown as lost
 
 Action: TypeAlias = Sequence[str]
-"""What a visitor does, and its arguments: `("type", "id1", "SET a b")`, `("kill", "id2")`."""
+"""A visitor's action and its arguments: `("type", "id1", "SET a b")`, `("kill", "id2")`."""
 
 
 class Terminal:
-    """A terminal at one node: its commands use one connection, as in redis-cli."""
+    """A terminal like redis-cli, with one connection to one node."""
 
-    def __init__(self, node: str, now_us: Callable[[], int], tell: Callable[[Json], None]) -> None:
+    def __init__(self, node: str, now_us: Callable[[], int], emit: Callable[[Json], None]) -> None:
         self._node = node
         self._now_us = now_us
-        self._emit = tell
+        self._emit = emit
         self._queued: deque[Request] = deque()
         self._sent_us = 0
-        self.pending_count = 0  # commands without a reply
+        self.pending_count = 0  # commands that have no reply yet
 
     def __call__(self) -> Sequence[ClientRequest]:
-        """The next commands, for the simulated client."""
-        questions = [
+        """Hand the queued commands to the simulated client, which polls by calling this."""
+        requests = [
             ClientRequest(request, self._reply_handler(request)) for request in self._queued
         ]
-        if questions:
+        if requests:
             self._sent_us = self._now_us()
             self._queued.clear()
-        return questions
+        return requests
 
     @property
     def is_busy(self) -> bool:
-        """Whether a command has just left; some wait for hours, such as BLPOP."""
-        is_new = self._now_us() < self._sent_us + _SLOW_MOTION_US
-        return is_new and self.pending_count > len(self._queued)
+        """True shortly after sending an unanswered command; BLPOP, say, may wait for hours."""
+        was_just_sent = self._now_us() < self._sent_us + _SLOW_MOTION_US
+        return was_just_sent and self.pending_count > len(self._queued)
 
     def type(self, line: str) -> None:
-        """Take a line as redis-cli does."""
+        """Split a typed line into arguments, and queue it as a command."""
         try:
-            words = shlex.split(line)
+            args = shlex.split(line)
         except ValueError:
             self.write("Invalid argument(s)")
             return
-        if words:
+        if args:
             self.pending_count += 1
-            self._queued.append(tuple([word.encode() for word in words]))
+            self._queued.append(tuple([arg.encode() for arg in args]))
 
-    def on_push(self, news: Reply) -> None:
-        """Show a message of a channel."""
-        self.write(format_like_redis_cli(news))
+    def on_push(self, push: Reply) -> None:
+        """Print a push message, such as one from a subscribed channel."""
+        self.write(format_like_redis_cli(push))
 
     def _reply_handler(self, request: Request) -> Callable[[Reply], None]:
-        def heard(reply: Reply) -> None:
+        """Return the callback that prints the reply to `request`."""
+
+        def on_reply(reply: Reply) -> None:
             self.pending_count -= 1
             if reply is CONNECTION_LOST:
                 self.write("Error: Server closed the connection")
             else:
                 self.write(format_like_redis_cli(reply), request, encode_reply(reply, RESP2))
 
-        return heard
+        return on_reply
 
     def write(self, text: str, request: Request = (), received: bytes = b"") -> None:
-        """Write lines into the terminal, with the bytes that were on the wire."""
-        asked = b" ".join(request).decode("utf-8", "replace")
+        """Print text in the terminal, with the raw bytes of the request and the reply."""
+        request_text = b" ".join(request).decode("utf-8", "replace")
         wire = [
             repr(data)[2:-1] for data in (encode_request(request) if request else b"", received)
         ]
-        self._emit({"node": self._node, "text": text, "asked": asked, "wire": wire})
+        self._emit({"node": self._node, "text": text, "asked": request_text, "wire": wire})
 
 
 class Playground(SimulatedCluster):
-    """Three servers, a terminal at each, and what can happen to them."""
+    """A cluster of three servers with a terminal each, controlled by a visitor's actions."""
 
     def __init__(self, seed: int = 1) -> None:
         scenario = ServerScenario(seed=seed, nodes=3, config=_CONFIG, workload=Workload(clients=0))
@@ -131,23 +133,23 @@ class Playground(SimulatedCluster):
         self.steps = 0
         self.actions: list[tuple[int, Action]] = []
         self._terminals: dict[str, Terminal] = {}
-        self._terminal_output: list[Json] = []  # in terminals, since the page has last asked
+        self._terminal_output: list[Json] = []  # accumulated since the last `state` call
         self._message_ids = count()
-        self._flights: dict[int, MessageFlight] = {}  # messages that are on their way, by number
+        self._flights: dict[int, MessageFlight] = {}  # messages in flight, by id
         self._flights_reported = 0
         self._open_terminals()
 
-    # --- time -----------------------------------------------------------------------------
+    # --- Time -----------------------------------------------------------------------------
 
     def advance(self, until_us: int, steps_max: int) -> None:
-        """Let things happen until that time, but not more than so many."""
+        """Advance virtual time to `until_us`, but by at most `steps_max` scheduler steps."""
         for _ in range(steps_max):
             if self.now_us >= until_us:
                 return
             self._step()
 
     def next_event(self) -> None:
-        """Let something happen to a node; that time passes is not worth a step."""
+        """Advance to the next event that happens on a node and is not a timer."""
         events, names = self.events, {node.name for node in self.nodes}
         while (
             self.events == events
@@ -157,29 +159,29 @@ class Playground(SimulatedCluster):
             self._step()
 
     def replay(self, actions: Sequence[tuple[int, Action]]) -> Iterator[int]:
-        """Repeat a visit; yields how many actions are done."""
-        for number, (at_step, action) in enumerate(actions):
+        """Replay a session's actions, periodically yielding how many are done."""
+        for done_count, (at_step, action) in enumerate(actions):
             while self.steps < at_step:
                 self._step()
                 if self.steps % 1_000 == 0:
-                    yield number
+                    yield done_count
             self.do(action)
 
     def link(self) -> str:
-        """The actions of this visit as JSON, for the page's address."""
+        """Return this session's actions as JSON, for the page's URL."""
         return json.dumps(self.actions, separators=(",", ":"))
 
     def _step(self) -> None:
         self._call_checked(self._run.scheduler.step)
         self.steps += 1
 
-    # --- what visitors do -------------------------------------------------------------------
+    # --- Visitors' actions ------------------------------------------------------------------
 
     def do(self, action: Action) -> None:
-        """Do something now, and keep it for a replay."""
+        """Perform an action now, and record it for replay."""
         self.actions.append((self.steps, tuple(action)))
-        what, *arguments = action
-        self._action_handlers[what](*arguments)
+        action_name, *arguments = action
+        self._action_handlers[action_name](*arguments)
         self._open_terminals()
 
     @property
@@ -197,6 +199,7 @@ class Playground(SimulatedCluster):
         }
 
     def _type(self, name: str, line: str) -> None:
+        """Type a line into a node's terminal; print a connection error if the node is down."""
         terminal, machine = self._terminals[name], self._nemesis.machine(name)
         if machine.process is None:
             terminal.write(
@@ -206,7 +209,8 @@ class Playground(SimulatedCluster):
             terminal.type(line)
 
     def _open_terminals(self) -> None:
-        cluster = self._run.cluster  # type: ignore[attr-defined]  # a run of whole servers has one
+        """Start a terminal client for each node that has none yet."""
+        cluster = self._run.cluster  # type: ignore[attr-defined]  # server-level runs have one
         for machine in cluster.machines:
             if machine.name not in self._terminals:
                 terminal = Terminal(machine.name, lambda: self.now_us, self._terminal_output.append)
@@ -214,52 +218,55 @@ class Playground(SimulatedCluster):
                 cluster.run_client(name, [machine.client_address], terminal, _TERMINAL_BEHAVIOUR)
                 self._terminals[machine.name] = terminal
 
-    # --- what the page draws ------------------------------------------------------------------
+    # --- State for the page -------------------------------------------------------------------
 
     @property
     def latest_event_text(self) -> str:
-        """The last event, in words."""
+        """The description of the most recent event."""
         assert self._recording is not None, "it was asked for"
         return self._recording.moments[-1].text
 
     def state(self) -> str:
-        """Everything that the page draws, as JSON."""
-        shown, self._terminal_output[:] = [*self._terminal_output], []
+        """Return all that the page draws as JSON, with output and messages since the last call."""
+        output, self._terminal_output[:] = [*self._terminal_output], []
         state = {
             "latest": self.latest_event_text,
-            "nodes": [self._node_as_json(standing) for standing in self._run.node_summaries()],
+            "nodes": [self._node_as_json(summary) for summary in self._run.node_summaries()],
             "messages": list(self._message_updates()),
-            "shown": shown,
+            "shown": output,
         }
         return json.dumps(state)
 
     @property
     def is_busy(self) -> bool:
-        """Whether something happens that is worth watching in slow motion."""
-        votes = ["vote" in passage.text.lower() for passage in self._flights.values()]
-        return any(votes) or any(one.is_busy for one in self._terminals.values())
+        """True while an election or a command is worth watching in slow motion."""
+        votes = ["vote" in flight.text.lower() for flight in self._flights.values()]
+        return any(votes) or any(terminal.is_busy for terminal in self._terminals.values())
 
-    def _node_as_json(self, standing: Sequence[Json]) -> Mapping[str, Json]:
+    def _node_as_json(self, summary: Sequence[Json]) -> Mapping[str, Json]:
         keys = ("name", "up", "paused", "role", "term", "vote", "commit", "applied", "log", "disk")
-        return dict(zip(keys, standing, strict=True))
+        return dict(zip(keys, summary, strict=True))
 
     def _message_updates(self) -> Iterator[Json]:
-        """Messages that were sent or have arrived since the page has last asked."""
+        """Yield the changes to messages in flight since the last call.
+
+        A new message is `[id, source, target, text]`, and a finished one `[id, has arrived]`.
+        """
         assert self._recording is not None, "it was asked for"
         recording = self._recording
-        for passage in recording.flights[self._flights_reported :]:
-            number = next(self._message_ids)
-            self._flights[number] = passage
-            yield [number, passage.source, passage.target, passage.text]
+        for flight in recording.flights[self._flights_reported :]:
+            message_id = next(self._message_ids)
+            self._flights[message_id] = flight
+            yield [message_id, flight.source, flight.target, flight.text]
         self._flights_reported = len(recording.flights)
-        for number, passage in list(self._flights.items()):
-            is_lost = self.events - passage.sent_event > _LOST_AFTER_EVENTS
-            if passage.arrivals or is_lost:
-                del self._flights[number]
-                yield [number, bool(passage.arrivals)]
+        for message_id, flight in list(self._flights.items()):
+            is_lost = self.events - flight.sent_event > _LOST_AFTER_EVENTS
+            if flight.arrivals or is_lost:
+                del self._flights[message_id]
+                yield [message_id, bool(flight.arrivals)]
 
     def files(self, name: str) -> str:
-        """The files of a node, each with its last bytes, as JSON."""
+        """Return the name, size and last bytes of each of a node's files, as JSON."""
         directory = self._nemesis.machine(name).directory
         return json.dumps(
             [
@@ -270,7 +277,7 @@ class Playground(SimulatedCluster):
 
 
 def format_like_redis_cli(reply: Reply, indent: str = "") -> str:
-    """A reply as redis-cli shows it."""
+    """Format a reply as redis-cli prints it."""
     match reply:
         case Simple(text=text):
             return text
@@ -297,7 +304,7 @@ def format_like_redis_cli(reply: Reply, indent: str = "") -> str:
         return "(empty array)"
     width = len(str(len(elements)))
     lines = [
-        f"{number:>{width}}) {format_like_redis_cli(element, indent + ' ' * (width + 2))}"
-        for number, element in enumerate(elements, 1)
+        f"{position:>{width}}) {format_like_redis_cli(element, indent + ' ' * (width + 2))}"
+        for position, element in enumerate(elements, 1)
     ]
     return f"\n{indent}".join(lines)

@@ -1,7 +1,7 @@
-"""Processes that run seeds, and end when they are told to.
+"""A process pool for running seeds that shuts down promptly and cleanly.
 
-What a pool does not do of itself: leave Ctrl-C to the first process, from the very beginning;
-end without waiting for what is under way; and end if the first process dies, however suddenly.
+It adds three things to `ProcessPoolExecutor`: workers ignore Ctrl-C from their very start, they can
+be terminated in the middle of a task, and they exit if the parent dies.
 """
 
 import os
@@ -14,76 +14,83 @@ from multiprocessing.connection import wait
 from threading import Event, Thread, current_thread, main_thread
 from typing import Final, TypeVar
 
-EXIT_ORPHANED: Final = 128 + 1  # as a shell says of SIGHUP
+EXIT_ORPHANED: Final = 128 + 1  # the shell's convention for SIGHUP
 _SHUTDOWN_WAIT_SECONDS: Final = 10
 ResultT = TypeVar("ResultT")
 
 
 class WorkerPool(ProcessPoolExecutor):
+    """A pool of `jobs` spawned worker processes."""
+
     def __init__(self, jobs: int) -> None:
-        # Spawned ones share nothing with this one, not even the hash seed.
+        # Spawned workers share nothing with this process, not even the hash seed.
         super().__init__(jobs, mp_context=get_context("spawn"), initializer=_init_worker)
         self._unrelated_children = set(active_children())
 
     def submit(
         self, fn: Callable[..., ResultT], /, *args: object, **kwargs: object
     ) -> "Future[ResultT]":
-        # A process that begins now inherits what this thread blocks.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        """Submit a task with interrupts deferred, because this may start a worker."""
+        # A new worker inherits this thread's signal mask.
+        previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             with _defer_interrupts():
                 return super().submit(fn, *args, **kwargs)
         finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+            signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
     def terminate(self) -> None:
-        """Ends every process, whatever it is doing, and waits until nothing is left of the pool."""
-        is_told = Event()
+        """Kill all workers, even busy ones, and wait until the pool has shut down."""
+        marker_done = Event()
         try:
-            self.submit(int).add_done_callback(lambda _: is_told.set())
+            self.submit(int).add_done_callback(lambda _: marker_done.set())
         except BrokenExecutor:
-            is_told.set()
-        closing = Thread(target=self.shutdown, kwargs={"cancel_futures": True})
-        closing.start()
-        # The pool's own thread must have forgotten what was cancelled before it sees its
-        # processes die: it would take the one for the other, and fail with a traceback.
-        is_told.wait(_SHUTDOWN_WAIT_SECONDS)
+            marker_done.set()
+        shutdown_thread = Thread(target=self.shutdown, kwargs={"cancel_futures": True})
+        shutdown_thread.start()
+        # Wait for the marker task: the pool's manager thread must drop the cancelled futures before
+        # it sees the workers die, or it tries to fail them and prints a traceback.
+        marker_done.wait(_SHUTDOWN_WAIT_SECONDS)
         for process in set(active_children()) - self._unrelated_children:
             process.terminate()
-        closing.join()  # else Python might end just then, and talk to a thread that is gone
+        shutdown_thread.join()  # otherwise Python could exit and signal a thread that is gone
 
 
 @contextmanager
 def sigterm_as_interrupt() -> Generator[None]:
-    """SIGTERM interrupts the program, as Ctrl-C does."""
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    """Make SIGTERM raise `KeyboardInterrupt` within the block, as Ctrl-C does."""
+    previous_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        signal.signal(signal.SIGTERM, previous_handler)
 
 
 @contextmanager
 def _defer_interrupts() -> Generator[None]:
-    """Else a process that has just begun might never be told what to do, and fail with a traceback.
+    """Postpone SIGINT and SIGTERM until the end of the block.
 
-    To block the signal is not enough: another thread may take it, and Python interrupts this one.
+    Otherwise a worker that has just started might never get its initial data, and print a
+    traceback. Blocking the signals is not enough: another thread could receive one, and Python
+    would still interrupt the main thread.
     """
     if current_thread() is not main_thread():
         yield
         return
-    came: list[int] = []
-    before = {
-        number: signal.signal(number, lambda number, _: came.append(number))
-        for number in (signal.SIGINT, signal.SIGTERM)
+    received: list[int] = []
+    previous_handlers = {
+        signal_number: signal.signal(
+            signal_number, lambda signal_number, _: received.append(signal_number)
+        )
+        for signal_number in (signal.SIGINT, signal.SIGTERM)
     }
     try:
         yield
     finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
-        if came:
-            signal.raise_signal(came[0])
+        for signal_number, handler in previous_handlers.items():
+            signal.signal(signal_number, handler)
+        if received:
+            signal.raise_signal(received[0])
 
 
 def _init_worker() -> None:
@@ -92,7 +99,7 @@ def _init_worker() -> None:
 
 
 def _exit_with_parent() -> None:
-    """Without its parent this process would run on for ever, for nothing."""
+    """Wait until the parent process dies, then exit, so that no orphan keeps running."""
     parent = parent_process()
     assert parent is not None, "a worker has a parent"
     wait([parent.sentinel])

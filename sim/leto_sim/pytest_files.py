@@ -1,4 +1,4 @@
-"""A scenario as a test that fails while the bug is there: what `leto-sim shrink --pytest` writes."""
+"""Regression tests generated from scenarios by `leto-sim shrink --pytest`."""
 
 from leto_sim.levels import run_scenario
 from leto_sim.result import RunResult
@@ -18,12 +18,14 @@ def test_{name}() -> None:
 
 
 def render_pytest_file(saved: SavedScenario) -> str:
-    words = (saved.violates or "every property holds").lower()
-    name = "".join(letter if letter.isalnum() else "_" for letter in words)
-    # What TOML escapes with a backslash must reach TOML with it.
+    """Return the source of a test module that runs the scenario, and fails on a violation."""
+    property_name = (saved.violates or "every property holds").lower()
+    name = "".join(letter if letter.isalnum() else "_" for letter in property_name)
+    # Double the backslashes, so that TOML's escapes survive the Python string literal.
     return _TEMPLATE.format(scenario=write_scenario(saved).replace("\\", "\\\\"), name=name)
 
 
 def run_text(text: str) -> RunResult:
+    """Parse the text of a scenario file, and run the scenario."""
     saved = read_scenario(text)
     return run_scenario(saved.find_level(), saved.scenario)

@@ -1,7 +1,7 @@
-"""Simulated clusters in pytest: fixtures, seeds, and what a failure shows.
+"""The pytest plugin: fixtures for simulated clusters, seed parametrization, and failure reports.
 
-Loaded in every test run where the distribution is installed, so it loads nothing of the simulator
-before a test asks. What it offers: `docs/reference/simulation-library.md`.
+pytest loads it in every run once Leto is installed, so it imports the simulator only when a test
+needs it. See `docs/reference/simulation-library.md`.
 """
 
 from __future__ import annotations
@@ -84,23 +84,25 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Parametrize each test that uses `leto_seed`, by `--leto-seeds` or by its marker."""
     if "leto_seed" in metafunc.fixturenames:
-        asked = cast("range | None", metafunc.config.getoption("--leto-seeds"))
+        requested_seeds = cast("range | None", metafunc.config.getoption("--leto-seeds"))
         marker = metafunc.definition.get_closest_marker(MARK)
         options = _OPTIONS if marker is None else {**_OPTIONS, **marker.kwargs}
-        seeds = asked if asked is not None else range(options["seeds"])
+        seeds = requested_seeds if requested_seeds is not None else range(options["seeds"])
         metafunc.parametrize("leto_seed", seeds, ids=lambda seed: f"seed{seed}")
 
 
 def pytest_collection_finish() -> None:
-    if memory := sys.modules.get("leto_sim.programs.module_isolation"):
-        memory.record_original_variables()
+    """Record the programs' module variables before any test can change them."""
+    if module_isolation := sys.modules.get("leto_sim.programs.module_isolation"):
+        module_isolation.record_original_variables()
 
 
 @pytest.fixture
 def leto_scenario(request: pytest.FixtureRequest, leto_seed: int) -> AnyScenario:
-    """What is strange about a run, drawn from `leto_seed`."""
-    from leto_sim.levels import level_named  # noqa: PLC0415 - see the docstring
+    """Return the scenario that `leto_seed` generates."""
+    from leto_sim.levels import level_named  # noqa: PLC0415 - lazy import
 
     options = _marker_options(request.node)
     level = level_named(options["level"])
@@ -110,8 +112,8 @@ def leto_scenario(request: pytest.FixtureRequest, leto_seed: int) -> AnyScenario
 
 @pytest.fixture
 def leto_cluster(request: pytest.FixtureRequest, leto_seed: int) -> SimulatedCluster:
-    """A cluster in a calm world, in virtual time; the test drives it."""
-    from leto_sim.simulated_cluster import SimulatedCluster  # noqa: PLC0415 - see the docstring
+    """Return a `SimulatedCluster` without faults, which the test controls."""
+    from leto_sim.simulated_cluster import SimulatedCluster  # noqa: PLC0415 - lazy import
 
     options = _marker_options(request.node)
     cluster = SimulatedCluster(
@@ -128,9 +130,9 @@ def leto_cluster(request: pytest.FixtureRequest, leto_seed: int) -> SimulatedClu
 
 @pytest.fixture
 def leto_world(request: pytest.FixtureRequest, leto_seed: int) -> World:
-    """Servers for programs of yours, in virtual time: `leto_world.run(test)`."""
-    from leto_sim.programs.report import add_failure_note  # noqa: PLC0415 - see the docstring
-    from leto_sim.programs.world import World  # noqa: PLC0415 - see the docstring
+    """Return simulated servers for your own programs: use `leto_world.run(test)`."""
+    from leto_sim.programs.report import add_failure_note  # noqa: PLC0415 - lazy import
+    from leto_sim.programs.world import World  # noqa: PLC0415 - lazy import
 
     options = _marker_options(request.node)
     is_recorded = request.config.getoption("--leto-view")
@@ -145,12 +147,12 @@ def leto_world(request: pytest.FixtureRequest, leto_seed: int) -> World:
 _CLUSTER: pytest.StashKey[SimulatedCluster] = pytest.StashKey()
 
 
-# Not `wrapper=True`, which pluggy knows only since 1.2: pytest 7.4 runs with older ones.
+# Not `wrapper=True`, which needs pluggy 1.2: pytest 7.4 also runs with older versions.
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, Result[pytest.TestReport], None]:
-    """A test that failed shows the run, as small as it can be made, and how to see it again."""
+    """Add statistics to a passed test's report, or the shrunk run to a failed test's."""
     with _hide_library_frames(call.excinfo):
         outcome = yield
     report = outcome.get_result()
@@ -159,61 +161,62 @@ def pytest_runtest_makereport(
     simulated = getattr(sys.modules.get("leto_sim.simulation"), "simulated", {})
     counts = dict(simulated)
     simulated.clear()
-    if report.passed and counts:  # under the test with `-rP`; and for the summary
-        told = (f"{name.replace('_', ' '):<20}{count:>10,}" for name, count in counts.items())
-        report.sections.append((SECTION, "\n".join(told)))
+    if report.passed and counts:  # shown by `-rP`, and used by the summary
+        lines = (f"{name.replace('_', ' '):<20}{count:>10,}" for name, count in counts.items())
+        report.sections.append((SECTION, "\n".join(lines)))
         report.user_properties.append((_STATS_PROPERTY, counts))
     elif report.failed and call.excinfo is not None:
         message = str(call.excinfo.value)
         _describe_failure(item, report, call.excinfo.value)
-        if str(call.excinfo.value) != message:  # it tells of the smaller run now
+        if str(call.excinfo.value) != message:  # the message now describes the shrunk run
             with _hide_library_frames(call.excinfo):
                 report.longrepr = item.repr_failure(call.excinfo)
 
 
 def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseException) -> None:
+    """Add a section to a failed test's report that shows the run and how to repeat it."""
     if "leto_sim.result" not in sys.modules:
-        return  # nothing was simulated
+        return  # the test simulated nothing
     try:
-        from leto_sim.pytest_report import FailureReport  # noqa: PLC0415 - see the docstring
+        from leto_sim.pytest_report import FailureReport  # noqa: PLC0415 - lazy import
     except ModuleNotFoundError as missing:
         report.sections.append((SECTION, str(missing_dependency_error(missing))))
         return
     terminal = item.config.pluginmanager.get_plugin("terminalreporter")
 
-    def tell(text: str) -> None:
-        if terminal is not None:  # a worker of pytest-xdist has none
+    def print_to_terminal(text: str) -> None:
+        if terminal is not None:  # pytest-xdist workers have none
             terminal.write_line(f"\n{item.nodeid}\n{text}")
 
     cluster = item.stash.get(_CLUSTER, None)
-    again = _rerun_command(item, cluster)
-    description = FailureReport(
+    rerun_command = _rerun_command(item, cluster)
+    failure_report = FailureReport(
         path=item.config.rootpath / FOLDER / file_name(item.nodeid),
-        rerun_command=again,
-        print_now=tell,
+        rerun_command=rerun_command,
+        print_now=print_to_terminal,
         attempts_max=cast("int", item.config.getoption("--leto-attempts")),
         shrink_s=cast("float", item.config.getoption("--leto-shrink")),
     )
     try:
-        told = description.describe(error, cluster)
-    except BaseException as ended:  # a time limit, or Ctrl-C once more
-        if isinstance(ended, Exception):
+        section_text = failure_report.describe(error, cluster)
+    except BaseException as interrupt:  # a test timeout, or a second Ctrl-C
+        if isinstance(interrupt, Exception):
             raise
-        told, description.ended_by = description.notice, ended
-    if told is not None:
-        report.sections.append((SECTION, f"{told}\n\nagain       {again}"))
-    if isinstance(description.ended_by, KeyboardInterrupt):
+        section_text, failure_report.ended_by = failure_report.notice, interrupt
+    if section_text is not None:
+        report.sections.append((SECTION, f"{section_text}\n\nagain       {rerun_command}"))
+    if isinstance(failure_report.ended_by, KeyboardInterrupt):
         item.session.shouldstop = "interrupted while a failure was made small"
 
 
 @contextmanager
 def _hide_library_frames(excinfo: pytest.ExceptionInfo[BaseException] | None) -> Generator[None]:
-    """Leaves the library's frames out of a failure, unless it is the library that failed."""
+    """Hide Leto's frames from pytest's traceback, unless the failure is a bug in Leto."""
     names = [name for name in sys.modules if name.partition(".")[0] in _LETO_PACKAGES]
     if excinfo is None or not _is_user_error(excinfo):
         names = []
     for name in names:
-        vars(sys.modules[name])["__tracebackhide__"] = True  # pytest asks the frame's globals
+        vars(sys.modules[name])["__tracebackhide__"] = True  # pytest reads frame globals
     try:
         yield
     finally:
@@ -222,17 +225,20 @@ def _hide_library_frames(excinfo: pytest.ExceptionInfo[BaseException] | None) ->
 
 
 def _is_user_error(excinfo: pytest.ExceptionInfo[BaseException]) -> bool:
-    """An assertion or a missing key within the library is a bug of its own."""
+    """Return whether an exception comes from user code, or is one that Leto raises on purpose.
+
+    Other built-in exceptions from inside Leto, such as `AssertionError`, are bugs in Leto.
+    """
     raised_in = str(excinfo.traceback[-1].frame.f_globals.get("__name__"))
-    is_users = raised_in.partition(".")[0] not in _LETO_PACKAGES
-    is_told = excinfo.type.__module__ != "builtins" or excinfo.type in {TypeError, ValueError}
-    return is_users or is_told
+    is_from_user_code = raised_in.partition(".")[0] not in _LETO_PACKAGES
+    is_deliberate = excinfo.type.__module__ != "builtins" or excinfo.type in {TypeError, ValueError}
+    return is_from_user_code or is_deliberate
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Names the tests in which no machine was ever restored: they prove little.
+    """List the passed tests that never restored a snapshot, and so did not test `restore`.
 
-    Not beside a failure, which may be one of `restore` and has to be mended first.
+    Skip this if a test failed: that failure may be in `restore`, and should be fixed first.
     """
     if terminalreporter.getreports("failed"):
         return
@@ -253,16 +259,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             terminalreporter.write_line(f"  {test}")
 
 
-def file_name(test: str) -> str:
-    """Short enough for every file system, whatever the test's parameters are."""
-    name = re.sub(r"[^\w.-]+", "-", test).strip("-")
+def file_name(test_id: str) -> str:
+    """Convert a test id into a file name that is safe and short enough for any file system."""
+    name = re.sub(r"[^\w.-]+", "-", test_id).strip("-")
     if len(name) <= _NAME_MAX:
         return name
     return f"{name[:_NAME_MAX]}-{zlib.crc32(name.encode()):08x}"
 
 
 def write_artifact(file: Path, text: str) -> str:
-    """Write a file of a failed test; return where it is, as seen from here, or why it is not."""
+    """Write a file for a failed test. Return its path for display, or why writing failed."""
     try:
         if not file.parent.is_dir():
             file.parent.mkdir(parents=True)
@@ -274,14 +280,16 @@ def write_artifact(file: Path, text: str) -> str:
 
 
 def _rerun_command(item: pytest.Item, cluster: SimulatedCluster | None) -> str:
+    """Return the pytest command that repeats this test with the same seed."""
     params = getattr(getattr(item, "callspec", None), "params", {})
     seed = params.get("leto_seed")
-    seeds = "" if seed is None else f" --leto-seeds {seed}..{seed}"
-    page = "" if cluster is None else " --leto-view"
-    return f"pytest {shlex.quote(item.nodeid)}{seeds}{page}"
+    seed_flag = "" if seed is None else f" --leto-seeds {seed}..{seed}"
+    view_flag = "" if cluster is None else " --leto-view"
+    return f"pytest {shlex.quote(item.nodeid)}{seed_flag}{view_flag}"
 
 
 def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
+    """Return the options of the test's `leto` marker with defaults; reject unknown options."""
     marker = item.get_closest_marker(MARK)
     options: Mapping[str, Any] = {} if marker is None else marker.kwargs
     if unknown := sorted(set(options) - set(_OPTIONS)):
@@ -293,5 +301,6 @@ def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
 
 
 def _parse_seeds(text: str) -> range:
+    """Parse `N` as the first N seeds, or `A..B` as an inclusive range."""
     first, dots, last = text.partition("..")
     return range(int(first), int(last) + 1) if dots else range(int(first))

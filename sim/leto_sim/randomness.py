@@ -1,4 +1,4 @@
-"""Where chance comes from: `leto_sim.world.randomness`."""
+"""The released import path of `stream`, which is defined in `leto_sim.world.randomness`."""
 
 from leto_sim.world.randomness import stream
 

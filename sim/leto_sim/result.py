@@ -1,4 +1,4 @@
-"""What a run of the simulator ends with, whichever level it simulated."""
+"""The results and violations of simulated runs, at both levels."""
 
 from collections.abc import Callable, Mapping
 from traceback import extract_tb, walk_tb
@@ -11,16 +11,20 @@ from leto.raft.types import Micros
 
 @attrs.frozen(kw_only=True)
 class Evidence:
-    """The part of what clients saw that shows a violation."""
+    """The parts of a run that demonstrate a violation."""
 
-    lines: tuple[str, ...] = ()  # for the eyes
-    # Each one's client, when it was invoked as the history counts, and what was asked.
+    lines: tuple[str, ...] = ()  # text for display
+    # The client operations involved, each as (client, invocation time in the history, request
+    # text).
     operations: tuple[tuple[str, int, str], ...] = ()
-    events: "tuple[TraceLine, ...]" = ()  # where the writes that it is about were asked for
+    events: "tuple[TraceLine, ...]" = ()  # the trace lines of the writes involved
 
 
 class PropertyViolated(Exception):
-    """Ends the run. `evidence`, which may take long, is asked in traced runs only."""
+    """A checker's exception, which ends the run.
+
+    `evidence` may be slow, so it is called only in traced runs.
+    """
 
     def __init__(
         self,
@@ -37,25 +41,38 @@ class PropertyViolated(Exception):
         self.evidence = evidence
 
 
-def describe_exception(mistake: Exception) -> str:
-    """What was raised, where, and with which tuples, such as requests."""
-    where = extract_tb(mistake.__traceback__)[-1]
-    place = f"{where.name}, line {where.lineno} of {where.filename.rpartition('/')[2]}"
-    told = str(mistake) or (where.line or "").strip()  # an assertion may say nothing
-    *_, (frame, _) = walk_tb(mistake.__traceback__)
-    held = [f"; {name}={one!r:.150}" for name, one in frame.f_locals.items() if type(one) is tuple]
-    return f"{type(mistake).__name__}: {told} ({place}){''.join(held)}"
+def describe_exception(error: Exception) -> str:
+    """Describe an exception, where it was raised, and that frame's tuples, such as requests."""
+    last_frame = extract_tb(error.__traceback__)[-1]
+    location = (
+        f"{last_frame.name}, line {last_frame.lineno} of {last_frame.filename.rpartition('/')[2]}"
+    )
+    message = str(error) or (last_frame.line or "").strip()  # a bare assert has no message
+    *_, (frame, _) = walk_tb(error.__traceback__)
+    tuple_locals = [
+        f"; {name}={value!r:.150}" for name, value in frame.f_locals.items() if type(value) is tuple
+    ]
+    return f"{type(error).__name__}: {message} ({location}){''.join(tuple_locals)}"
 
 
 @attrs.frozen(kw_only=True)
 class Violation:
-    """Which property was violated, and where."""
+    """A violated property, and where in the run it was detected.
+
+    Attributes:
+        property_name: The name of the property or invariant.
+        explanation: A description of what went wrong.
+        event: The number of the event that revealed it, counting from 1.
+        time_us: The virtual time of that event.
+        node: The name of the responsible node, if there is a single one.
+        evidence: The operations and events that demonstrate it; empty unless the run was traced.
+    """
 
     property_name: str
     explanation: str
-    event: int  # the number of the event that revealed it; counts from 1
+    event: int
     time_us: Micros
-    node: str | None = None  # the member's name, if it is one node's doing
+    node: str | None = None
     evidence: Evidence = Evidence()
 
     @classmethod
@@ -67,7 +84,7 @@ class Violation:
         time_us: Micros,
         evidence: Evidence = Evidence(),
     ) -> "Violation":
-        """The violation that a checker raised, when, and what shows it."""
+        """Create a violation from a checker's exception, its event and time, and the evidence."""
         return cls(
             property_name=fault.property_name,
             explanation=fault.explanation,
@@ -80,58 +97,84 @@ class Violation:
 
 @attrs.frozen(kw_only=True)
 class TraceLine:
-    """One event for the eyes: what happened, and how the nodes stood after it."""
+    """One event of a trace: its description, and the nodes' states after it."""
 
     event: int
     time_us: Micros
-    state_labels: tuple[tuple[str, str], ...]  # each node's name and state, such as ("id1", "L3")
+    state_labels: tuple[tuple[str, str], ...]  # (node name, state), such as ("id1", "L3")
     text: str
-    steps: tuple[str, ...] = ()  # of the protocol, done at this event, and why
+    steps: tuple[str, ...] = ()  # the protocol's decisions in this event, with reasons
 
 
 @attrs.frozen(kw_only=True)
 class RunResult:
-    """What happened in a run. `last_events` is empty unless the run was traced."""
+    """The outcome and statistics of a simulated run.
+
+    Attributes:
+        seed: The seed of the scenario.
+        level: The simulation level, `"node"` or `"server"`.
+        events: The number of events simulated.
+        virtual_time_us: The virtual time at the end of the run.
+        elections: The number of leaders elected.
+        commits: The number of entries committed.
+        digest: A hash of all events. Runs with equal digests are identical.
+        violation: The violated property, or None if all properties held.
+        last_events: The end of the trace; empty unless the run was traced.
+        sometimes: How often each rare situation occurred (`leto_sim.checkers.coverage`).
+        commands: How often each Redis command was executed in each variant: alone, in MULTI or in a
+            script, and on the leader or a follower.
+    """
 
     seed: int
     level: str
     events: int
     virtual_time_us: Micros
-    elections: int  # leaders that were elected
-    commits: int  # entries that were committed
-    digest: str  # over every event in canonical form: equal digests, equal runs
+    elections: int
+    commits: int
+    digest: str
     violation: Violation | None = None
     last_events: tuple[TraceLine, ...] = ()
-    # How often which rare situation occurred (`leto_sim.checkers.coverage`).
     sometimes: Mapping[str, int] = attrs.field(factory=dict[str, int])
-    # How often which command was done, alone, in MULTI or in a script, at the leader or a follower.
     commands: Mapping[str, int] = attrs.field(factory=dict[str, int], repr=False)
 
     def raise_if_violated(self) -> None:
-        """Raises `SimulationFailed` if a property was violated."""
+        """Raise `SimulationFailed` if a property was violated."""
         if self.violation is not None:
             raise SimulationFailed(self)
 
     def as_json(self) -> "JsonObject":
-        """The run's outcome as JSON-ready values: the stable part of the result."""
-        counts = ("seed", "level", "events", "virtual_time_us", "elections", "commits", "digest")
-        found = self.violation
+        """Return the stable fields of the result as JSON-compatible values."""
+        field_names = (
+            "seed",
+            "level",
+            "events",
+            "virtual_time_us",
+            "elections",
+            "commits",
+            "digest",
+        )
+        details = self.violation
         violation: JsonObject | None = (
             None
-            if found is None
+            if details is None
             else {
-                "property": found.property_name,
-                "explanation": found.explanation,
-                "event": found.event,
-                "time_us": found.time_us,
-                "node": found.node,
+                "property": details.property_name,
+                "explanation": details.explanation,
+                "event": details.event,
+                "time_us": details.time_us,
+                "node": details.node,
             }
         )
-        return {name: getattr(self, name) for name in counts} | {"violation": violation}
+        return {name: getattr(self, name) for name in field_names} | {"violation": violation}
 
 
 class SimulationFailed(AssertionError):
-    """A run violated a property; `result` says all about it."""
+    """Raised if a simulated run violates a property.
+
+    Attributes:
+        result: The result of the run.
+        violation: The run's violation.
+    """
 
     def __init__(self, result: RunResult) -> None:
         violation = result.violation
@@ -142,7 +185,7 @@ class SimulationFailed(AssertionError):
         self.set_message(violation, f"seed {result.seed}, event {violation.event}")
 
     def set_message(self, violation: Violation, where: str) -> None:
-        """Says that in its message; `violation` may be that of a smaller run."""
+        """Set the message from a violation, possibly that of a shrunk run, and its location."""
         self.args = (f"{violation.property_name}: {violation.explanation} ({where})",)
 
     # Names from earlier releases.

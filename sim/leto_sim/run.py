@@ -1,10 +1,13 @@
-"""The course of a run, whichever level it simulates: a storm, a calm, the judgement.
+"""The phases of a simulated run, common to both levels.
 
-In the storm faults strike while clients work. In the calm a quorum that was lost for good is
-recovered from, a random quorum (the core) may be healed while all else stays broken, and then
-everything is healed: the cluster must elect, commit, answer and agree within a bounded virtual
-time. Then what clients were told is judged. Subclasses supply the machines, the clients and their
-histories: see `node_level.run` and `server_level.level`.
+1. Fault phase: faults are injected while clients work.
+2. Recovery phase: a permanently lost quorum is replaced by a forced recovery. Some runs then heal
+   only a random quorum, which must make progress alone. Finally everything is healed, and the
+   cluster must elect, commit, answer and converge within a bounded virtual time.
+3. Final checks: the nodes' contents and the clients' history are checked.
+
+Subclasses supply the machines, the clients and their histories: see `node_level.run` and
+`server_level.level`.
 """
 
 import re
@@ -51,127 +54,133 @@ if TYPE_CHECKING:
 
 PROGRESS: Final = "progress after the storm"
 SAME_CONTENT: Final = "state machines agree in the end"
-_NODE_ID: Final = re.compile(r"\b\d{12,20}\b")  # no other number is as long
+_NODE_ID: Final = re.compile(r"\b\d{12,20}\b")  # no other number in a message is this long
 _NODE_NAME: Final = re.compile(r"\bid\d+\b")
 _CATCH_UP_EVENTS_MAX: Final = 10_000
 _EVENTS_PER_POLL: Final = 20
 _MEMORY_CHECK_INTERVAL_US: Final = 200 * MS
-_IDLE_BACKOFF_STEP_US: Final = 7 * MS  # between glances at nodes that have nothing to do
-_SHARE_OF_EXTRA_NODES: Final = 0.3  # in a core: of the nodes that are not needed for a quorum
+_IDLE_BACKOFF_STEP_US: Final = 7 * MS  # added to the pause before each idle memory poll
+_SHARE_OF_EXTRA_NODES: Final = 0.3  # the probability of healing a node that a quorum does not need
 
 
 class Run(ABC):
+    """One simulation of a scenario, from the first fault to the final checks."""
+
     level: str
-    _can_join_under_load = True  # a new node catches up although clients work
-    _progress_timeout_us: Micros  # of the calm: nothing may take longer
-    _extensions_max = 1  # so many times that, as long as the nodes store or apply something
-    _quorum_only_share: float  # of the runs in which a quorum alone is healed before the others
+    _can_join_under_load = True  # whether a new node can catch up while clients are active
+    _progress_timeout_us: Micros  # the longest wait without progress in the recovery phase
+    _extensions_max = 1  # while nodes make progress, wait up to this many timeouts
+    _quorum_only_share: float  # the fraction of runs that first heal only a quorum
 
     def __init__(
-        self, world: World, parts: SystemUnderTest, nemesis: Nemesis[Any], operator: Operator[Any]
+        self, world: World, system: SystemUnderTest, nemesis: Nemesis[Any], operator: Operator[Any]
     ) -> None:
         self._world = world
         self.scenario = world.scenario
         self.scheduler = world.scheduler
-        self.journal = world.journal  # with `halt_at` set, the run ends there without a judgement
+        self.journal = world.journal  # setting its `halt_at` stops the run early
         self.operator = operator
-        self.system = parts
+        self.system = system
         self.nemesis = nemesis
-        self.view = nemesis  # what users see of it
-        self._healed_quorum: Collection[str] = ()  # the machines that alone are healed
-        self._custom_faults = CustomFaultRunner(parts.faults, world, nemesis)
-        self._invariants = InvariantChecker(parts.invariants, nemesis)
-        if parts.invariants:
+        self.view = nemesis  # the `ClusterView` that users get
+        self._healed_quorum: Collection[str] = ()  # names of the nodes, while only they are healed
+        self._custom_faults = CustomFaultRunner(system.faults, world, nemesis)
+        self._invariants = InvariantChecker(system.invariants, nemesis)
+        if system.invariants:
             world.checker_set.on_change = self._invariants.check_due
         self._check_memory_periodically(0)
 
     def run(self) -> RunResult:
+        """Run all phases. A violated property is returned in the result, not raised."""
         try:
             with detect_stalled_time(self.scheduler):
                 self._run_fault_phase()
                 self._run_recovery_phase()
             self._run_final_checks()
-        except PropertyViolated as fault:
+        except PropertyViolated as error:
             self._on_violation()
-            return self.result(fault)
+            return self.result(error)
         except Halted:
             pass
         return self.result()
 
-    def result(self, fault: PropertyViolated | None = None) -> RunResult:
-        journal, panel, now = self.journal, self._world.checker_set, self.scheduler.now
+    def result(self, error: PropertyViolated | None = None) -> RunResult:
+        """Return the result of the run so far, with `error` as its violation if given."""
+        journal, checkers, now = self.journal, self._world.checker_set, self.scheduler.now
         violation = None
-        if fault is not None:
-            evidence = self._evidence_of(fault) if journal.is_traced else Evidence()
-            violation = Violation.found(fault, event=journal.events, time_us=now, evidence=evidence)
-            told = self._replace_ids_with_names(fault.explanation)
-            violation = attrs.evolve(violation, explanation=told)
+        if error is not None:
+            evidence = self._evidence_of(error) if journal.is_traced else Evidence()
+            violation = Violation.found(error, event=journal.events, time_us=now, evidence=evidence)
+            explanation = self._replace_ids_with_names(error.explanation)
+            violation = attrs.evolve(violation, explanation=explanation)
         return RunResult(
             seed=self.scenario.seed,
             level=self.level,
             events=journal.events,
             virtual_time_us=now,
-            elections=panel.elections,
-            commits=panel.commits,
+            elections=checkers.elections,
+            commits=checkers.commits,
             digest=journal.digest,
             violation=violation,
             last_events=journal.last_events,
-            sometimes=panel.coverage.counts,
-            commands=panel.coverage.commands,
+            sometimes=checkers.coverage.counts,
+            commands=checkers.coverage.commands,
         )
 
-    def _evidence_of(self, fault: PropertyViolated) -> Evidence:
-        """With the events at which the writes that it is about were asked for, however long ago."""
-        evidence, told = fault.evidence(), [fault.explanation]
-        asked = [one for one in self.operations() if one.is_in_evidence(evidence)]
-        told += [f"{one.text} {one.result}" for one in asked]
-        machines = (
+    def _evidence_of(self, error: PropertyViolated) -> Evidence:
+        """Return a violation's evidence, with node states and the trace lines of related writes."""
+        evidence, texts = error.evidence(), [error.explanation]
+        operations = [
+            operation for operation in self.operations() if operation.is_in_evidence(evidence)
+        ]
+        texts += [f"{operation.text} {operation.result}" for operation in operations]
+        node_lines = (
             self.describe_machines()
             if self.system.has_user_machine
-            else self._describe_node_history(fault)
+            else self._describe_node_history(error)
         )
         return attrs.evolve(
             evidence,
-            lines=(*evidence.lines, *machines),
-            events=self.journal.lines_about(" ".join(told), asked),
+            lines=(*evidence.lines, *node_lines),
+            events=self.journal.lines_about(" ".join(texts), operations),
         )
 
-    def _describe_node_history(self, fault: PropertyViolated) -> Iterator[str]:
-        """What happened before to the nodes that the violation is about."""
-        told = f"{fault.node} {self._replace_ids_with_names(fault.explanation)}"
-        for name in dict.fromkeys(_NODE_NAME.findall(told)):
+    def _describe_node_history(self, error: PropertyViolated) -> Iterator[str]:
+        """Yield the recent history of each node that the violation mentions."""
+        text = f"{error.node} {self._replace_ids_with_names(error.explanation)}"
+        for name in dict.fromkeys(_NODE_NAME.findall(text)):
             yield from self.journal.describe_node_history(name)
 
-    # --- what others look at ------------------------------------------------------------
+    # --- Inspection ---------------------------------------------------------------------
 
     @abstractmethod
     def history_lines(self) -> Iterator[str]:
-        """What clients saw, as `leto_sim.lincheck.history` writes it."""
+        """Yield the clients' history in the format of `leto_sim.lincheck.history`."""
 
     @abstractmethod
-    def operations(
-        self,
-    ) -> Iterator[ClientOperation]: ...  # of clients, answered or not, to be shown
+    def operations(self) -> Iterator[ClientOperation]:
+        """Yield all client operations, answered or not, for display."""
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
+        """Return a multi-line description of each node, by name."""
         name_of, machines = self._world.name_of, self.operator.machine_states()
         return {machine.name: describe_node(machine, name_of) for machine in machines}
 
     def describe_machines(self) -> Iterator[str]:
-        """What each state machine holds, and when it was restored from a snapshot."""
+        """Yield each running state machine's content, and when it was last restored."""
         for node in self.view.running:
-            with suppress(Exception):  # the machine may be what is broken
+            with suppress(Exception):  # the user's machine may be the broken part
                 event = self.journal.restored_at_event.get(node.name)
                 restored = "" if event is None else f", restored from a snapshot at event {event}"
-                held = format_bytes(node.machine.snapshot())
-                yield f"{node.name} has applied {node.last_applied}{restored}, holds {held}"
+                content = format_bytes(node.machine.snapshot())
+                yield f"{node.name} has applied {node.last_applied}{restored}, holds {content}"
 
     def node_summaries(self) -> Sequence[NodeSummary]:
         name_of = self._world.name_of
         return [summarize_node(machine, name_of) for machine in self.operator.machine_states()]
 
     def record(self) -> Recording:
-        """Have a traced run recorded that has not begun yet."""
+        """Start recording for the HTML view. The run must be traced, and not yet started."""
         recording = Recording(self.node_summaries)
         self.journal.listener = recording.on_trace_line
         self._world.record(recording)
@@ -179,20 +188,22 @@ class Run(ABC):
 
     @property
     def has_ready_leader(self) -> bool:
+        """True if the latest leader has committed an entry of its term."""
         term = 0 if self.view.leader is None else self.view.leader.current_term
         return any(s is not None and s.is_ready and s.current_term == term for s in self._statuses)
 
     @property
     def is_converged(self) -> bool:
-        """Whether all nodes that are up have applied all there is, and no member comes or goes."""
+        """True if all running nodes have applied the whole log, and no change is in progress."""
         return self._are_nodes_caught_up and not self.view.is_changing
 
     @property
     def _are_nodes_caught_up(self) -> bool:
+        """True if there is a leader, and all nodes that are up have applied the same last index."""
         indexes: set[Index] = set()
         for status in self._statuses:
             if status is None:
-                return False  # it is starting
+                return False  # the node is still starting
             indexes |= {status.last_log.index, status.last_applied}
         return len(indexes) == 1 and self.view.leader is not None
 
@@ -200,34 +211,44 @@ class Run(ABC):
     def _statuses(self) -> Sequence[Status | None]:
         return [machine.status for machine in self.operator.machine_states() if machine.is_up]
 
-    # --- requests by hand (`leto_sim.simulated_cluster`), which may never be answered ------
+    # --- Manual requests (`leto_sim.simulated_cluster`); they may never be answered --------
 
     def propose(self, name: str, command: bytes, on_result: "Callable[[Answer], None]") -> None:
+        """Propose a command on the node `name`. Only runs with a state machine support this."""
         del name, command, on_result
         raise ValueError("keys and values are asked by command(...); propose to your machine")
 
     def read(self, name: str, on_result: "Callable[[StateMachine | NotApplied], None]") -> None:
+        """Pass the node's state machine to `on_result` once a linearizable read is allowed.
+
+        Only runs with a state machine support this.
+        """
         del name, on_result
         raise ValueError("keys and values are asked by command(...); query your machine")
 
     def command(
         self, words: Sequence[bytes], name: str | None, on_reply: Callable[[Reply], None]
     ) -> Callable[[], None]:
-        """Sends a command to that node, or around until it is dealt with; returns how to hang up."""
+        """Send a Redis command to a node, or if `name` is None, to each until one handles it.
+
+        Return a function that disconnects the client. Only the server level supports this.
+        """
         del words, name, on_reply
         raise ValueError('whole servers speak the Redis protocol: level="server"')
 
-    # --- storm and calm -----------------------------------------------------------------
+    # --- Fault phase and recovery phase -------------------------------------------------
 
     def _run_fault_phase(self) -> None:
+        """Process events until the scenario's duration or event limit is reached."""
         scheduler, journal, scenario = self.scheduler, self.journal, self.scenario
         duration_us, events_max, queue = scenario.duration_us, scenario.events_max, scheduler.queue
         while scheduler.now < duration_us and journal.events < events_max:
-            # `Scheduler.step`, written out: something is to come at every time.
+            # `Scheduler.step`, inlined for speed. The queue is never empty.
             scheduler.now, _, perform, arguments = heappop(queue)
             perform(*arguments)
 
     def _run_recovery_phase(self) -> None:
+        """Heal the cluster in stages, require progress after each, and stop the clients."""
         self._custom_faults.heal()
         self.view.heal_links()
         self.operator.lose_quorum(())
@@ -235,9 +256,9 @@ class Run(ABC):
             self.nemesis.heal_all()
             self.run_until(lambda: not self.operator.is_recovering, "the survivors do not go on")
         rng = stream(self.scenario.seed, "core")
-        if core := self._choose_quorum(rng):
-            self._healed_quorum = core
-            self.nemesis.heal_quorum(core, rng)
+        if quorum := self._choose_quorum(rng):
+            self._healed_quorum = quorum
+            self.nemesis.heal_quorum(quorum, rng)
             self._await_progress()
             self._await_final_outcomes()
             self._healed_quorum = ()
@@ -253,48 +274,51 @@ class Run(ABC):
         self.run_until(self._are_clients_answered, "clients are not answered")
 
     def _choose_quorum(self, rng: Random) -> Collection[str]:
-        """A random quorum, and some more, that must go on without the others; or nothing.
+        """Choose the nodes to heal first: a random quorum, maybe with extras. Empty to skip this.
 
-        It is one of the committed configuration and of each one behind it that a log holds. Its
-        voters may all lead: else the only log with which one could win might be that of another.
+        They form a quorum of the committed configuration, and of every later one in any log. All
+        their voters must be eligible to lead; otherwise the only log that can win an election might
+        belong to a node that may not.
         """
         if rng.random() > self._quorum_only_share or not self.operator.has_no_pending_change:
             return ()
-        machines, panel = list(self.operator.machine_states()), self._world.checker_set
+        machines, checkers = list(self.operator.machine_states()), self._world.checker_set
         logs = [machine.durable_state.log for machine in machines]
         logs += [machine.memory_log for machine in machines if machine.memory_log is not None]
-        configurations = panel.configurations.committed_and_pending(logs)
+        configurations = checkers.configurations.committed_and_pending(logs)
         is_changing = any(
-            one.is_joint or any(member.role is MemberRole.JOINING for member in one.members)
-            for one in configurations
+            configuration.is_joint
+            or any(member.role is MemberRole.JOINING for member in configuration.members)
+            for configuration in configurations
         )
-        whole = [machine for machine in machines if not machine.is_damaged]
-        rng.shuffle(whole)
+        undamaged = [machine for machine in machines if not machine.is_damaged]
+        rng.shuffle(undamaged)
 
-        def is_quorum(some: Collection[MachineState]) -> bool:
-            ids = {machine.node_id for machine in some}
-            return all(can_lead(each, ids.__contains__) for each in configurations)
+        def is_quorum(subset: Collection[MachineState]) -> bool:
+            ids = {machine.node_id for machine in subset}
+            return all(can_lead(config, ids.__contains__) for config in configurations)
 
-        if not configurations or is_changing or not is_quorum(whole):
+        if not configurations or is_changing or not is_quorum(undamaged):
             return ()
-        core = whole
-        for machine in whole:
-            others = [other for other in core if other is not machine]
+        chosen = undamaged
+        for machine in undamaged:
+            others = [other for other in chosen if other is not machine]
             if is_quorum(others) and rng.random() > _SHARE_OF_EXTRA_NODES:
-                core = others
-        return [machine.name for machine in core]
+                chosen = others
+        return [machine.name for machine in chosen]
 
     @abstractmethod
-    def _await_progress(self) -> None: ...  # something is committed that was asked for since
+    def _await_progress(self) -> None:
+        """Wait until a request made from now on is committed."""
 
-    def _await_final_outcomes(self) -> None:  # noqa: B027 - not every level promises it
-        """Clients wait until all is final that they have asked for."""
+    def _await_final_outcomes(self) -> None:  # noqa: B027 - optional hook
+        """Wait until the outcome of every client request is final."""
 
-    def _run_after_healing(self) -> None:  # noqa: B027 - not every level has applications
-        """Applications do most of their work while nothing is broken for long."""
+    def _run_after_healing(self) -> None:  # noqa: B027 - optional hook
+        """Give applications time to do most of their work, without faults."""
 
-    def _check_liveness(self) -> None:  # noqa: B027 - not every level can tell
-        """Clients work on for a while, and nothing disturbs them."""
+    def _check_liveness(self) -> None:  # noqa: B027 - optional hook
+        """Let clients work without faults for a while, and check that the cluster is healthy."""
 
     @abstractmethod
     def _stop_clients(self) -> None: ...
@@ -302,117 +326,137 @@ class Run(ABC):
     @abstractmethod
     def _are_clients_answered(self) -> bool: ...
 
-    # --- judgement ----------------------------------------------------------------------
+    # --- Final checks -------------------------------------------------------------------
 
     @abstractmethod
     def _run_final_checks(self) -> None: ...
 
-    def _on_violation(self) -> None:  # noqa: B027 - most levels have nothing to do
-        """A property is violated, maybe in the middle of an event."""
+    def _on_violation(self) -> None:  # noqa: B027 - optional hook
+        """React to a violated property, which may have interrupted an event."""
 
     def _await_catch_up(self) -> bool:
-        """Whether all nodes soon apply what is committed now: clients may outrun a snapshot."""
-        last, until = (
+        """Wait for all nodes to apply what is committed now; return whether they did in time.
+
+        They may not, because clients can write faster than a snapshot is transferred.
+        """
+        commit_index, event_limit = (
             self._world.checker_set.ledger.last.index,
             self.journal.events + _CATCH_UP_EVENTS_MAX,
         )
-        while not all(node.is_running and node.last_applied >= last for node in self.view.nodes):
-            if self.journal.events > until:
+        while not all(
+            node.is_running and node.last_applied >= commit_index for node in self.view.nodes
+        ):
+            if self.journal.events > event_limit:
                 return False
             self._run_for(10 * MS)
         return True
 
     def _await_agreement(self) -> None:
-        """Every node runs, and has applied the whole log."""
+        """Wait until every node is running and has applied the whole log."""
         self.run_until(
             lambda: self.is_converged and all(node.is_running for node in self.view.nodes),
             "the nodes do not come to agree",
         )
 
     @abstractmethod
-    def _make_idle_check(
-        self,
-    ) -> IdleMemoryCheck: ...  # what nodes hold no more once nothing is asked of them
+    def _make_idle_check(self) -> IdleMemoryCheck:
+        """Return the check that nodes release their memory once they get no more requests."""
 
     def _check_idle_memory(self) -> None:
-        give_up_at, rest, pause_us = (
+        """Wait for idle nodes to release their memory; it is a violation if they do not."""
+        deadline, idle_check, pause_us = (
             self.scheduler.now + self._progress_timeout_us,
             self._make_idle_check(),
             0,
         )
-        while not rest.has_passed:
+        while not idle_check.has_passed:
             pause_us += _IDLE_BACKOFF_STEP_US
             self._run_for(pause_us)
-            rest.poll()
-            if self.scheduler.now > give_up_at:
-                rest.raise_violation()
+            idle_check.poll()
+            if self.scheduler.now > deadline:
+                idle_check.raise_violation()
 
     def compare_contents(self) -> None:
-        held = [(node.name, node.machine.snapshot()) for node in self.view.running]
-        for (one, ours), (other, theirs) in pairwise(held):
+        """Raise `PropertyViolated` unless all running state machines have equal snapshots."""
+        snapshots = [(node.name, node.machine.snapshot()) for node in self.view.running]
+        for (name, ours), (other_name, theirs) in pairwise(snapshots):
             if ours != theirs:
-                contrast = f"{format_bytes(ours, theirs)}, {other} {format_bytes(theirs, ours)}"
-                raise PropertyViolated(SAME_CONTENT, f"{one} holds {contrast}")
+                contrast = (
+                    f"{format_bytes(ours, theirs)}, {other_name} {format_bytes(theirs, ours)}"
+                )
+                raise PropertyViolated(SAME_CONTENT, f"{name} holds {contrast}")
 
     def _run_for(self, duration_us: Micros) -> None:
         end = self.scheduler.now + duration_us
         while self.scheduler.now < end:
             self.scheduler.step()
 
-    def run_until(self, is_reached: Callable[[], bool], otherwise: str) -> None:
-        """Lets things happen until then, or complains; nodes that get on are given more time."""
-        scheduler, patience_us = self.scheduler, self._progress_timeout_us
-        achieved, give_up_at = self._total_progress(), scheduler.now + patience_us
-        limit = scheduler.now + self._extensions_max * patience_us
+    def run_until(self, is_reached: Callable[[], bool], failure_text: str) -> None:
+        """Process events until `is_reached()`; on a timeout, report a liveness violation.
+
+        The timeout restarts whenever the nodes make progress, up to a limit. `failure_text` begins
+        the violation's explanation.
+        """
+        scheduler, timeout_us = self.scheduler, self._progress_timeout_us
+        progress, deadline = self._total_progress(), scheduler.now + timeout_us
+        hard_deadline = scheduler.now + self._extensions_max * timeout_us
         while not is_reached():
             for _ in range(_EVENTS_PER_POLL):
                 scheduler.step()
-            if self._total_progress() > achieved:
-                achieved, give_up_at = self._total_progress(), scheduler.now + patience_us
-            if scheduler.now > min(give_up_at, limit):
-                why = describe_stall(self.operator.machine_states(), self._world.name_of)
-                what = f"{otherwise} within {format_duration(patience_us)}"
-                raise PropertyViolated(PROGRESS, "; ".join([what, *self._describe_blockers(), why]))
+            if self._total_progress() > progress:
+                progress, deadline = self._total_progress(), scheduler.now + timeout_us
+            if scheduler.now > min(deadline, hard_deadline):
+                stall_text = describe_stall(self.operator.machine_states(), self._world.name_of)
+                explanation = f"{failure_text} within {format_duration(timeout_us)}"
+                raise PropertyViolated(
+                    PROGRESS, "; ".join([explanation, *self._describe_blockers(), stall_text])
+                )
 
     @abstractmethod
-    def _describe_blockers(
-        self,
-    ) -> Iterable[str]: ...  # requests that are not answered, or are refused
+    def _describe_blockers(self) -> Iterable[str]:
+        """Describe the requests that are unanswered or refused, to explain a stall."""
 
     def _total_progress(self) -> int:
+        """Return a sum of indexes that grows whenever a healed node appends, commits or applies."""
         return sum(
             node.last_log_index + node.commit_index + node.last_applied
             for node in self.view.running
             if not self._healed_quorum or node.name in self._healed_quorum
         )
 
-    def _check_memory_periodically(self, number: int) -> None:
-        self._check_memory(number)
-        self.scheduler.after(_MEMORY_CHECK_INTERVAL_US, self._check_memory_periodically, number + 1)
+    def _check_memory_periodically(self, check_count: int) -> None:
+        self._check_memory(check_count)
+        self.scheduler.after(
+            _MEMORY_CHECK_INTERVAL_US, self._check_memory_periodically, check_count + 1
+        )
 
     @abstractmethod
-    def _check_memory(self, number: int) -> None: ...  # of one of the machines
+    def _check_memory(self, number: int) -> None:
+        """Check the memory bounds of one machine, chosen in rotation by `number`."""
 
     def _replace_ids_with_names(self, explanation: str) -> str:
-        """Checkers know nodes by their numbers, people by their names."""
+        """Replace the numeric node ids in a checker's explanation with the nodes' names."""
         name_of = self._world.name_of
-        return _NODE_ID.sub(lambda found: name_of(NodeId(int(found.group()))), explanation)
+        return _NODE_ID.sub(lambda match: name_of(NodeId(int(match.group()))), explanation)
 
 
 class WorkloadRun(Run):
+    """A run whose clients follow a `Workload`, and record one shared history."""
+
     history: list[HistoryEntry]
     _clients: Sequence[Client[Any, Any]]
 
     def history_lines(self) -> Iterator[str]:
+        """Yield the history that remains valid after the last forced recovery."""
         *_, history = split_at_recoveries(
             self.history, self._world.checker_set.forced_recoveries.recoveries
         )
         return self.system.workload.write(history)
 
     def operations(self) -> Iterator[ClientOperation]:
-        still_open = [seen for client in self._clients for seen in client.unsettled_requests()]
-        for seen in [*sent_requests(self.history), *sent_requests(still_open)]:
-            yield to_client_operation(seen, self.system.workload)
+        still_open = [entry for client in self._clients for entry in client.unsettled_requests()]
+        for entry in [*sent_requests(self.history), *sent_requests(still_open)]:
+            yield to_client_operation(entry, self.system.workload)
 
     def _stop_clients(self) -> None:
         for client in self._clients:
@@ -422,6 +466,10 @@ class WorkloadRun(Run):
         return all(client.is_idle for client in self._clients)
 
     def _run_final_checks(self) -> None:
+        """Do the final reads, then check contents, memory, invariants and the clients' history.
+
+        The history is checked separately for each period between forced recoveries.
+        """
         self._await_agreement()
         for client in self._clients[:1]:
             client.submit_final_reads()
@@ -430,15 +478,16 @@ class WorkloadRun(Run):
         self.compare_contents()
         self._check_idle_memory()
         self._invariants.check_all()
-        forcings = self._world.checker_set.forced_recoveries.recoveries
+        recoveries = self._world.checker_set.forced_recoveries.recoveries
         for part, until in zip(
-            split_at_recoveries(self.history, forcings), [*forcings, None], strict=True
+            split_at_recoveries(self.history, recoveries), [*recoveries, None], strict=True
         ):
             self.system.workload.judge(self._with_positions(part, until))
 
     def _with_positions(
         self, history: Sequence[HistoryEntry], until: ForcedRecovery | None
     ) -> Sequence[HistoryEntry]:
+        """Annotate commands with their positions in the committed log, if a model can use them."""
         workload = self.system.workload
         if not isinstance(workload, CommandWorkload) or workload.model is None:
             return history
@@ -452,23 +501,31 @@ class WorkloadRun(Run):
 
 
 def split_at_recoveries(
-    seen: Sequence[HistoryEntry], forcings: Sequence[ForcedRecovery]
+    history: Sequence[HistoryEntry], recoveries: Sequence[ForcedRecovery]
 ) -> Iterator[Sequence[HistoryEntry]]:
-    """What was seen up to each forcing, and at last all that has not been void since."""
-    for forcing in forcings:
-        at_us, until_then, left = forcing.at_us, list[HistoryEntry](), list[HistoryEntry]()
-        for one in seen:
-            was_answered = one.returned is not None and one.returned <= at_us
-            given_up = at_us if one.given_up is None else one.given_up
+    """Yield the history as of each forced recovery, and finally as of the end of the run.
+
+    In each part, requests that were pending at the recovery count as unanswered. In the later
+    parts, reads of discarded entries are dropped, and discarded writes count as unanswered.
+    """
+    for recovery in recoveries:
+        at_us, before_recovery, still_valid = (
+            recovery.at_us,
+            list[HistoryEntry](),
+            list[HistoryEntry](),
+        )
+        for entry in history:
+            was_answered = entry.returned is not None and entry.returned <= at_us
+            given_up = at_us if entry.given_up is None else entry.given_up
             unanswered = attrs.evolve(
-                one, returned=None, result=None, given_up=given_up, index=None
+                entry, returned=None, result=None, given_up=given_up, index=None
             )
-            if one.invoked <= at_us:
-                until_then.append(one if was_answered else unanswered)
-            if one.index is None or not forcing.discards_index(one.index) or not was_answered:
-                left.append(one)
-            elif isinstance(one.request, Propose):  # it may be performed again if it is repeated
-                left.append(unanswered)
-        yield until_then
-        seen = left
-    yield seen
+            if entry.invoked <= at_us:
+                before_recovery.append(entry if was_answered else unanswered)
+            if entry.index is None or not recovery.discards_index(entry.index) or not was_answered:
+                still_valid.append(entry)
+            elif isinstance(entry.request, Propose):  # a retry may apply it again
+                still_valid.append(unanswered)
+        yield before_recovery
+        history = still_valid
+    yield history

@@ -1,8 +1,7 @@
-"""What the scenarios of both levels have in common, and how settings are drawn for them.
+"""The base class of scenarios, and helpers that draw random settings.
 
-Each level has a scenario class of its own (`node_level.scenario`, `server_level.scenario`).
-Both are drawn swarm style: a seed takes some settings from their extremes, and some features
-that other seeds do without.
+Each level has its own scenario class (`node_level.scenario`, `server_level.scenario`). Both use
+swarm testing: each seed sets some settings to extremes, and enables only some features.
 """
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
@@ -20,25 +19,28 @@ SettingT = TypeVar("SettingT")
 ValueT = TypeVar("ValueT")
 AttrsT = TypeVar("AttrsT", bound=attrs.AttrsInstance)
 Choices: TypeAlias = Mapping[str, Sequence[object]]
-"""The values that fields are drawn from."""
+"""The candidate values of each field, by field name."""
 
 
 @attrs.frozen(kw_only=True)
 class AnyScenario:
+    """The fields that the scenarios of both levels share."""
+
     seed: int
     nodes: int = 3
-    events_max: int = 10_000  # of the stormy part; the calm that follows is short
-    duration_us: Micros = 60_000 * MS  # of the stormy part, in simulated time
+    events_max: int = 10_000  # limits the fault phase; the recovery phase is short
+    duration_us: Micros = 60_000 * MS  # limits the fault phase, in virtual time
     config: Config = attrs.field(factory=Config)
-    plan: tuple[Hashable, ...] = ()  # the faults
+    plan: tuple[Hashable, ...] = ()  # the faults, with their times
 
 
-def draw_fields(rng: Random, kind: Callable[..., ValueT], choices: Choices) -> ValueT:
-    return kind(**{name: rng.choice(values) for name, values in choices.items()})
+def draw_fields(rng: Random, factory: Callable[..., ValueT], choices: Choices) -> ValueT:
+    """Call `factory` with a randomly chosen value for each field in `choices`."""
+    return factory(**{name: rng.choice(values) for name, values in choices.items()})
 
 
 def evolve_nested(value: AttrsT, changes: Mapping[str, object]) -> AttrsT:
-    """Copy a value with these fields changed; a mapping changes the fields of a field."""
+    """Copy an attrs object with changed fields; a dict as a value changes a nested object."""
     fields: dict[str, object] = {
         name: evolve_nested(cast("attrs.AttrsInstance", getattr(value, name)), change)
         if isinstance(change, dict)
@@ -49,7 +51,7 @@ def evolve_nested(value: AttrsT, changes: Mapping[str, object]) -> AttrsT:
 
 
 def draw_config(rng: Random) -> Config:
-    """Settings, some at their extremes: what is rare with the others happens all the time."""
+    """Draw Raft settings, some at extremes that make otherwise rare situations frequent."""
     share_of_extremes = rng.choice((0.15, 0.5, 0.85))
 
     def setting(usual: SettingT, *extremes: SettingT) -> SettingT:
@@ -68,13 +70,13 @@ def draw_config(rng: Random) -> Config:
         uncommitted_bytes_max=setting(64 * MIB, 300, 2_000),
         apply_bytes_max=setting(64 * KIB, 1, 300),
         snapshot_chunk_bytes=chunk_bytes,
-        # Room for one chunk: of several followers in need all but one wait.
+        # If only one chunk fits, all followers but one must wait.
         snapshot_bytes_in_flight_max=chunk_bytes * setting(1, 3),
         snapshot_after_entries=setting(100, 1, 3, 20, 100_000),
         snapshot_after_bytes=setting(64 * MIB, 300, 1_000),
         trailing_entries=setting(20, 0, 1, 5, 10_000),
         trailing_bytes=setting(16 * MIB, 0, 300),
-        # No further draw, so that seeds stay what they were.
+        # Derived rather than drawn, so that existing seeds keep their scenarios.
         commit_delay_us=int(heartbeat_us * (share_of_extremes - 0.15)),
-        log_memory_bytes=int(400 * (share_of_extremes - 0.15)),  # all, or one or two entries
+        log_memory_bytes=int(400 * (share_of_extremes - 0.15)),  # 0 keeps all; else 1 or 2 entries
     )

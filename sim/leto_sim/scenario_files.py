@@ -1,10 +1,10 @@
-"""Scenarios as files that a person can read, change and keep: `docs/reference/scenario-files.md`.
+"""Scenario files, in editable TOML: see `docs/reference/scenario-files.md`.
 
-Only what differs from the defaults is written, and each fault of the plan is a line. Of the machine
-and the clients that a scenario was made with, what has a name in a module is named: classes and
-functions. Clients and faults that have none only the test knows, and `leto-sim` refuses such a
-scenario. An invariant without a name is left out, since the run is the same without it; unless that
-is what was violated.
+Only values that differ from the defaults are written, and each planned fault takes one line.
+
+A user's state machine, workload and invariants are stored as import paths. If the machine or the
+workload has none, or there are custom faults, `leto-sim` refuses the scenario. An invariant without
+an import path is just omitted, because it does not affect the run, unless it is the violated one.
 """
 
 import re
@@ -29,7 +29,7 @@ from leto_sim.workloads import CommandWorkload
 
 FORMAT: Final = 1
 _KEYS: Final = ("format", "level", "violates", "made_with", "scenario")
-# Settings without effect, which older files name.
+# Keys that older files contain; they are accepted and ignored.
 _OBSOLETE_KEYS: Final = "twins loners monitors pairs crowd joins_by_hand newer strangers".split()  # noqa: SIM905
 _TYPE_DESCRIPTIONS: Final = {
     int: "a whole number",
@@ -37,17 +37,19 @@ _TYPE_DESCRIPTIONS: Final = {
     str: "a text in quotes",
     bool: "true or false",
 }
-_BYTES_ENCODING = "latin-1"  # each byte is one character, whatever the command means
+_BYTES_ENCODING = "latin-1"  # maps each byte to one character
 _Table: TypeAlias = dict[str, object]
 ValueT = TypeVar("ValueT")
 
 
 class SystemNotFound(Exception):
-    """The machine of a scenario, or something else that it was made with, cannot be found."""
+    """Raised if a scenario's state machine, workload or invariants cannot be imported."""
 
 
 @attrs.frozen(kw_only=True)
 class NamedInvariant:
+    """An `Invariant` whose function is given by its import path."""
+
     name: str
     holds: str  # `module:name`
     every: int = 1
@@ -55,57 +57,62 @@ class NamedInvariant:
 
 @attrs.frozen(kw_only=True)
 class SystemSpec:
-    machine: str  # `module:name`, as `draws`, `query` and `model`
+    """A serializable description of a user's `SystemUnderTest`: the `[made_with]` table."""
+
+    machine: str  # `module:name`, as are `draws`, `query` and `model`
     commands: tuple[str, ...] = ()
-    draws: str = ""  # draws a command, in place of `commands`
-    query: str = ""  # draws a question
-    model: str = ""  # a class whose objects need no arguments
+    draws: str = ""  # a function that draws commands; replaces `commands`
+    query: str = ""  # a function that draws queries
+    model: str = ""  # a model class that takes no arguments
     invariants: tuple[NamedInvariant, ...] = ()
     compares_every_content: bool = False
-    unnamed: str = ""  # what only the test knows
-    left_out: tuple[str, ...] = ()  # invariants that only the test knows
+    unnamed: str = ""  # describes the parts that cannot be imported
+    left_out: tuple[str, ...] = ()  # names of the invariants that cannot be imported
     again: str = ""  # the command that repeats the test
 
     @classmethod
-    def from_system(cls, parts: SystemUnderTest, again: str) -> "SystemSpec":
-        workload = parts.workload if type(parts.workload) is CommandWorkload else None
+    def from_system(cls, system: SystemUnderTest, rerun_command: str) -> "SystemSpec":
+        """Describe a system by import paths, and note the parts that have none."""
+        workload = system.workload if type(system.workload) is CommandWorkload else None
         commands = () if workload is None else workload.commands
         draws = _import_path_of(commands) if callable(commands) else ""
         query = "" if workload is None else _import_path_of(workload.query)
         model = "" if workload is None or workload.model is None else _class_path_of(workload.model)
-        names = [(invariant, _import_path_of(invariant.holds)) for invariant in parts.invariants]
-        is_known = workload is not None and (
+        invariant_paths = [
+            (invariant, _import_path_of(invariant.holds)) for invariant in system.invariants
+        ]
+        is_workload_importable = workload is not None and (
             (not callable(commands) or draws)
             and (workload.query is None or query)
             and (workload.model is None or model)
         )
-        machine = _import_path_of(parts.machine)
+        machine = _import_path_of(system.machine)
         unnamed = {
             "a machine that has no name in a module": not machine,
-            "clients of its own": not is_known,
-            "faults": parts.faults,
+            "clients of its own": not is_workload_importable,
+            "faults": system.faults,
         }
         return cls(
-            machine=machine or repr(parts.machine),
+            machine=machine or repr(system.machine),
             commands=()
             if callable(commands)
-            else tuple(one.decode(_BYTES_ENCODING) for one in commands),
+            else tuple(command.decode(_BYTES_ENCODING) for command in commands),
             draws=draws,
             query=query,
             model=model,
             invariants=tuple(
                 NamedInvariant(name=invariant.name, holds=name, every=invariant.every)
-                for invariant, name in names
+                for invariant, name in invariant_paths
                 if name
             ),
-            compares_every_content=parts.compares_every_content,
-            unnamed=", ".join(what for what, is_there in unnamed.items() if is_there),
-            left_out=tuple(invariant.name for invariant, name in names if not name),
-            again=again,
+            compares_every_content=system.compares_every_content,
+            unnamed=", ".join(description for description, applies in unnamed.items() if applies),
+            left_out=tuple(invariant.name for invariant, name in invariant_paths if not name),
+            again=rerun_command,
         )
 
     def check_reproducible(self, violates: str | None) -> None:
-        """Raises `SystemNotFound` if only the test can show that violation."""
+        """Raise `SystemNotFound` if reproducing the violation needs a part with no import path."""
         missing = self.unnamed
         if violates in self.left_out:
             missing = f"the invariant {violates!r}, a function without a name in a module"
@@ -117,6 +124,7 @@ class SystemSpec:
             )
 
     def load(self) -> SystemUnderTest:
+        """Import the parts, and assemble the system. May raise `SystemNotFound`."""
         commands = [command.encode(_BYTES_ENCODING) for command in self.commands]
         return SystemUnderTest(
             machine=_import_name(self.machine),
@@ -126,34 +134,35 @@ class SystemSpec:
                 model=_import_name(self.model)() if self.model else None,
             ),
             invariants=tuple(
-                Invariant(one.name, _import_name(one.holds), one.every) for one in self.invariants
+                Invariant(invariant.name, _import_name(invariant.holds), invariant.every)
+                for invariant in self.invariants
             ),
             compares_every_content=self.compares_every_content,
         )
 
 
 def _import_path_of(value: object) -> str:
-    """Where another process finds a class or function; empty if nowhere."""
+    """Return `module:name` of a class or function; empty if another process cannot import it."""
     module, name = getattr(value, "__module__", "__main__"), getattr(value, "__qualname__", "<")
     is_unnamed = module == "__main__" or "<" in name or ismethod(value)
     return "" if is_unnamed else f"{module}:{name}"
 
 
 def _class_path_of(value: object) -> str:
-    """The class of an object, if any other that is made of it is equal to this one."""
-    kind = type(value)
+    """Return the import path of an object's class if `cls()` recreates the object, else ""."""
+    cls = type(value)
     try:
-        return _import_path_of(kind) if vars(kind()) == vars(value) else ""
-    except TypeError:  # it needs arguments, or has slots
+        return _import_path_of(cls) if vars(cls()) == vars(value) else ""
+    except TypeError:  # the class needs arguments, or has slots
         return ""
 
 
 def _import_name(name: str) -> Any:  # noqa: ANN401 - a person may have written any name
-    """Looks where Python does, in the folder where we are, and in the folders there."""
+    """Import `module:name`, also searching the working directory and its direct subfolders."""
     module, _, path = name.partition(":")
-    top, here = module.partition(".")[0], Path.cwd()
-    for folder in (here, *sorted(here.iterdir())):
-        if (folder / f"{top}.py").is_file() or (folder / top).is_dir():
+    top_package, working_directory = module.partition(".")[0], Path.cwd()
+    for folder in (working_directory, *sorted(working_directory.iterdir())):
+        if (folder / f"{top_package}.py").is_file() or (folder / top_package).is_dir():
             sys.path.append(str(folder))
     try:
         return attrgetter(path)(import_module(module))
@@ -165,18 +174,20 @@ def _import_name(name: str) -> Any:  # noqa: ANN401 - a person may have written 
 
 
 class InvalidScenarioFile(ValueError):
-    """What a person wrote is not a scenario; the message says which key, and what is allowed."""
+    """Raised for an invalid scenario file. The message names the key and its allowed values."""
 
 
 @attrs.frozen(kw_only=True)
 class SavedScenario:
+    """The contents of a scenario file."""
+
     level: str
     scenario: AnyScenario
-    violates: str | None = None  # the property that it was kept for
-    made_with: SystemSpec | None = None  # the machine and its clients, unless they are Leto's own
+    violates: str | None = None  # the property whose violation it reproduces
+    made_with: SystemSpec | None = None  # None for Leto's built-in machine and clients
 
     def find_level(self) -> Level[Any]:
-        """With the machine and clients of the scenario; `SystemNotFound` if they are not found."""
+        """Return the scenario's level with its system loaded. May raise `SystemNotFound`."""
         level = level_named(self.level)
         if self.made_with is None:
             return level
@@ -186,21 +197,25 @@ class SavedScenario:
 
 def make_saved_scenario(
     scenario: AnyScenario,
-    parts: SystemUnderTest,
+    system: SystemUnderTest,
     *,
     violates: str | None = None,
     rerun_command: str = "",
 ) -> SavedScenario:
-    """What to keep of a run with these parts. `again` is the command that repeats its test."""
+    """Bundle a scenario with a description of its system, ready for `write_scenario`.
+
+    `violates` is the violated property, and `rerun_command` the command that repeats the test.
+    """
     level = level_of(scenario)
-    is_usual = parts == level.default_system(scenario)
-    made_with = None if is_usual else SystemSpec.from_system(parts, rerun_command)
+    is_default = system == level.default_system(scenario)
+    made_with = None if is_default else SystemSpec.from_system(system, rerun_command)
     return SavedScenario(
         level=level.name, scenario=scenario, violates=violates, made_with=made_with
     )
 
 
 def write_scenario(saved: SavedScenario) -> str:
+    """Return the text of a scenario file, without the values that equal their defaults."""
     head: _Table = {"format": FORMAT, **_to_toml_value(saved)}
     scenario = cast("_Table", head.pop("scenario"))
     plan = cast("list[_Table]", scenario.pop("plan", []))
@@ -208,7 +223,8 @@ def write_scenario(saved: SavedScenario) -> str:
     tables = {key: value for key, value in scenario.items() if key not in simple}
     faults = "".join(f"    {{ {_format_inline_table(fault)} }},\n" for fault in plan)
     plan_lines = f"plan = [\n{faults}]\n" if plan else ""
-    keys, opening, arrays = tomli_w.dumps({"scenario": simple}).partition("\n[[")  # of tables
+    # The plan must come before any array of tables.
+    keys, opening, arrays = tomli_w.dumps({"scenario": simple}).partition("\n[[")
     parts = [tomli_w.dumps(head), keys + plan_lines + opening + arrays]
     if tables:
         parts.append(tomli_w.dumps({"scenario": tables}))
@@ -216,13 +232,17 @@ def write_scenario(saved: SavedScenario) -> str:
 
 
 def _format_inline_table(table: _Table) -> str:
-    """An inline table may hold no line breaks between its keys, which arrays are written with."""
+    """Format the inside of an inline table on one line; `tomli_w` would wrap its arrays."""
     texts = (tomli_w.dumps({key: value}).splitlines() for key, value in table.items())
     return ", ".join(" ".join(line.strip() for line in lines) for lines in texts)
 
 
 def read_scenario(text: str) -> SavedScenario:
-    """Raises `InvalidScenarioFile`."""
+    """Parse the text of a scenario file.
+
+    Raises:
+        InvalidScenarioFile: The text is not TOML, or a key or value is invalid.
+    """
     try:
         return _parse_scenario(text)
     except RecursionError:
@@ -234,9 +254,9 @@ def _parse_scenario(text: str) -> SavedScenario:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise InvalidScenarioFile(f"not TOML: {error}") from error
-    except ValueError:  # Python reads 4,300 digits
-        long = re.search(r"\d{4301}", text)
-        line = text.count("\n", 0, long.start() if long else 0) + 1
+    except ValueError:  # `int()` accepts at most 4,300 digits
+        long_number = re.search(r"\d{4301}", text)
+        line = text.count("\n", 0, long_number.start() if long_number else 0) + 1
         raise InvalidScenarioFile(f"a number has too many digits (at line {line})") from None
     for key in table:
         if key not in _KEYS:
@@ -258,78 +278,91 @@ def _parse_scenario(text: str) -> SavedScenario:
     )
 
 
-def _parse_section(key: str, table: _Table, kind: type[ValueT]) -> ValueT:
-    wrong: list[str] = []
-    value = _parse_value(table[key], kind, key, wrong)
-    if wrong:
-        raise InvalidScenarioFile("\n".join(wrong))
+def _parse_section(key: str, table: _Table, cls: type[ValueT]) -> ValueT:
+    """Parse `table[key]` as `cls`; raise `InvalidScenarioFile` with all errors found."""
+    errors: list[str] = []
+    value = _parse_value(table[key], cls, key, errors)
+    if errors:
+        raise InvalidScenarioFile("\n".join(errors))
     return cast("ValueT", value)
 
 
-def _parse_value(value: object, kind: Any, path: str, wrong: list[str]) -> object:  # noqa: ANN401
-    """The value as that type has it; `wrong` gets what is not. Nothing is converted silently."""
-    if attrs.has(kind):
-        is_planned = [field.name for field in attrs.fields(kind)] == ["at_us", "fault"]
-        return (_parse_planned_fault if is_planned else _parse_fields)(value, kind, path, wrong)
-    if get_origin(kind) is tuple and isinstance(value, list):
-        of_item, *more = get_args(kind)
-        kinds = [of_item] * len(value) if more == [...] else [of_item, *more]
-        if len(kinds) == len(value):
-            items = enumerate(zip(value, kinds, strict=True))
-            return tuple(_parse_value(item, of, f"{path}[{at}]", wrong) for at, (item, of) in items)
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        allowed = [member.value for member in kind]
+def _parse_value(value: object, expected_type: Any, path: str, errors: list[str]) -> object:  # noqa: ANN401
+    """Convert a TOML value to `expected_type`, or append to `errors` and return None.
+
+    `path` locates the value in error messages. The only implicit conversion is from int to float.
+    """
+    if attrs.has(expected_type):
+        is_planned = [field.name for field in attrs.fields(expected_type)] == ["at_us", "fault"]
+        return (_parse_planned_fault if is_planned else _parse_fields)(
+            value, expected_type, path, errors
+        )
+    if get_origin(expected_type) is tuple and isinstance(value, list):
+        first_type, *more = get_args(expected_type)
+        item_types = [first_type] * len(value) if more == [...] else [first_type, *more]
+        if len(item_types) == len(value):
+            items = enumerate(zip(value, item_types, strict=True))
+            return tuple(
+                _parse_value(item, item_type, f"{path}[{index}]", errors)
+                for index, (item, item_type) in items
+            )
+    if isinstance(expected_type, type) and issubclass(expected_type, Enum):
+        allowed = [member.value for member in expected_type]
         if value in allowed:
-            return kind(value)
-        words = f"one of {', '.join(map(repr, allowed))}"
-    elif type(value) is kind:
+            return expected_type(value)
+        expectation = f"one of {', '.join(map(repr, allowed))}"
+    elif type(value) is expected_type:
         return value
-    elif kind is float and isinstance(value, int) and not isinstance(value, bool):
+    elif expected_type is float and isinstance(value, int) and not isinstance(value, bool):
         return float(value)
     else:
-        words = _TYPE_DESCRIPTIONS.get(kind, "an array")
-    wrong.append(f"{path}: must be {words}, not {value!r}")
+        expectation = _TYPE_DESCRIPTIONS.get(expected_type, "an array")
+    errors.append(f"{path}: must be {expectation}, not {value!r}")
     return None
 
 
-def _parse_fields(value: object, kind: type, path: str, wrong: list[str]) -> object:
-    fields = {field.name: field for field in attrs.fields(kind) if field.init}
-    names, known = ", ".join(fields) or "none", len(wrong)
+def _parse_fields(value: object, cls: type, path: str, errors: list[str]) -> object:
+    """Build the attrs class `cls` from a TOML table, or append to `errors` and return None."""
+    fields = {field.name: field for field in attrs.fields(cls) if field.init}
+    names, errors_before = ", ".join(fields) or "none", len(errors)
     if not isinstance(value, dict):
-        wrong.append(f"{path}: must be a table of {names}, not {value!r}")
+        errors.append(f"{path}: must be a table of {names}, not {value!r}")
         return None
     if unknown := sorted(set(value) - {*fields, *_OBSOLETE_KEYS}):
-        wrong.append(f"{path}: no such key: {', '.join(unknown)}; there are {names}")
-    types, given = get_type_hints(kind), dict[str, object]()
+        errors.append(f"{path}: no such key: {', '.join(unknown)}; there are {names}")
+    types, kwargs = get_type_hints(cls), dict[str, object]()
     for name, field in fields.items():
         if name in value:
-            given[name] = _parse_value(value[name], types[name], f"{path}.{name}", wrong)
+            kwargs[name] = _parse_value(value[name], types[name], f"{path}.{name}", errors)
         elif field.default is attrs.NOTHING:
-            wrong.append(f"{path}.{name}: {name} is missing")
+            errors.append(f"{path}.{name}: {name} is missing")
     try:
-        return kind(**given) if len(wrong) == known else None
+        return cls(**kwargs) if len(errors) == errors_before else None
     except (ValueError, LetoError) as error:
-        wrong.append(f"{path}: {error}")
+        errors.append(f"{path}: {error}")
         return None
 
 
-def _parse_planned_fault(value: object, kind: type, path: str, wrong: list[str]) -> object:
-    kinds = {each.__name__: each for each in get_args(get_type_hints(kind)["fault"])}
+def _parse_planned_fault(value: object, cls: type, path: str, errors: list[str]) -> object:
+    """Build a planned fault from `{at_us, fault, ...fields}`, or append to `errors`."""
+    fault_classes = {
+        fault_class.__name__: fault_class for fault_class in get_args(get_type_hints(cls)["fault"])
+    }
     table = dict(value) if isinstance(value, dict) else {}
     at_us, name = table.pop("at_us", None), table.pop("fault", None)
     if not isinstance(value, dict):
-        wrong.append(f"{path}: must be a table with at_us and fault, not {value!r}")
+        errors.append(f"{path}: must be a table with at_us and fault, not {value!r}")
     elif type(at_us) is not int:
-        wrong.append(f"{path}: at_us must be a whole number, not {at_us!r}")
-    elif not isinstance(name, str) or name not in kinds:
-        wrong.append(f"{path}: fault must be one of {', '.join(kinds)}, not {name!r}")
+        errors.append(f"{path}: at_us must be a whole number, not {at_us!r}")
+    elif not isinstance(name, str) or name not in fault_classes:
+        errors.append(f"{path}: fault must be one of {', '.join(fault_classes)}, not {name!r}")
     else:
-        return kind(at_us, _parse_fields(table, kinds[name], path, wrong))
+        return cls(at_us, _parse_fields(table, fault_classes[name], path, errors))
     return None
 
 
 def _to_toml_value(value: object) -> Any:  # noqa: ANN401
-    """As a file has it: only what differs from the defaults."""
+    """Convert a value to TOML data, omitting the fields that equal their defaults."""
     if isinstance(value, tuple):
         return [_to_toml_value(item) for item in value]
     cls: type = type(value)
@@ -337,9 +370,9 @@ def _to_toml_value(value: object) -> Any:  # noqa: ANN401
         return value.value if isinstance(value, Enum) else value
     table = {}
     for field in attrs.fields(cls):
-        factory, given = getattr(field.default, "factory", None), getattr(value, field.name)
-        if field.init and given != (factory() if callable(factory) else field.default):
-            table[field.name] = _to_toml_value(given)
+        factory, field_value = getattr(field.default, "factory", None), getattr(value, field.name)
+        if field.init and field_value != (factory() if callable(factory) else field.default):
+            table[field.name] = _to_toml_value(field_value)
     if list(table) == ["at_us", "fault"]:
         fault = type(getattr(value, "fault")).__name__  # noqa: B009 - each level has its own class
         return {"at_us": table["at_us"], "fault": fault} | table["fault"]

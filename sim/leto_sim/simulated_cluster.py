@@ -1,7 +1,7 @@
-"""A simulated cluster that is driven by hand: by a test, a rule of Hypothesis, a prompt.
+"""A simulated cluster under manual control: by a test, a Hypothesis rule or a REPL.
 
-Time is virtual, and passes only in these calls. Every check of a run is on all the while; what a
-call makes visible is raised by that call, as `SimulationFailed`.
+Virtual time advances only inside its methods. All checkers are active throughout, and the call
+during which a property is violated raises `SimulationFailed`.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,11 +28,15 @@ _BOOTSTRAP_TIMEOUT_US = 60_000 * MS
 AnswerT = TypeVar("AnswerT")
 MachineT = TypeVar("MachineT", bound=StateMachine)
 MANUAL_WORKLOAD: Final = CommandWorkload(commands=())
-"""No client asks for anything by itself; commands are numbered all the same."""
+"""A workload that generates no requests, but still numbers the commands that a test sends."""
 
 
 class NotApplied(Exception):
-    """The request was certainly not carried out; `leader` is whom to ask instead, if known."""
+    """Raised if a request was definitely not executed.
+
+    Attributes:
+        leader: The name of the node to try instead, if known.
+    """
 
     def __init__(self, what: str, leader: str | None = None) -> None:
         super().__init__(f"{what}; ask {leader or 'again, no leader is known'}")
@@ -40,7 +44,7 @@ class NotApplied(Exception):
 
 
 class MaybeApplied(Exception):
-    """The command may have been applied, or may be applied later."""
+    """Raised if a command's outcome is unknown: it may have been applied, or may be later."""
 
 
 Answer: TypeAlias = bytes | NotApplied | MaybeApplied
@@ -48,7 +52,14 @@ Answer: TypeAlias = bytes | NotApplied | MaybeApplied
 
 @attrs.define(eq=False)
 class Pending:
-    """A command under way. `result` is set once it is applied where it was proposed."""
+    """A command sent with `SimulatedCluster.submit`, whose outcome may arrive later.
+
+    Attributes:
+        command: The command.
+        is_settled: Whether an outcome has arrived.
+        result: The return value of `apply`, once the receiving node has applied the command.
+        error: `NotApplied` or `MaybeApplied`, if the request failed.
+    """
 
     command: bytes
     is_settled: bool = False
@@ -56,7 +67,7 @@ class Pending:
     error: Exception | None = None
 
     def settle(self, answer: Answer) -> None:
-        """Only the first answer counts."""
+        """Record the outcome. Calls after the first are ignored."""
         if self.is_settled:
             return
         self.is_settled = True
@@ -67,25 +78,29 @@ class Pending:
 
 
 class DidNotHappen(AssertionError):
-    """What was waited for has not come about in time."""
+    """Raised if an awaited condition does not become true within its timeout."""
 
 
 class SimulatedCluster(ClusterView):
-    """Nodes, founded and started. At node level no node leads yet; whole servers have joined.
+    """A running simulated cluster that you control: send requests, inject faults, advance time.
+
+    At node level, it starts without a leader. At server level, all servers have already joined. Any
+    method that advances time raises `SimulationFailed` if a property is violated. All timeouts are
+    in microseconds of virtual time.
 
     Args:
-        machine: makes a state machine; its class will do. Without it there are registers at
-            node level, and Leto's own keys and values in whole servers.
-        level: `"node"`: the machine over consensus alone; `"server"`: in whole servers, with
-            files, wire and group commit. A scenario has its own.
-        nodes: how many found the cluster.
-        seed: decides all that is left to chance.
-        scenario: settings, network, disks, and faults that strike by themselves; with
-            it, `nodes` and `seed` are its own. Without it the world is calm.
-        invariants: what must hold besides all that Leto checks.
-        faults: faults of yours that strike by themselves.
-        compares_every_content: whether nodes' contents are compared after each command.
-        recorded: whether it is written down for `page`; the run takes twice the time.
+        machine: A factory of state machines, such as the class. The default is registers at node
+            level, and Leto's key-value store at server level.
+        level: `"node"` runs the machine on the Raft core alone. `"server"` runs it in whole
+            servers, with files, the wire protocol and group commit.
+        nodes: The initial number of nodes.
+        seed: The seed of all random choices.
+        scenario: Settings, network, disks and planned faults; overrides `level`, `nodes` and
+            `seed`. Without it, no faults occur by themselves.
+        invariants: Your own properties, checked in addition to Leto's.
+        faults: Your own faults, injected on their schedules.
+        compares_every_content: Whether to compare the nodes' snapshots after each command.
+        recorded: Whether to record the run for `page`, which doubles the run time.
     """
 
     def __init__(
@@ -101,42 +116,52 @@ class SimulatedCluster(ClusterView):
         compares_every_content: bool = True,
         recorded: bool = False,
     ) -> None:
-        chosen = level_named(level) if scenario is None else level_of(scenario)
-        calm = chosen.scenario_type(seed=seed, nodes=nodes)
-        parts = SystemUnderTest(
-            machine=machine or chosen.default_system(calm).machine,
+        selected_level = level_named(level) if scenario is None else level_of(scenario)
+        default_scenario = selected_level.scenario_type(seed=seed, nodes=nodes)
+        system = SystemUnderTest(
+            machine=machine or selected_level.default_system(default_scenario).machine,
             workload=MANUAL_WORKLOAD,
             invariants=tuple(invariants),
             faults=tuple(faults),
             compares_every_content=compares_every_content,
         )
-        scenario = chosen.without_clients(scenario or calm)
-        self._run = chosen.with_system(parts).create_run(scenario, traced=True)
+        scenario = selected_level.without_clients(scenario or default_scenario)
+        self._run = selected_level.with_system(system).create_run(scenario, traced=True)
         self._recording = self._run.record() if recorded else None
         super().__init__(self._run.view)
-        founding = "the founding of a cluster"
-        self.run_until(lambda: not self.is_changing, within_us=_BOOTSTRAP_TIMEOUT_US, what=founding)
+        description = "the founding of a cluster"
+        self.run_until(
+            lambda: not self.is_changing, within_us=_BOOTSTRAP_TIMEOUT_US, what=description
+        )
 
     @property
     def scenario(self) -> AnyScenario:
-        """What it is made of."""
+        """The scenario that the cluster runs."""
         return self._run.scenario
 
     @property
     def result(self) -> RunResult:
-        """How the run stands: events, commits, the last events."""
+        """The result of the run so far: its counts and its last events."""
         return self._run.result()
 
     def page(self, result: RunResult | None = None) -> str | None:
-        """The recorded run as a page (HTML) to look at; None if it is not recorded."""
+        """Render the recorded run as an HTML page.
+
+        Args:
+            result: The result to show, such as that of a `SimulationFailed`. The default is the
+                current one.
+
+        Returns:
+            The HTML, or None if the cluster was not created with `recorded=True`.
+        """
         if self._recording is None:
             return None
         return render_page(build_document(self._recording, result or self.result, self._run))
 
-    # --- time ---------------------------------------------------------------------------
+    # --- Time ---------------------------------------------------------------------------
 
     def run_for(self, for_us: Micros) -> None:
-        """Lets so much time pass."""
+        """Advance virtual time by `for_us` microseconds."""
         scheduler = self._run.scheduler
         until = scheduler.now + for_us
         scheduler.at(until, lambda: None)
@@ -150,34 +175,59 @@ class SimulatedCluster(ClusterView):
         within_us: Micros = DEFAULT_TIMEOUT_US,
         what: str = "what was waited for",
     ) -> None:
-        """Lets time pass until the condition is true; `DidNotHappen` if it is not in time."""
-        give_up_at = self.now_us + within_us
-        self._run.scheduler.at(give_up_at + 1, lambda: None)  # something is to come then
+        """Advance virtual time until a condition is true.
+
+        Args:
+            condition: A function that is evaluated after every step.
+            within_us: The timeout.
+            what: A description of the condition, for the error message.
+
+        Raises:
+            DidNotHappen: The timeout expired.
+        """
+        deadline = self.now_us + within_us
+        self._run.scheduler.at(deadline + 1, lambda: None)  # an event to end the wait
         while not condition():
-            if self.now_us > give_up_at:
+            if self.now_us > deadline:
                 raise DidNotHappen(f"{what} has not happened within {within_us / 1e6:g} s")
             self._call_checked(self._run.scheduler.step)
 
     def wait_for_leader(self, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> NodeView:
-        """Lets time pass until there is a leader that has committed an entry of its term."""
+        """Advance time until a leader has committed an entry of its term, and return it.
+
+        Raises:
+            DidNotHappen: There is no such leader after `within_us`.
+        """
         self.run_until(lambda: self._run.has_ready_leader, within_us=within_us, what="an election")
         leader = self.leader
         assert leader is not None, "that was waited for"
         return leader
 
     def settle(self, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> None:
-        """Lets time pass until all running members have applied all there is, and compares them."""
-        what = "agreement of all nodes"
-        self.run_until(lambda: self._run.is_converged, within_us=within_us, what=what)
-        self._call_checked(self._run.compare_contents)
-
-    # --- clients ------------------------------------------------------------------------
-
-    def submit(self, command: bytes, to: str | None = None) -> Pending:
-        """Proposes a command, to the leader if to no other node, and does not wait.
+        """Advance time until all running nodes have applied the whole log, and compare them.
 
         Raises:
-            NotApplied: there is no leader, or the node is down.
+            DidNotHappen: The nodes have not converged after `within_us`.
+            SimulationFailed: Their state machines differ.
+        """
+        description = "agreement of all nodes"
+        self.run_until(lambda: self._run.is_converged, within_us=within_us, what=description)
+        self._call_checked(self._run.compare_contents)
+
+    # --- Clients ------------------------------------------------------------------------
+
+    def submit(self, command: bytes, to: str | None = None) -> Pending:
+        """Propose a command without waiting for its outcome.
+
+        Args:
+            command: The command for the state machine.
+            to: The name of the node to send it to; by default the leader.
+
+        Returns:
+            A handle that receives the outcome as time advances.
+
+        Raises:
+            NotApplied: There is no leader, or the node is not running.
         """
         name, pending = self._resolve_target(to), Pending(command)
         self._call_checked(lambda: self._run.propose(name, command, pending.settle))
@@ -186,11 +236,20 @@ class SimulatedCluster(ClusterView):
     def propose(
         self, command: bytes, to: str | None = None, *, within_us: Micros = DEFAULT_TIMEOUT_US
     ) -> bytes:
-        """Has a command applied, and returns its result. Waits for a leader if `to` is None.
+        """Propose a command, and advance time until it is applied.
+
+        Args:
+            command: The command for the state machine.
+            to: The name of the node to send it to. By default, wait for a leader and use that.
+            within_us: The timeout, for the leader and for the outcome separately.
+
+        Returns:
+            The return value of the state machine's `apply`.
 
         Raises:
-            NotApplied: it certainly was not.
-            MaybeApplied: that is not known.
+            NotApplied: The command was definitely not applied.
+            MaybeApplied: The outcome is unknown.
+            DidNotHappen: No leader was elected in time.
         """
         if to is None:
             self.wait_for_leader(within_us=within_us)
@@ -224,12 +283,22 @@ class SimulatedCluster(ClusterView):
         *,
         within_us: Micros = DEFAULT_TIMEOUT_US,
     ) -> object:
-        """Asks a node's machine once it has all that was acknowledged anywhere (§6.4).
+        """Perform a linearizable read of a node's state machine (§6.4).
 
-        Either `query(Bank, lambda bank: bank.total)`, or a `Query` as clients have it.
+        For example: `cluster.query(Bank, lambda bank: bank.total)`.
+
+        Args:
+            kind: The class of the state machine, or a complete `Query`.
+            answer: A function that reads the state machine; required if `kind` is a class.
+            at: The name of the node to read. By default, wait for a leader and use that.
+            within_us: The timeout, for the leader and for the read separately.
+
+        Returns:
+            The return value of the query's function.
 
         Raises:
-            NotApplied: the node cannot tell, or has not told in time.
+            NotApplied: The node refused the read, or did not answer in time.
+            DidNotHappen: No leader was elected in time.
         """
         if not isinstance(kind, Query):
             if answer is None:
@@ -238,12 +307,12 @@ class SimulatedCluster(ClusterView):
         if at is None:
             self.wait_for_leader(within_us=within_us)
         name = self._resolve_target(at)
-        told: list[StateMachine | NotApplied] = []
-        self._call_checked(lambda: self._run.read(name, told.append))
-        self._await_answer(lambda: told, within_us, NotApplied)
-        if isinstance(told[0], NotApplied):
-            raise told[0]
-        return kind.answer(told[0])
+        outcomes: list[StateMachine | NotApplied] = []
+        self._call_checked(lambda: self._run.read(name, outcomes.append))
+        self._await_answer(lambda: outcomes, within_us, NotApplied)
+        if isinstance(outcomes[0], NotApplied):
+            raise outcomes[0]
+        return kind.answer(outcomes[0])
 
     def command(
         self,
@@ -251,32 +320,46 @@ class SimulatedCluster(ClusterView):
         to: str | None = None,
         within_us: Micros = DEFAULT_TIMEOUT_US,
     ) -> Reply:
-        """Sends a command in the Redis protocol, and returns the reply; whole servers only.
+        """Send a Redis command, and advance time until its reply arrives (server level only).
 
-        Without `to` it goes around until a node deals with it, as a client does that knows
-        all of them.
+        Args:
+            *words: The command's name and arguments, such as `"SET", "a", 1`.
+            to: The name of the node to send it to. By default, try the nodes until one handles it,
+                like a client that knows all their addresses.
+            within_us: The timeout.
+
+        Returns:
+            The reply.
 
         Raises:
-            NotApplied: that node does not run.
-            MaybeApplied: there is no reply in time.
+            NotApplied: The node `to` is not running.
+            MaybeApplied: No reply arrived in time.
         """
         name = None if to is None else self._resolve_target(to)
         replies: list[Reply] = []
-        asked = tuple(word if isinstance(word, bytes) else str(word).encode() for word in words)
-        disconnect = self._run.command(asked, name, replies.append)
+        request = tuple(arg if isinstance(arg, bytes) else str(arg).encode() for arg in words)
+        disconnect = self._run.command(request, name, replies.append)
         self._await_answer(lambda: replies, within_us, MaybeApplied, disconnect)
         return replies[0]
 
     def inject(self, fault: object) -> None:
-        """Lets one of Leto's own faults happen now; what it undoes later it undoes by itself."""
+        """Inject a built-in fault now. A temporary fault ends by itself as time advances.
+
+        Args:
+            fault: A fault from `leto_sim.faults`.
+
+        Raises:
+            TypeError: The fault does not exist at this cluster's level.
+        """
         level = self._run.level
         if not isinstance(fault, ServerFault if level == "server" else Fault):
             raise TypeError(f'not a fault of level="{level}": {fault!r}')
         self._call_checked(lambda: self._run.nemesis.inject(fault))
 
-    # --- inside -------------------------------------------------------------------------
+    # --- Helpers ------------------------------------------------------------------------
 
     def _resolve_target(self, name: str | None) -> str:
+        """Return `name`, or the leader's name if None; raise `NotApplied` if it is unavailable."""
         if name is None:
             if self.leader is None:
                 raise NotApplied("there is no leader")
@@ -287,22 +370,24 @@ class SimulatedCluster(ClusterView):
 
     def _await_answer(
         self,
-        has_come: Callable[[], object],
+        has_answer: Callable[[], object],
         within_us: Micros,
-        failure: Callable[[str], Exception],
-        give_up: Callable[[], None] = lambda: None,
+        error_class: Callable[[str], Exception],
+        on_timeout: Callable[[], None] = lambda: None,
     ) -> None:
+        """Advance time until `has_answer()`; on a timeout, call `on_timeout` and raise an error."""
         try:
-            self.run_until(has_come, within_us=within_us)
-        except DidNotHappen as silent:
-            give_up()
-            raise failure(f"no answer within {within_us / 1e6:g} s") from silent
+            self.run_until(has_answer, within_us=within_us)
+        except DidNotHappen as timeout:
+            on_timeout()
+            raise error_class(f"no answer within {within_us / 1e6:g} s") from timeout
 
-    def _call_checked(self, perform: Callable[[], object]) -> None:
+    def _call_checked(self, function: Callable[[], object]) -> None:
+        """Call `function`, and convert `PropertyViolated` into `SimulationFailed`."""
         try:
-            perform()
-        except PropertyViolated as fault:
-            raise SimulationFailed(self._run.result(fault)) from fault
+            function()
+        except PropertyViolated as error:
+            raise SimulationFailed(self._run.result(error)) from error
 
     # Names from earlier releases.
     strike = inject

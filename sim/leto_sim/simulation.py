@@ -1,4 +1,4 @@
-"""One call that runs a state machine in a cluster to which everything happens (`leto_sim.run`)."""
+"""`simulate`, which runs a state machine in a cluster with faults (see `leto_sim.run`)."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -17,12 +17,17 @@ from leto_sim.workloads import Workload
 
 EVENTS_MAX = 10_000
 simulated: Final[Counter[str]] = Counter()
-"""What runs of users' machines went through since the pytest plugin looked last."""
+"""Statistics of the runs with users' machines. The pytest plugin resets them after each test."""
 
 
 @attrs.frozen(kw_only=True)
 class SimulatedResult(RunResult):
-    """How a run went, and what it takes to run it again."""
+    """The result of `simulate`: a `RunResult`, plus the inputs needed to repeat the run.
+
+    Attributes:
+        scenario: The scenario that was run.
+        parts: The state machine, workload, invariants and custom faults.
+    """
 
     scenario: AnyScenario = attrs.field(repr=False)
     parts: SystemUnderTest = attrs.field(eq=False, repr=False)
@@ -31,7 +36,7 @@ class SimulatedResult(RunResult):
     def of(
         cls, result: RunResult, scenario: AnyScenario, parts: SystemUnderTest
     ) -> "SimulatedResult":
-        """The result of that scenario and these parts."""
+        """Combine a run's result with its scenario and system under test."""
         fields = {field.name: getattr(result, field.name) for field in attrs.fields(RunResult)}
         return cls(**fields, scenario=scenario, parts=parts)
 
@@ -49,54 +54,60 @@ def simulate(
     faults: Sequence[ScheduledFault] = (),
     compares_every_content: bool = False,
 ) -> SimulatedResult:
-    """Runs one scenario, checks every property, and says how it went.
+    """Simulate a cluster with faults, and check every property.
 
     Args:
-        machine: makes a state machine; its class will do. Without it and a workload, the run
-            is the one of `leto-sim run` with this seed and size.
-        scenario: all that is strange about the run; without it, the seed draws one.
-        level: `"node"`: the machine over consensus alone; `"server"`: in whole servers, with
-            files, wire and group commit, and clients that call the server they live in. A
-            scenario has its own.
-        seed: draws the scenario; not used with a scenario, which has its own.
-        nodes: how many found the cluster; not used with a scenario.
-        events: the stormy part ends after so many; not used with a scenario.
-        workload: what clients ask for. A machine of yours needs one of yours.
-        invariants: what must hold besides all that Leto checks.
-        faults: what goes wrong besides the scenario's plan.
-        compares_every_content: whether nodes' snapshots are compared after each
-            command, rather than when they are taken anyway. Slow, and misses nothing.
+        machine: A factory of state machines, such as the class. Without it and a workload, the run
+            equals `leto-sim run` with the same seed and size.
+        scenario: Settings, network, disks and planned faults; overrides `level`, `seed`, `nodes`
+            and `events`. By default it is generated from those.
+        level: `"node"` runs the machine on the Raft core alone. `"server"` runs it in whole
+            servers, with files, the wire protocol and group commit, and with clients that embed a
+            server.
+        seed: The seed from which the scenario is generated.
+        nodes: The initial number of nodes.
+        events: The number of events after which the fault phase ends.
+        workload: The clients' requests. Required with your own machine.
+        invariants: Your own properties, checked in addition to Leto's.
+        faults: Your own faults, injected in addition to the scenario's.
+        compares_every_content: Whether to compare the nodes' snapshots after each command, instead
+            of only when they take one. This is slow, but misses no divergence.
 
     Returns:
-        How it went; a violation is in it, not raised. Ask it to `raise_if_violated`.
+        The result. A violation is reported in it, not raised; call `raise_if_violated`.
 
     Raises:
-        ValueError: a machine of yours without a workload.
-        UnknownLevel: there is no level of that name.
+        ValueError: `machine` was given without a `workload`.
+        UnknownLevel: There is no level of that name.
     """
     if machine is not None and workload is None:
         raise ValueError("which commands do clients send? Say workload=CommandWorkload(...)")
-    brings_nothing = machine is None and workload is None
+    uses_defaults = machine is None and workload is None
     if scenario is None:
-        named, is_leto_alone = level_named(level), brings_nothing and not (invariants or faults)
-        draw = named.scenario_for_seed if is_leto_alone else named.draw
+        selected_level, tests_only_leto = (
+            level_named(level),
+            uses_defaults and not (invariants or faults),
+        )
+        draw = selected_level.scenario_for_seed if tests_only_leto else selected_level.draw
         scenario = draw(seed, nodes=nodes, events_max=events)
-    usual = level_of(scenario).default_system(scenario) if brings_nothing else REGISTERS
-    parts = SystemUnderTest(
-        machine=machine or usual.machine,
-        workload=workload or usual.workload,
+    default_system = level_of(scenario).default_system(scenario) if uses_defaults else REGISTERS
+    system = SystemUnderTest(
+        machine=machine or default_system.machine,
+        workload=workload or default_system.workload,
         invariants=tuple(invariants),
         faults=tuple(faults),
         compares_every_content=compares_every_content,
     )
-    result = run_scenario(level_of(scenario).with_system(parts), scenario)
+    result = run_scenario(level_of(scenario).with_system(system), scenario)
     if machine is not None:
-        restored = (CoveragePoint.SNAPSHOT_INSTALLED, CoveragePoint.RESTARTED_FROM_SNAPSHOT)
+        restore_points = (CoveragePoint.SNAPSHOT_INSTALLED, CoveragePoint.RESTARTED_FROM_SNAPSHOT)
         simulated.update(
             runs=1,
             events=result.events,
             elections=result.elections,
             commits=result.commits,
-            snapshots_restored=sum(result.sometimes.get(each.title, 0) for each in restored),
+            snapshots_restored=sum(
+                result.sometimes.get(point.title, 0) for point in restore_points
+            ),
         )
-    return SimulatedResult.of(result, scenario, parts)
+    return SimulatedResult.of(result, scenario, system)

@@ -1,6 +1,6 @@
-"""A base class for state machines of Hypothesis whose rules happen to a cluster.
+"""A base class for Hypothesis stateful tests whose rules act on a simulated cluster.
 
-An example: `docs/how-to/test-your-own-state-machine.md`.
+For an example, see `docs/how-to/test-your-own-state-machine.md`.
 """
 
 from contextlib import suppress
@@ -35,7 +35,21 @@ _nodes = st.integers(0, 6)
 
 
 class ClusterStateMachine(RuleBasedStateMachine):
-    """Every check is made after each rule; at last all is healed, and the nodes must agree."""
+    """A Hypothesis `RuleBasedStateMachine` that sends requests and faults to a cluster.
+
+    Subclass it, set the class attributes, and add your own rules and invariants. Leto's checkers
+    are active throughout. At the end the cluster is healed, and all nodes must agree.
+
+    Attributes:
+        machine: The class of the state machine (class attribute).
+        commands: The strategy that generates commands (class attribute).
+        level: The simulation level, `"node"` or `"server"` (class attribute).
+        nodes: The initial number of nodes (class attribute).
+        seed: The seed of the cluster (class attribute).
+        cluster: The `SimulatedCluster` under test.
+        pending: The commands that `submit` has sent.
+        acknowledged: The commands that `propose` has seen applied.
+    """
 
     machine: ClassVar[type[StateMachine]] = Registers
     commands: ClassVar[SearchStrategy[bytes]] = st.builds(
@@ -47,16 +61,16 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        kind = type(self)
+        cls = type(self)
         self.cluster = SimulatedCluster(
-            kind.machine, level=kind.level, nodes=kind.nodes, seed=kind.seed
+            cls.machine, level=cls.level, nodes=cls.nodes, seed=cls.seed
         )
         self.pending: list[Pending] = []
-        self.acknowledged: list[bytes] = []  # commands that were certainly applied
+        self.acknowledged: list[bytes] = []
 
     @rule(data=st.data())
     def propose(self, data: DataObject) -> None:
-        """A client proposes a command to the leader, and waits."""
+        """Propose a command to the leader, and wait for the outcome."""
         command = data.draw(self.commands)
         with suppress(*_EXPECTED_ERRORS):
             self.cluster.propose(command, within_us=_LONGEST_MS * MS)
@@ -64,18 +78,20 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     @rule(data=st.data(), node=_nodes)
     def submit(self, data: DataObject, node: int) -> None:
-        """A client proposes a command to some node, and does not wait."""
+        """Propose a command to any node, without waiting."""
         command = data.draw(self.commands)
         with suppress(*_EXPECTED_ERRORS):
             self.pending.append(self.cluster.submit(command, to=self.name(node)))
 
     @rule(node=_nodes)
     def query(self, node: int) -> None:
-        """A client asks some node, and waits."""
+        """Perform a linearizable read on any node."""
         with suppress(*_EXPECTED_ERRORS):
             name = self.name(node)
-            kind = type(self.cluster.node(name).machine)
-            self.cluster.query(kind, kind.snapshot, at=name, within_us=_LONGEST_MS * MS)
+            machine_class = type(self.cluster.node(name).machine)
+            self.cluster.query(
+                machine_class, machine_class.snapshot, at=name, within_us=_LONGEST_MS * MS
+            )
 
     @rule(milliseconds=st.integers(1, _LONGEST_MS))
     def let_time_pass(self, milliseconds: int) -> None:
@@ -91,12 +107,12 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     @rule(sides=st.lists(st.booleans(), min_size=2, max_size=7))
     def partition(self, sides: list[bool]) -> None:
-        """Nothing arrives between the two sides; a node that is on neither hears from both."""
+        """Partition the nodes into two sides. Nodes beyond the end of `sides` can reach both."""
         names = [node.name for node in self.cluster.nodes]
-        both = list(zip(names, sides, strict=False))
+        assignments = list(zip(names, sides, strict=False))
         self.cluster.partition(
-            [name for name, is_left in both if is_left],
-            [name for name, is_left in both if not is_left],
+            [name for name, is_left in assignments if is_left],
+            [name for name, is_left in assignments if not is_left],
         )
 
     @rule()
@@ -117,14 +133,16 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     @invariant()
     def at_most_one_leader_of_a_term(self) -> None:
-        """Election safety (figure 3.2), told in terms of what is seen."""
+        """Check election safety (figure 3.2) among the running nodes."""
         leaders = [node for node in self.cluster.running if node.role is RoleName.LEADER]
         assert len(leaders) == len({node.current_term for node in leaders}), leaders
 
     def teardown(self) -> None:
+        """Heal the cluster, and check that all nodes converge to the same content."""
         self.cluster.heal()
         self.cluster.settle(within_us=_SETTLE_TIMEOUT_US)
 
     def name(self, node: int) -> str:
+        """Return the name of the node with this number, modulo the number of nodes."""
         nodes = self.cluster.nodes
         return nodes[node % len(nodes)].name

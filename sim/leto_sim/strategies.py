@@ -1,8 +1,8 @@
-"""Strategies of Hypothesis for scenarios, and for the parts of one.
+"""Hypothesis strategies for node-level scenarios and their parts.
 
-Only the scenario is drawn, never an event of the run: Hypothesis takes longer for a draw than the
-simulator for an event. A message's fate depends on the seed and the message alone, so a fault
-that is taken out leaves the rest of the run as it was.
+Hypothesis draws only the scenario, never individual events, because a draw is slower than a
+simulated event. What happens to a message depends only on the seed and the message, so removing a
+fault leaves the rest of the run unchanged.
 """
 
 from collections.abc import Mapping, Sequence
@@ -33,12 +33,17 @@ from leto_sim.world.time import MS
 DURATION_US: Final = 3_000 * MS
 EVENTS_MAX: Final = 2_000
 FAULTS_MAX: Final = 40
-LONGEST_US: Final = 1_000 * MS  # of one fault
+LONGEST_US: Final = 1_000 * MS  # the longest duration of a fault
 _NODES: Final = 5
 FAULT_KINDS: Final[Sequence[type]] = get_args(Fault)
 
 
 def faults(kinds: Sequence[type] = FAULT_KINDS) -> SearchStrategy[Fault]:
+    """Return a strategy for single faults.
+
+    Args:
+        kinds: The classes of `leto_sim.faults` to choose from; by default all of node level.
+    """
     return st.one_of([_fault_strategy(kind) for kind in kinds])
 
 
@@ -48,12 +53,19 @@ def plans(
     duration_us: Micros = DURATION_US,
     faults_max: int = FAULTS_MAX,
 ) -> SearchStrategy[tuple[PlannedFault, ...]]:
+    """Return a strategy for fault plans: tuples of faults with their injection times.
+
+    Args:
+        kinds: The fault classes to choose from.
+        duration_us: The latest injection time.
+        faults_max: The most faults in a plan.
+    """
     planned = st.builds(PlannedFault, _time_strategy(duration_us), faults(kinds))
     return st.lists(planned, max_size=faults_max).map(tuple)
 
 
 def configs() -> SearchStrategy[Config]:
-    """Settings, middling or extreme; what is rare with the defaults happens all the time."""
+    """Return a strategy for Raft settings, with extremes that make rare situations frequent."""
     return st.builds(
         Config,
         election_timeout_min_us=st.just(100 * MS),
@@ -75,7 +87,15 @@ def scenarios(
     duration_us: Micros = DURATION_US,
     faults_max: int = FAULTS_MAX,
 ) -> SearchStrategy[Scenario]:
-    """All that a run is. Hypothesis shrinks to three nodes, no faults, default settings."""
+    """Return a strategy for scenarios. It shrinks towards no faults and ordinary settings.
+
+    Args:
+        kinds: The fault classes to choose from.
+        nodes: The cluster sizes to choose from; shrinks towards the first.
+        events_max: The number of events after which the fault phase ends.
+        duration_us: The virtual time after which the fault phase ends.
+        faults_max: The most faults in a plan.
+    """
     return st.builds(
         Scenario,
         seed=st.integers(0, 2**32 - 1),
@@ -86,7 +106,7 @@ def scenarios(
         weather=st.builds(NetworkConditions, loss=st.sampled_from((0.0, 0.1))),
         disk=st.builds(DiskSpeed, sync_tail_us=st.sampled_from((700, 20 * MS))),
         clock_drift=st.sampled_from((0.0, 0.8)),
-        breaks_clock_bound=st.just(value=True),  # whatever the plan does to clocks and leases
+        breaks_clock_bound=st.just(value=True),  # a plan may drift clocks beyond what leases allow
         tells_deaths=st.booleans(),
         habits=st.builds(ClientProfile, keys=st.sampled_from((1, 20)), burst_max=st.integers(1, 4)),
         plan=plans(kinds=kinds, duration_us=duration_us, faults_max=faults_max),
@@ -106,28 +126,30 @@ _STRATEGY_BY_FIELD: Final[Mapping[str, SearchStrategy[object]]] = {
 }
 
 
-def _fault_strategy(kind: type) -> SearchStrategy[Fault]:
-    types = get_type_hints(kind)
-    fields = [field.name for field in attrs.fields(kind)]
-    return st.builds(kind, **{name: _field_strategy(name, types[name]) for name in fields})
+def _fault_strategy(fault_class: type) -> SearchStrategy[Fault]:
+    """Return a strategy for one fault class, derived from its fields' names and types."""
+    types = get_type_hints(fault_class)
+    fields = [field.name for field in attrs.fields(fault_class)]
+    return st.builds(fault_class, **{name: _field_strategy(name, types[name]) for name in fields})
 
 
-def _field_strategy(name: str, of_type: object) -> SearchStrategy[object]:
+def _field_strategy(name: str, field_type: object) -> SearchStrategy[object]:
+    """Return a strategy for a fault's field, chosen by its name or else by its type."""
     if name in _STRATEGY_BY_FIELD:
         return _STRATEGY_BY_FIELD[name]
     if name.endswith("_us"):
         return _time_strategy(LONGEST_US)
-    if of_type is bool:
+    if field_type is bool:
         return st.booleans()
-    if of_type is float:
+    if field_type is float:
         return st.floats(0, 0.5)
-    if of_type is int:
+    if field_type is int:
         return st.integers(1, 4)
-    if isinstance(of_type, type) and issubclass(of_type, Enum):
-        return st.sampled_from(of_type)
-    if get_origin(of_type) is tuple:
-        of_item, *more = get_args(of_type)
+    if isinstance(field_type, type) and issubclass(field_type, Enum):
+        return st.sampled_from(field_type)
+    if get_origin(field_type) is tuple:
+        first_type, *more = get_args(field_type)
         if more == [...]:
-            return st.lists(_field_strategy(name, of_item), max_size=_NODES).map(tuple)
-        return st.tuples(*(_field_strategy(name, one) for one in (of_item, *more)))
-    raise NotImplementedError(f"no strategy for {name}: {of_type}")
+            return st.lists(_field_strategy(name, first_type), max_size=_NODES).map(tuple)
+        return st.tuples(*(_field_strategy(name, item_type) for item_type in (first_type, *more)))
+    raise NotImplementedError(f"no strategy for {name}: {field_type}")

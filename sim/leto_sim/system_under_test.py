@@ -1,4 +1,4 @@
-"""What is under test, and what uses it: all that a run is besides its scenario, which is data."""
+"""The code that a run tests. Together with a scenario, which is data, it defines the run."""
 
 from collections.abc import Callable
 
@@ -11,31 +11,34 @@ from leto_sim.workloads import Registers, RegisterWorkload, Workload
 
 @attrs.frozen(kw_only=True)
 class SystemUnderTest:
-    """A machine for each life of each node, its clients, and whatever else a user brings."""
+    """A state machine factory, with its workload, and the user's invariants and faults.
+
+    Each start of a node creates a new state machine.
+    """
 
     machine: Callable[[], StateMachine] = Registers
     workload: Workload = attrs.field(factory=RegisterWorkload)
     invariants: tuple[Invariant, ...] = ()
-    faults: tuple[ScheduledFault, ...] = ()  # besides those of the scenario's plan
-    compares_every_content: bool = False  # after each command, not only in snapshots
+    faults: tuple[ScheduledFault, ...] = ()  # in addition to the scenario's plan
+    compares_every_content: bool = False  # compare after each command, not only at snapshots
 
     @property
     def has_user_machine(self) -> bool:
-        """Whether the machine is a user's."""
+        """True if the state machine is not one of Leto's built-in ones."""
         return self.machine not in (Registers, keys_and_values, replicated_object)
 
 
 def keys_and_values() -> StateMachine:
-    """Stands for Leto's own commands on keys, which whole servers bring with them."""
+    """Stand in for the server's built-in key-value store. This marker must not be called."""
     raise NotImplementedError("only whole servers have keys and values")
 
 
 def replicated_object() -> StateMachine:
-    """Stands for a replicated object whose commands programs call."""
+    """Stand in for a replicated object that programs call. This marker must not be called."""
     raise NotImplementedError("only whole servers replicate objects")
 
 
 REGISTERS = SystemUnderTest()
 REPLICATED_OBJECT = SystemUnderTest(machine=replicated_object)
 KEYS_AND_VALUES = SystemUnderTest(machine=keys_and_values)
-"""Leto as it is: the clients speak the Redis protocol, and the workload is the scenario's."""
+"""The standard server: clients speak the Redis protocol, and the scenario defines the workload."""

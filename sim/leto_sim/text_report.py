@@ -1,7 +1,8 @@
-"""What people see of a run: its outcome on a screen, its nodes, and what clients asked for.
+"""Text reports of a run: its outcome, its last events, its nodes, and client operations.
 
-The last events have a lane for each node, in which its role and term stand: `L3` leads term 3,
-`f3` follows, `n3` does so without a vote, `c4` is a candidate, `p3` asks for pre-votes, `x` is down, `zL3` is paused.
+A trace has one column per node, with its role and term: `L3` is the leader of term 3, `f3` a
+follower, `n3` a non-voting follower, `c4` a candidate, and `p3` a pre-candidate. `x` is a node that
+is down, and the prefix `z` marks a paused one.
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,13 +27,14 @@ if TYPE_CHECKING:
 
 COLUMNS = 80
 LISTED_ENTRIES_MAX = 20
-_ROWS_MAX = 15  # with the rest, one screen
+_ROWS_MAX = 15  # so that the whole report fits on one screen
 _ROWS_MIN = 4
 _EXPLANATION_LINES_MAX = 5
 _NODE_COLUMNS_MAX = 7
 _PAYLOAD_BYTES_MAX = 32
 
-TermRuns: TypeAlias = tuple[tuple[Term, int], ...]  # terms of successive entries, how many of each
+# A log's terms, run-length encoded: (term, count).
+TermRuns: TypeAlias = tuple[tuple[Term, int], ...]
 
 
 def render(
@@ -43,10 +45,22 @@ def render(
     shrink: str = "",
     columns: int = COLUMNS,
 ) -> str:
-    """The whole outcome, with the commands that replay the run, show it on a page, and shrink it."""
+    """Format a run's result as a report that fits on one screen.
+
+    Args:
+        result: The result to show.
+        command: The command that replays the run.
+        view: The command that shows the run as a page.
+        shrink: The command that shrinks the run.
+        columns: The width of the report.
+
+    Returns:
+        A summary. After a violation, it also has the explanation, the last events, and those of the
+        commands that were given.
+    """
     if result.violation is None:
         return "\n".join(_format_summary(result))
-    # What clients saw, and where it began, matter more than the last events.
+    # The evidence matters more than the last events, so it takes rows from them.
     evidence = result.violation.evidence
     rows = max(_ROWS_MIN, _ROWS_MAX - len(evidence.lines) - len(evidence.events))
     commands = {"replay": command, "view": view, "shrink": shrink}
@@ -63,8 +77,11 @@ def render(
 
 
 def render_replay(result: RunResult, *, lines: int, columns: int = COLUMNS) -> str:
-    found = () if result.violation is None else ("", *_format_violation(result.violation, columns))
-    return "\n".join([*_format_trace(result, lines, columns), *found])
+    """Format the last `lines` rows of a run's trace, followed by its violation, if any."""
+    violation_lines = (
+        () if result.violation is None else ("", *_format_violation(result.violation, columns))
+    )
+    return "\n".join([*_format_trace(result, lines, columns), *violation_lines])
 
 
 def _format_summary(result: RunResult) -> Iterable[str]:
@@ -79,8 +96,8 @@ def _format_summary(result: RunResult) -> Iterable[str]:
 
 
 def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
-    where = f", on {violation.node}" if violation.node is not None else ""
-    title = f"VIOLATED: {violation.property_name} (event {violation.event}{where})"
+    node_suffix = f", on {violation.node}" if violation.node is not None else ""
+    title = f"VIOLATED: {violation.property_name} (event {violation.event}{node_suffix})"
     explanation = wrap(
         violation.explanation, columns - 2, max_lines=_EXPLANATION_LINES_MAX, placeholder=" …"
     )
@@ -89,26 +106,26 @@ def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
 
 
 def _format_trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
-    """The last events, in so many rows; above them those that the violation is about."""
+    """Yield a table of the violation's related events, then the trace's last `count` rows."""
     last = result.last_events[-count:]
-    about = () if result.violation is None else result.violation.evidence.events
+    related = () if result.violation is None else result.violation.evidence.events
     names = [name for name, _ in last[-1].state_labels][:_NODE_COLUMNS_MAX] if last else []
     width = (
-        max([4, *(len(state) for line in (*about, *last) for _, state in line.state_labels)]) + 1
+        max([4, *(len(state) for line in (*related, *last) for _, state in line.state_labels)]) + 1
     )
 
-    def row(line: TraceLine) -> str:
+    def format_row(line: TraceLine) -> str:
         states = dict(line.state_labels)
         cells = "".join(f"{states.get(name, ''):<{width}}" for name in names)
         return f"{line.event:>6} {line.time_us / 1e3:>9.3f}  {cells}{line.text}"
 
     rows: list[str] = []
     for line in last:
-        rows.append(row(line))
+        rows.append(format_row(line))
         rows += [f"{'':18}{'':{width * len(names)}}. {step}" for step in line.steps]
     rows = rows[-count:]
     yield f"{'event':>6}{'ms':>10}  " + "".join(f"{name:<{width}}" for name in names) + "what"
-    yield from (_truncate(one, columns) for one in [*map(row, about), *rows])
+    yield from (_truncate(text, columns) for text in [*map(format_row, related), *rows])
 
 
 def _truncate(row: str, columns: int) -> str:
@@ -116,12 +133,12 @@ def _truncate(row: str, columns: int) -> str:
 
 
 def describe_node(machine: "MachineState", name_of: NameOf) -> Sequence[str]:
-    """What the node of a machine believes if it runs, and what a power cut would leave."""
+    """Describe a node in lines of text: its Raft state if it is running, and its durable state."""
     hard_state, log = machine.durable_state.hard_state, machine.durable_state.log
-    held = f"{log.entries[0].id} to {log.last}" if log.entries else f"nothing after {log.last}"
+    log_range = f"{log.entries[0].id} to {log.last}" if log.entries else f"nothing after {log.last}"
     on_disk = [
         f"on its disk    term {hard_state.current_term}, voted for {_format_node_name(hard_state.voted_for, name_of)}",
-        f"               log {held}",
+        f"               log {log_range}",
         f"               snapshot {_format_snapshot(machine.durable_state.snapshot)}",
     ]
     if machine.node is None:
@@ -150,46 +167,54 @@ def describe_node(machine: "MachineState", name_of: NameOf) -> Sequence[str]:
 
 
 def describe_stall(machines: Iterable["MachineState"], name_of: NameOf) -> str:
-    """What each leader waits for, or how the nodes stand if none leads."""
+    """Explain a lack of progress: each leader's replication state, or else all nodes' roles."""
     nodes = [(machine.name, machine.status) for machine in machines]
-    leaders = [(name, one) for name, one in nodes if one and one.role is RoleName.LEADER]
+    leaders = [
+        (name, node_status)
+        for name, node_status in nodes
+        if node_status and node_status.role is RoleName.LEADER
+    ]
     if not leaders:
-        stand = [f"{name} is {'down' if one is None else one.role.value}" for name, one in nodes]
-        return f"no node leads: {', '.join(stand)}"
+        roles = [
+            f"{name} is {'down' if node_status is None else node_status.role.value}"
+            for name, node_status in nodes
+        ]
+        return f"no node leads: {', '.join(roles)}"
     return "; ".join(
         f"{name} {_describe_leader_progress(status, name_of)}" for name, status in leaders
     )
 
 
 def _describe_leader_progress(status: Status, name_of: NameOf) -> str:
+    """Describe a leader's indexes and members, and the followers that lag behind."""
     last = status.last_log.index
-    done = f"stored {status.durable_index}, committed {status.commit_index}"
-    told = [
-        f"leads term {status.current_term}, and has {done} and applied {status.last_applied} of {last}",
+    indexes = f"stored {status.durable_index}, committed {status.commit_index}"
+    parts = [
+        f"leads term {status.current_term}, and has {indexes} and applied {status.last_applied} of {last}",
         f"members: {_format_configuration(status.configuration)}",
     ]
-    if behind := [
-        _format_follower(one, name_of) for one in status.followers if one.match_index < last
+    if lagging := [
+        _format_follower(follower, name_of)
+        for follower in status.followers
+        if follower.match_index < last
     ]:
-        told += (*behind, f"the leader's snapshot: {_format_snapshot(status.snapshot)}")
-    return "; ".join(told)
+        parts += (*lagging, f"the leader's snapshot: {_format_snapshot(status.snapshot)}")
+    return "; ".join(parts)
 
 
-def _format_follower(one: FollowerStatus, name_of: NameOf) -> str:
-    place = (
-        f"{name_of(one.node_id)} {one.mode.value}, match {one.match_index}, next {one.next_index}"
-    )
-    return f"{place}, {one.appends_in_flight} messages and {one.bytes_in_flight} bytes in flight"
+def _format_follower(follower: FollowerStatus, name_of: NameOf) -> str:
+    position = f"{name_of(follower.node_id)} {follower.mode.value}, match {follower.match_index}, next {follower.next_index}"
+    return f"{position}, {follower.appends_in_flight} messages and {follower.bytes_in_flight} bytes in flight"
 
 
 def _format_node_name(node_id: NodeId | None, name_of: NameOf) -> str:
     return "nobody" if node_id is None else name_of(node_id)
 
 
-def _format_snapshot(mark: SnapshotMark | None) -> str:
-    if mark is None:
+def _format_snapshot(snapshot: SnapshotMark | None) -> str:
+    if snapshot is None:
         return "none"
-    return f"{mark.last_included}, {mark.size_bytes} bytes, log kept after {mark.before_log}"
+    return f"{snapshot.last_included}, {snapshot.size_bytes} bytes, log kept after {snapshot.before_log}"
 
 
 def _format_configuration(configuration: Configuration) -> str:
@@ -218,31 +243,31 @@ def _format_payload(payload: Payload) -> str:
 
 
 class NodeSummary(NamedTuple):
-    """A machine and its node. What is not known of a node that is down is 0 or empty."""
+    """A node's state, for the HTML view. Volatile fields are 0 or empty while it is down."""
 
     name: str
     is_up: bool = False
     is_paused: bool = False
-    role: str = ""  # or it is down, or has not begun to take part
+    role: str = ""  # empty if the node is down or still starting
     term: Term = 0
     voted_for: str = ""
     commit_index: Index = 0
     last_applied: Index = 0
-    log: tuple[Index, TermRuns] = (0, ())  # it begins behind this index
-    on_disk: tuple[Index, TermRuns] = (0, ())  # the log that a power cut would leave
+    log: tuple[Index, TermRuns] = (0, ())  # the index before the first entry, and the terms
+    on_disk: tuple[Index, TermRuns] = (0, ())  # the same for the durable log
 
 
 def summarize_node(machine: "MachineState", name_of: NameOf) -> NodeSummary:
-    now = NodeSummary(
+    summary = NodeSummary(
         machine.name,
         machine.is_up,
         machine.is_paused,
         on_disk=_term_runs(machine.durable_state.log),
     )
     if machine.node is None:
-        return now
+        return summary
     status = machine.node.status
-    return now._replace(
+    return summary._replace(
         role=status.role.value,
         term=status.current_term,
         voted_for="" if status.voted_for is None else name_of(status.voted_for),
@@ -253,38 +278,41 @@ def summarize_node(machine: "MachineState", name_of: NameOf) -> NodeSummary:
 
 
 def _term_runs(log: "LogImage") -> tuple[Index, TermRuns]:
+    """Return the index before the log's first entry, and its terms, run-length encoded."""
     terms = groupby(entry.id.term for entry in log.entries)
     return log.before_log.index, tuple((term, sum(1 for _ in group)) for term, group in terms)
 
 
-def pluralize(count: int, thing: str) -> str:
-    return f"{count} {thing}" if count == 1 else f"{count} {thing}s"
+def pluralize(count: int, noun: str) -> str:
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 @attrs.frozen(kw_only=True)
 class ClientOperation:
+    """A client's operation, formatted for reports and the HTML view."""
+
     client: str
     text: str
-    position: int  # when it was invoked, as the history counts
+    position: int  # the invocation time in the history's own units
     invoked_us: Micros
-    request_id: int | None = None  # of the request, as a core is told it
-    returned_us: Micros | None = None  # answered then
-    given_up_us: Micros | None = None  # the outcome is not known since then; else still open
-    result: str | None = None  # what the client was told, if it was answered
+    request_id: int | None = None  # the id under which the Raft core got it
+    returned_us: Micros | None = None  # None if it was not answered
+    given_up_us: Micros | None = None  # when the client gave up; None if answered or pending
+    result: str | None = None  # the answer, if any
 
     def is_in_evidence(self, evidence: Evidence) -> bool:
         return (self.client, self.position, self.text) in evidence.operations
 
 
-def to_client_operation(seen: HistoryEntry, workload: Workload) -> ClientOperation:
-    text, result = workload.describe(seen)
+def to_client_operation(entry: HistoryEntry, workload: Workload) -> ClientOperation:
+    text, result = workload.describe(entry)
     return ClientOperation(
-        client=seen.client,
+        client=entry.client,
         text=text,
-        position=seen.invoked,
-        request_id=seen.number,
-        invoked_us=seen.invoked,
-        returned_us=seen.returned,
-        given_up_us=seen.given_up,
-        result=None if seen.returned is None else result,
+        position=entry.invoked,
+        request_id=entry.number,
+        invoked_us=entry.invoked,
+        returned_us=entry.returned,
+        given_up_us=entry.given_up,
+        result=None if entry.returned is None else result,
     )

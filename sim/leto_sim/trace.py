@@ -1,7 +1,8 @@
-"""The record of a run: how many events, their digest, and if wanted all of them in words.
+"""The journal of a run: an event count, a digest, and optionally a readable trace.
 
-The canonical form of an event, a tuple of numbers and bytes, goes into the digest by which runs
-are compared. Texts cost more than the simulation itself: a run that failed is run again, traced.
+Each event's canonical form, a tuple of plain values, goes into the digest by which runs are
+compared. Formatting text costs more than the simulation itself, so runs are normally untraced, and
+a failed one is repeated with tracing.
 """
 
 import marshal
@@ -28,30 +29,29 @@ from leto_sim.result import TraceLine
 from leto_sim.text_report import ClientOperation
 from leto_sim.world.time import Scheduler
 
-StateLabels: TypeAlias = tuple[tuple[str, str], ...]  # each node's name, and how it stands
-CanonicalValue: TypeAlias = (
-    int | float | bytes | str | tuple["CanonicalValue", ...] | None
-)  # see `canonical`
+StateLabels: TypeAlias = tuple[tuple[str, str], ...]  # (node name, `format_state_label`)
+# See `canonical`.
+CanonicalValue: TypeAlias = int | float | bytes | str | tuple["CanonicalValue", ...] | None
 
 TRACE_LINES = 60
-DOWN: Final = "x"  # how a node stands that does not run
+DOWN: Final = "x"  # the state label of a node that is not running
 _LISTED_CHANGES_MAX = 3
 _DIGEST_BYTES = 16
 _DIGEST_BATCH_EVENTS = 256
-# Of all that turns numbers and bytes into bytes the fastest. This version of it writes
-# no references, and so the same for equal values, in every process and Python.
+# marshal is the fastest serializer available. Version 2 writes no back-references, so equal values
+# give equal bytes in every process and Python version.
 _MARSHAL_VERSION = 2
-_ENTRY: Final = re.compile(r"\b(?:entry |(?=\d+@))(\d+)(?:@(\d+))?\b")  # as violations name them
-KEY_PATTERN: Final = re.compile(r"'([^']+)' of database (\d+)")  # as violations name keys
-_TOKEN: Final = re.compile(r"<[a-z0-9]+\.\d+>")  # in what a client writes
+_ENTRY: Final = re.compile(r"\b(?:entry |(?=\d+@))(\d+)(?:@(\d+))?\b")  # an entry in an explanation
+KEY_PATTERN: Final = re.compile(r"'([^']+)' of database (\d+)")  # a key in an explanation
+_TOKEN: Final = re.compile(r"<[a-z0-9]+\.\d+>")  # a unique marker in a value that a client writes
 
 
 class Halted(Exception):
-    """A traced run has come to the event at which its user wants to look around."""
+    """Raised when a traced run reaches the event `Journal.halt_at`."""
 
 
 class Journal:
-    """A run's record. A traced one halts the run at the event `halt_at`, if it is set."""
+    """The record of a run's events. If traced, it stops the run at the event `halt_at`."""
 
     def __init__(
         self, scheduler: Scheduler, state_labels: Callable[[], StateLabels], *, traced: bool = False
@@ -61,13 +61,13 @@ class Journal:
         self.events = 0
         self.is_traced = traced
         self.halt_at: int | None = None
-        self.listener: Callable[[TraceLine], None] | None = None  # hears every line of a trace
-        # At which event each node's state machine was restored from a snapshot, in this life.
+        self.listener: Callable[[TraceLine], None] | None = None  # called for each trace line
+        # For each node, the event at which its current incarnation last restored a snapshot.
         self.restored_at_event: dict[str, int] = {}
         self._hasher = blake2b(digest_size=_DIGEST_BYTES)
         self._pending: list[tuple[Micros, CanonicalValue, CanonicalValue]] = []
-        self._lines: list[TraceLine] = []  # all: a violation may be about what is long past
-        # At which event each entry was first in a log, and the entry.
+        self._lines: list[TraceLine] = []  # all are kept: a violation may refer to old events
+        # Each entry, with the event at which it first entered any log.
         self._written: dict[EntryId, tuple[int, Entry]] = {}
 
     @property
@@ -81,21 +81,24 @@ class Journal:
         return tuple(self._lines[-TRACE_LINES:])
 
     def on_restored(self, node: str) -> None:
-        self.restored_at_event[node] = self.events + 1  # an event is noted when it is over
+        self.restored_at_event[node] = self.events + 1  # the current event is not counted yet
 
-    def record_event(self, where: CanonicalValue, what: CanonicalValue) -> None:
-        self.events = number = self.events + 1
-        self._pending.append((self._scheduler.now, where, what))
-        if not number % _DIGEST_BATCH_EVENTS:
+    def record_event(self, source: CanonicalValue, event: CanonicalValue) -> None:
+        """Count an event, and add it to the digest, which is updated in batches for speed."""
+        self.events = event_number = self.events + 1
+        self._pending.append((self._scheduler.now, source, event))
+        if not event_number % _DIGEST_BATCH_EVENTS:
             self._hasher.update(marshal.dumps(self._pending, _MARSHAL_VERSION))
             self._pending.clear()
 
     def trace(self, text: str, steps: tuple[str, ...] = ()) -> None:
-        """Remembers a line about the event noted last, in a traced run; `Halted` if it ends there."""
-        now, lanes = self._scheduler.now, self._state_labels()
-        if self._lines and self._lines[-1].state_labels == lanes:
-            lanes = self._lines[-1].state_labels  # one for all lines between which nothing changes
-        line = TraceLine(event=self.events, time_us=now, state_labels=lanes, text=text, steps=steps)
+        """Add a trace line for the last recorded event; raise `Halted` if the run stops there."""
+        now, labels = self._scheduler.now, self._state_labels()
+        if self._lines and self._lines[-1].state_labels == labels:
+            labels = self._lines[-1].state_labels  # share the tuple to save memory
+        line = TraceLine(
+            event=self.events, time_us=now, state_labels=labels, text=text, steps=steps
+        )
         self._lines.append(line)
         if self.listener is not None:
             self.listener(line)
@@ -103,51 +106,74 @@ class Journal:
             raise Halted
 
     def on_entries_written(self, entries: Iterable[Entry], event: int) -> None:
-        """A node of a traced run puts these into its log, at that event."""
+        """Remember the event at which each entry first entered a log (traced runs only)."""
         for entry in entries:
             self._written.setdefault(entry.id, (event, entry))
 
-    def lines_about(self, told: str, asked: Iterable[ClientOperation]) -> tuple[TraceLine, ...]:
-        """Where the entries and values that are named there were written, and this was asked for."""
-        tokens, keys = _TOKEN.findall(told), [key for key, _ in KEY_PATTERN.findall(told)]
-        places = {*self._lines_of_entries(told, keys), *map(self._line_of_request, asked)}
-        places |= {self._find_line(re.escape(token)) for token in tokens}
-        lines = [self._lines[place] for place in sorted(places) if place < len(self._lines)]
+    def lines_about(
+        self, explanation: str, operations: Iterable[ClientOperation]
+    ) -> tuple[TraceLine, ...]:
+        """Return the trace lines that relate to a violation.
+
+        These are the writes of the entries, keys and values that `explanation` mentions, and the
+        invocations of `operations`.
+        """
+        tokens, keys = (
+            _TOKEN.findall(explanation),
+            [key for key, _ in KEY_PATTERN.findall(explanation)],
+        )
+        positions = {
+            *self._lines_of_entries(explanation, keys),
+            *map(self._line_of_request, operations),
+        }
+        positions |= {self._find_line(re.escape(token)) for token in tokens}
+        lines = [
+            self._lines[position] for position in sorted(positions) if position < len(self._lines)
+        ]
         names = [*tokens, *keys]
         return tuple(attrs.evolve(line, text=_relevant_part(names, line.text)) for line in lines)
 
     def describe_node_history(self, node: str) -> Iterator[str]:
-        """The node's last roles and terms, and when its state came from a snapshot."""
-        stood = groupby(self._lines, key=lambda line: dict(line.state_labels).get(node))
-        changes = [f"{how} from event {next(lines).event}" for how, lines in stood if how]
+        """Yield lines about a node's last role and term changes, and its last snapshot restore."""
+        periods = groupby(self._lines, key=lambda line: dict(line.state_labels).get(node))
+        changes = [f"{label} from event {next(lines).event}" for label, lines in periods if label]
         yield f"{node} was {', '.join(changes[-_LISTED_CHANGES_MAX:])}"
         if node in self.restored_at_event:
             yield f"{node} was restored from a snapshot at event {self.restored_at_event[node]}"
 
-    def _lines_of_entries(self, told: str, keys: Iterable[str]) -> Iterator[int]:
-        """Those that are named, and the last ones until then that wrote to these keys."""
-        words = [f"\r\n{key}\r\n".encode() for key in keys]
-        for index, term in _ENTRY.findall(told):
-            until = [one for one in self._written if one.index <= int(index)]
-            named = [e for e in until if e.index == int(index) and int(term or e.term) == e.term]
-            writes = [[e for e in until if word in _data_of(self._written[e][1])] for word in words]
-            for entry in {max(some) for some in (named, *writes) if some}:
+    def _lines_of_entries(self, explanation: str, keys: Iterable[str]) -> Iterator[int]:
+        """Yield the trace positions at which the entries that `explanation` mentions were written.
+
+        For each such entry, also yield the last write to each of `keys` up to its index.
+        """
+        encoded_keys = [f"\r\n{key}\r\n".encode() for key in keys]
+        for index, term in _ENTRY.findall(explanation):
+            earlier = [entry_id for entry_id in self._written if entry_id.index <= int(index)]
+            named = [e for e in earlier if e.index == int(index) and int(term or e.term) == e.term]
+            writes = [
+                [e for e in earlier if encoded_key in _data_of(self._written[e][1])]
+                for encoded_key in encoded_keys
+            ]
+            for entry in {max(candidates) for candidates in (named, *writes) if candidates}:
                 event = self._written[entry][0]
                 yield bisect_left(self._lines, event, key=lambda line: line.event)
 
-    def _line_of_request(self, asked: ClientOperation) -> int:
-        """A core is told the request's number; of a server's client the time must do."""
-        begin = bisect_left(self._lines, asked.invoked_us, key=lambda line: line.time_us)
-        named = self._find_line(rf"#{asked.request_id}\b", begin)
-        return named if named < len(self._lines) else begin
+    def _line_of_request(self, operation: ClientOperation) -> int:
+        """Return the trace position of an operation: by request id if traced, else by time."""
+        begin = bisect_left(self._lines, operation.invoked_us, key=lambda line: line.time_us)
+        by_id = self._find_line(rf"#{operation.request_id}\b", begin)
+        return by_id if by_id < len(self._lines) else begin
 
     def _find_line(self, pattern: str, begin: int = 0) -> int:
-        """The place of the first line from there on that has this; behind the last one if none."""
-        places, found = range(begin, len(self._lines)), re.compile(pattern).search
-        return next((at for at in places if found(self._lines[at].text)), len(self._lines))
+        """Return the position of the first matching line from `begin`, or the trace's length."""
+        positions, matches = range(begin, len(self._lines)), re.compile(pattern).search
+        return next(
+            (position for position in positions if matches(self._lines[position].text)),
+            len(self._lines),
+        )
 
     def log_event(self, text: str, describe: Callable[[], str] | None = None) -> None:
-        """Notes an event of the world, of which no node was told; `shown` has better words."""
+        """Record an event outside any node, such as a fault. `describe` may supply trace text."""
         self.record_event("world", text)
         if self.is_traced:
             self.trace(f"* {text if describe is None else describe()}")
@@ -158,33 +184,36 @@ def _data_of(entry: Entry) -> bytes:
 
 
 def _relevant_part(tokens: Iterable[str], text: str) -> str:
-    """Of all that a client or server did at once, that which names one of these."""
-    who, parts = text.partition(" ")[0], text.split("; ")
-    named = [part.removeprefix(who + " ") for part in parts if any(one in part for one in tokens)]
-    return f"{who} {'; '.join(named)}" if named else text
+    """Reduce a trace line to the `; `-separated parts that mention one of `tokens`, if any."""
+    actor, parts = text.partition(" ")[0], text.split("; ")
+    relevant = [
+        part.removeprefix(actor + " ") for part in parts if any(token in part for token in tokens)
+    ]
+    return f"{actor} {'; '.join(relevant)}" if relevant else text
 
 
 def canonical(value: object) -> CanonicalValue:
-    """What happened as plain values: equal ones for equal values, in every process."""
-    kind = type(value)
-    return (_CANONICALIZERS.get(kind) or _build_canonicalizer(kind))(value)
+    """Convert a value to nested tuples of scalars that are the same in every process."""
+    cls = type(value)
+    return (_CANONICALIZERS.get(cls) or _build_canonicalizer(cls))(value)
 
 
-def _build_canonicalizer(kind: type) -> Callable[..., CanonicalValue]:
-    if issubclass(kind, Enum):
-        _CANONICALIZERS[kind] = lambda value: value.name
-        return _CANONICALIZERS[kind]
-    assert attrs.has(kind), f"{kind} has no canonical form"
-    name, fields = kind.__name__, [field.name for field in attrs.fields(kind) if field.eq]
-    parts_of = attrgetter(*fields, "__class__", "__class__")  # a tuple also of a single field
+def _build_canonicalizer(cls: type) -> Callable[..., CanonicalValue]:
+    """Create and cache the function that canonicalizes instances of an enum or attrs class."""
+    if issubclass(cls, Enum):
+        _CANONICALIZERS[cls] = lambda value: value.name
+        return _CANONICALIZERS[cls]
+    assert attrs.has(cls), f"{cls} has no canonical form"
+    name, fields = cls.__name__, [field.name for field in attrs.fields(cls) if field.eq]
+    parts_of = attrgetter(*fields, "__class__", "__class__")  # padded, so it always returns a tuple
     count = len(fields)
 
-    def parse_blocking(value: object) -> CanonicalValue:
+    def canonicalize(value: object) -> CanonicalValue:
         parts = parts_of(value)[:count]
         return (name, *[part if type(part) in _SCALAR_TYPES else canonical(part) for part in parts])
 
-    _CANONICALIZERS[kind] = parse_blocking
-    return parse_blocking
+    _CANONICALIZERS[cls] = canonicalize
+    return canonicalize
 
 
 _SCALAR_TYPES: Final = frozenset({int, bytes, str, bool, float, type(None)})
@@ -192,7 +221,7 @@ _CANONICALIZERS: Final[dict[type, Callable[..., CanonicalValue]]] = dict.fromkey
     _SCALAR_TYPES, lambda value: value
 ) | {
     tuple: lambda value: tuple([canonical(part) for part in value]),
-    # By far the most frequent ones, by hand: the messages as `_build_canonicalizer` would do it.
+    # Hand-written for speed, because these are by far the most frequent types.
     AppendEntries: lambda message: (
         "AppendEntries",
         message.term,
@@ -221,20 +250,21 @@ _CANONICALIZERS: Final[dict[type, Callable[..., CanonicalValue]]] = dict.fromkey
 
 
 def format_state_label(status: Status | None, node_id: NodeId | None, *, is_paused: bool) -> str:
-    """A node's role and term: `L3` leads term 3, `zf3` follows and is paused, `.` only starts.
+    """Return a node's role and term as a short label.
 
-    `n3` follows, and has no vote.
+    `L3` is the leader of term 3, `n3` a non-voting follower, `zf3` a paused follower, and `.` a
+    node that is still starting.
     """
     state = "."
     if status is not None:
         has_vote = node_id is not None and status.configuration.is_voter(node_id)
-        is_silent = status.role is RoleName.FOLLOWER and not has_vote
-        state = f"{'n' if is_silent else _ROLE_LETTERS[status.role]}{status.current_term}"
+        is_non_voter = status.role is RoleName.FOLLOWER and not has_vote
+        state = f"{'n' if is_non_voter else _ROLE_LETTERS[status.role]}{status.current_term}"
     return f"z{state}" if is_paused else state
 
 
 def describe_event(event: Event, name_of: NameOf) -> str:
-    """What happened to a node, as short as a line of a trace must be."""
+    """Describe an event of the Raft core briefly, for a trace line."""
     return _EVENT_FORMATTERS[type(event)](event, name_of)
 
 

@@ -1,7 +1,7 @@
-"""What clients ask for, and how what they saw is judged.
+"""Workloads: the requests that clients send, and the checks of the resulting history.
 
-Two workloads: registers, which the simulator runs unless a user brings a machine, and commands of
-a user's own machine. When a client asks, which node, and how often again is `clients`.
+`RegisterWorkload` is the default, and `CommandWorkload` drives a user's own state machine. Pacing,
+routing and retries are in `clients`.
 """
 
 import zlib
@@ -25,13 +25,13 @@ from leto_sim.result import Evidence, PropertyViolated
 
 LINEARIZABILITY: Final = "linearizability"
 VERDICT: Final = "the linearizability search reaches a verdict"
-EXACTLY_ONCE: Final = "a command of a session is performed exactly once"  # each level looks itself
+EXACTLY_ONCE: Final = "a command of a session is performed exactly once"  # checked by each level
 NUMBER_BYTES = 8
 _DISPLAY_CHARS_MAX = 48
-_ROWS_MAX: Final = 9  # of what shows a violation: with the rest, one screen
-_OTHER_ORDER_STEPS: Final = 100_000  # for a history that the log's order does not explain
+_ROWS_MAX: Final = 9  # of evidence, so that the whole report fits on one screen
+_OTHER_ORDER_STEPS: Final = 100_000  # search budget if the log's order fails
 _WRITE_BYTES = 8
-_VALUE_RANGE = 1 << 48  # of a register
+_VALUE_RANGE = 1 << 48  # a register's values are below this
 _FINGERPRINT_BYTES = 4
 
 MachineT = TypeVar("MachineT", bound=StateMachine)
@@ -39,12 +39,20 @@ MachineT = TypeVar("MachineT", bound=StateMachine)
 
 @attrs.frozen
 class Propose:
-    """Have a command replicated. What a client sees is what `apply` returned."""
+    """A request to replicate a command. Its result is the return value of `apply`.
+
+    Attributes:
+        command: The command for the state machine.
+        key: The object that it acts on, if the history can be checked per key.
+        repeats: Whether the client retries until it gets an answer. The state machine must then
+            apply the command exactly once.
+        first: The number of the first attempt; set by the client.
+    """
 
     command: bytes
-    key: Hashable = None  # what it is about, if the history is to be judged part by part
-    repeats: bool = False  # until there is an answer: such a command must be exactly-once
-    first: int | None = None  # the number of the first attempt, once there was one
+    key: Hashable = None
+    repeats: bool = False
+    first: int | None = None
 
     def begun(self, number: int) -> "Propose":
         """Return this request with the number of its first attempt."""
@@ -53,13 +61,16 @@ class Propose:
 
 @attrs.frozen
 class Query:
-    """Ask a node's machine, once it has everything that was acknowledged anywhere (§6.4).
+    """A linearizable read of a node's state machine (§6.4).
 
-    What a client sees is what `answer` returns. It must not change the machine.
+    Attributes:
+        answer: A function that returns the result from the state machine, without modifying it.
+        question: A description of the query, for the model that checks the history.
+        key: The object that it reads, if the history can be checked per key.
     """
 
     answer: Callable[[StateMachine], object]
-    question: Hashable = None  # what is asked, for the judge of the history
+    question: Hashable = None
     key: Hashable = None
 
     @classmethod
@@ -71,11 +82,18 @@ class Query:
         question: Hashable = None,
         key: Hashable = None,
     ) -> "Query":
-        """A question to machines of that class."""
+        """Create a query whose function is typed for one state machine class.
 
-        def answer_of(asked: StateMachine) -> object:
-            assert isinstance(asked, machine), f"a {machine.__name__} is asked, not {asked!r}"
-            return answer(asked)
+        Args:
+            machine: The class of the state machine.
+            answer: A function that returns the result from an instance of that class.
+            question: A description of the query, for the model that checks the history.
+            key: The object that it reads.
+        """
+
+        def answer_of(instance: StateMachine) -> object:
+            assert isinstance(instance, machine), f"a {machine.__name__} is asked, not {instance!r}"
+            return answer(instance)
 
         return cls(answer_of, question, key)
 
@@ -85,49 +103,78 @@ Request: TypeAlias = Propose | Query
 
 @attrs.frozen(kw_only=True)
 class HistoryEntry:
-    """What a client asked for, and what came of it."""
+    """One client request in a history, with its timing and its outcome.
+
+    Attributes:
+        request: The request.
+        number: The number of its last attempt; None if it was never sent to a node.
+        invoked: The virtual time at which the client started it.
+        returned: The time of the answer; None if the outcome is unknown.
+        given_up: The time at which the client stopped waiting; None if answered or pending.
+        result: The answer.
+        client: The client's name.
+        index: The log index of the write, or at which the read was served; None if unknown.
+        position: For a `CommandWorkload`, the command's position among the committed commands, even
+            if it was not answered.
+    """
 
     request: Request
-    number: int | None  # of the last attempt; None if no node was ever asked
+    number: int | None
     invoked: int
-    returned: int | None = None  # None: the client never learnt the outcome
-    given_up: int | None = None  # when it ceased to wait for that; None, too, if it still does
+    returned: int | None = None
+    given_up: int | None = None
     result: object = None
     client: str = ""
-    index: Index | None = None  # of its entry, or as of which it was read; None if not told
-    # For a `CommandWorkload`: which of the committed commands it is, even if it got no answer.
+    index: Index | None = None
     position: int | None = None
 
 
 class Workload(Protocol):
+    """The protocol of a workload, which generates clients' requests and checks their history."""
+
     @property
     def header_bytes(self) -> int:
-        """So much of an entry's data stands before the machine's command."""
+        """The number of bytes that `encode` puts before the state machine's command."""
 
     def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
-        """What one client asks for next, all at once."""
+        """Return the requests that one client sends next, all at once.
+
+        Args:
+            rng: The client's random generator, the only allowed source of randomness.
+            habits: The scenario's client profile.
+        """
 
     def last_look(self, habits: ClientProfile) -> Sequence[Request]:
-        """What is asked when all is over: a run's last requests."""
+        """Return the final requests, which one client sends after the cluster has healed."""
 
     def encode(self, request: Propose, number: int) -> bytes:
-        """An entry's data. No two numbers give equal ones: a refused one must never be seen."""
+        """Return the log entry's data for one attempt of a proposal.
+
+        Args:
+            request: The proposal.
+            number: The attempt's unique number. Different numbers must give different data, so that
+                the checkers can verify that a refused attempt is never applied.
+        """
 
     def judge(self, history: Sequence[HistoryEntry]) -> None:
-        """Raises `PropertyViolated` if clients cannot have seen that."""
+        """Check the clients' history, and raise `PropertyViolated` if it is incorrect."""
 
     def write(self, history: Sequence[HistoryEntry]) -> Iterator[str]:
-        """The history as `leto-sim lincheck` reads it; nothing, if it has no model for that."""
+        """Yield the history as input for `leto-sim lincheck`; by default, yield nothing."""
         del history
         return iter(())
 
     def describe(self, seen: HistoryEntry) -> tuple[str, str]:
-        """What was asked for and what the client was told, for the eyes."""
+        """Return the request and the result of a history entry as text, for reports."""
         return describe_operation(_as_operation(seen), RequestEncoder())
 
 
 class Registers(StateMachine):
-    """Its fingerprint makes machines differ for ever once they applied different commands."""
+    """The default state machine: integer registers.
+
+    Its snapshot includes a running checksum, so two instances that ever applied different commands
+    stay different.
+    """
 
     def __init__(self) -> None:
         self._values: dict[int, int] = {}
@@ -155,16 +202,18 @@ class Registers(StateMachine):
 
 
 def encode_write(key: int, value: int) -> bytes:
+    """Pack a register's key and value into a command of 8 bytes."""
     return (key * _VALUE_RANGE + value).to_bytes(_WRITE_BYTES, "big")
 
 
 def decode_write(command: bytes) -> tuple[int, int]:
+    """Unpack a command into the register's key and value."""
     return divmod(int.from_bytes(command, "big"), _VALUE_RANGE)
 
 
 @attrs.frozen
 class RegisterWorkload(Workload):
-    """Clients of `Registers`: no two writes are of the same value."""
+    """The workload for `Registers`. Each write's value is its attempt number, and so unique."""
 
     header_bytes = 0
 
@@ -198,26 +247,30 @@ def _read_query(key: int) -> Query:
 
 
 def _as_operations(history: Sequence[HistoryEntry]) -> Sequence[RegisterOperation]:
+    """Convert a history to the register model's operations, omitting unsent requests."""
     return [
         attrs.evolve(
-            cast("RegisterOperation", _as_operation(seen)),
-            command=Read() if isinstance(seen.request, Query) else WriteValue(seen.number),
-            result=seen.result if isinstance(seen.result, int) else None,
+            cast("RegisterOperation", _as_operation(entry)),
+            command=Read() if isinstance(entry.request, Query) else WriteValue(entry.number),
+            result=entry.result if isinstance(entry.result, int) else None,
         )
-        for seen in sent_requests(history)
+        for entry in sent_requests(history)
     ]
 
 
 @attrs.frozen(kw_only=True)
 class CommandWorkload(Workload):
-    """Clients of any machine.
+    """A workload that sends your commands, and optionally queries, to any state machine.
 
     Args:
-        commands: commands to choose from, or a function that draws one.
-        query: draws a question, which is asked instead of a command in the scenario's
-            share of reads; without it, clients ask none.
-        model: what the answers must mean; the history is linearizable by it. A run also fails
-            if the search for an order gives up.
+        commands: The commands to choose from, or a function that draws one from a `Random`.
+        query: A function that draws a `Query`. Clients then send queries as the scenario's fraction
+            of reads; without it they send none.
+        model: A model against which the history must be linearizable. The run also fails if the
+            search exhausts its budget.
+
+    Raises:
+        TypeError: A command is not `bytes`.
     """
 
     header_bytes = NUMBER_BYTES
@@ -246,10 +299,10 @@ class CommandWorkload(Workload):
         if self.model is None:
             return
         by_key: dict[Hashable, list[HistoryEntry]] = {}
-        for seen in sent_requests(history):
-            by_key.setdefault(seen.request.key, []).append(seen)
-        for part in by_key.values():
-            _check_commands_and_queries(part, self.model)
+        for entry in sent_requests(history):
+            by_key.setdefault(entry.request.key, []).append(entry)
+        for key_history in by_key.values():
+            _check_commands_and_queries(key_history, self.model)
 
     def with_positions(
         self, history: Sequence[HistoryEntry], log: Iterable[bytes]
@@ -259,10 +312,10 @@ class CommandWorkload(Workload):
         for position, data in enumerate(log):
             positions.setdefault(data, position)
         return [
-            attrs.evolve(seen, position=positions.get(self.encode(seen.request, seen.number)))
-            if isinstance(seen.request, Propose) and seen.number is not None
-            else seen
-            for seen in history
+            attrs.evolve(entry, position=positions.get(self.encode(entry.request, entry.number)))
+            if isinstance(entry.request, Propose) and entry.number is not None
+            else entry
+            for entry in history
         ]
 
     def _draw_command(self, rng: Random) -> bytes:
@@ -275,34 +328,44 @@ def check_commands(commands: Iterable[object]) -> None:
             raise TypeError(f"a command is bytes, such as b'buy', and not {command!r}")
 
 
-def _as_operation(seen: HistoryEntry) -> Operation[Request, object]:
+def _as_operation(entry: HistoryEntry) -> Operation[Request, object]:
     return Operation(
-        key=seen.request.key,
-        command=seen.request,
-        invoked=seen.invoked,
-        returned=seen.returned,
-        result=seen.result,
-        client=seen.client,
+        key=entry.request.key,
+        command=entry.request,
+        invoked=entry.invoked,
+        returned=entry.returned,
+        result=entry.result,
+        client=entry.client,
     )
 
 
 def sent_requests(history: Sequence[HistoryEntry]) -> Sequence[HistoryEntry]:
-    """The history without the requests that reached no node: they cannot have had an effect."""
-    return [seen for seen in history if seen.number is not None]
+    """Return the history without the requests that were never sent, and so had no effect."""
+    return [entry for entry in history if entry.number is not None]
 
 
 def _check_commands_and_queries(
     history: Sequence[HistoryEntry], model: Model[Request, object]
 ) -> None:
-    """Judge the history of one key: by the order of the log first, which takes linear time."""
-    operations = [_as_operation(seen) for seen in history]
-    answered = [seen for seen in history if seen.returned is not None]
-    if any(isinstance(seen.request, Propose) and seen.position is None for seen in answered):
-        check_linearizable(operations, model, RequestEncoder())  # the log is not known
+    """Check that one key's history is linearizable, or raise `PropertyViolated`.
+
+    Try the order of the committed log first, which takes linear time. If that fails, search briefly
+    for another order.
+    """
+    operations = [_as_operation(entry) for entry in history]
+    answered = [entry for entry in history if entry.returned is not None]
+    if any(isinstance(entry.request, Propose) and entry.position is None for entry in answered):
+        check_linearizable(operations, model, RequestEncoder())  # log positions are unknown
         return
-    positions = [(seen.position, n) for n, seen in enumerate(history) if seen.position is not None]
-    commands = [operations[number] for _, number in sorted(positions)]
-    reads = [one for one in operations if _is_query(one) and one.returned is not None]
+    positions = [
+        (entry.position, n) for n, entry in enumerate(history) if entry.position is not None
+    ]
+    commands = [operations[index] for _, index in sorted(positions)]
+    reads = [
+        operation
+        for operation in operations
+        if _is_query(operation) and operation.returned is not None
+    ]
     search = Search(InKnownOrder(model, commands, _is_query), [*commands, *reads])
     verdict = Verdict.UNKNOWN
     while verdict is Verdict.UNKNOWN:  # no budget: this search does not backtrack
@@ -311,12 +374,12 @@ def _check_commands_and_queries(
         return
     if _finds_order(operations, model, RequestEncoder(), _OTHER_ORDER_STEPS):
         return
-    what = (
+    explanation = (
         f"the {len(operations)} operations on key {operations[0].key!r} contradict the model in"
         f" the order of the log, and {_OTHER_ORDER_STEPS} steps of search found no other order"
     )
     raise PropertyViolated(
-        LINEARIZABILITY, what, evidence=lambda: _where_order_ends(search, commands, reads)
+        LINEARIZABILITY, explanation, evidence=lambda: _where_order_ends(search, commands, reads)
     )
 
 
@@ -329,14 +392,14 @@ def _where_order_ends(
     commands: Sequence[Operation[Request, object]],
     reads: Sequence[Operation[Request, object]],
 ) -> Evidence:
-    """Show the last operations that the log's order explains, and the next command and query."""
-    placed = {id(one) for one in search.longest_order}
-    next_command = [one for one in commands if id(one) not in placed][:1]
-    late_reads = [one for one in reads if id(one) not in placed]
-    next_read = sorted(late_reads, key=lambda one: one.returned or 0)[:1]
+    """Return evidence: the last operations that the log's order explains, and the next ones."""
+    placed = {id(operation) for operation in search.longest_order}
+    next_command = [operation for operation in commands if id(operation) not in placed][:1]
+    unplaced_reads = [operation for operation in reads if id(operation) not in placed]
+    next_read = sorted(unplaced_reads, key=lambda operation: operation.returned or 0)[:1]
     explained = tuple(search.longest_order[2 - _ROWS_MAX :])
-    shown = (*explained, *next_command, *next_read)
-    witness = Witness(shown, explained, len(search.operations) - len(shown))
+    rows = (*explained, *next_command, *next_read)
+    witness = Witness(rows, explained, len(search.operations) - len(rows))
     title = "the last operations that the order of the log explains, and what comes next:"
     return _as_evidence(title, witness, RequestEncoder())
 
@@ -344,21 +407,21 @@ def _where_order_ends(
 def check_linearizable(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
-    wording: OperationEncoder[CommandT, ResultT],
+    encoder: OperationEncoder[CommandT, ResultT],
 ) -> None:
-    """Raise `PropertyViolated` unless an order is found that explains what clients saw."""
-    if not _finds_order(operations, model, wording, DEFAULT_STEP_BUDGET):
-        what = (
+    """Raise `PropertyViolated` if the operations are not linearizable, or the search gives up."""
+    if not _finds_order(operations, model, encoder, DEFAULT_STEP_BUDGET):
+        explanation = (
             f"the search gave up after {DEFAULT_STEP_BUDGET} steps, so {len(operations)} operations"
             " are not judged; use fewer clients or events, or more keys"
         )
-        raise PropertyViolated(VERDICT, what)
+        raise PropertyViolated(VERDICT, explanation)
 
 
 def _finds_order(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
-    wording: OperationEncoder[CommandT, ResultT],
+    encoder: OperationEncoder[CommandT, ResultT],
     step_budget: int,
 ) -> bool:
     """Return whether an order is found within the budget; raise if there is certainly none."""
@@ -371,26 +434,26 @@ def _finds_order(
         title = (
             f"{len(witness.operations)} of them show it; in front, the longest order that there is:"
         )
-        return _as_evidence(title, witness, wording)
+        return _as_evidence(title, witness, encoder)
 
-    what = f"the {len(finding.operations)} operations on key {finding.key!r} have no order"
-    raise PropertyViolated(LINEARIZABILITY, what, evidence=evidence)
+    explanation = f"the {len(finding.operations)} operations on key {finding.key!r} have no order"
+    raise PropertyViolated(LINEARIZABILITY, explanation, evidence=evidence)
 
 
 def _as_evidence(
-    title: str, witness: Witness[CommandT, ResultT], wording: OperationEncoder[CommandT, ResultT]
+    title: str, witness: Witness[CommandT, ResultT], encoder: OperationEncoder[CommandT, ResultT]
 ) -> Evidence:
     return Evidence(
-        lines=(title, *timeline(witness, wording, rows_max=_ROWS_MAX)),
+        lines=(title, *timeline(witness, encoder, rows_max=_ROWS_MAX)),
         operations=tuple(
-            (one.client, one.invoked, describe_operation(one, wording)[0])
-            for one in witness.operations
+            (operation.client, operation.invoked, describe_operation(operation, encoder)[0])
+            for operation in witness.operations
         ),
     )
 
 
 class RequestEncoder:
-    """Requests to a machine of which nothing is known, and what it returned."""
+    """An `OperationEncoder` that displays the requests and results of any state machine."""
 
     def encode(self, command: Request) -> tuple[str, Sequence[Json]]:
         if isinstance(command, Propose):
@@ -402,6 +465,7 @@ class RequestEncoder:
 
 
 def _format_value(value: object) -> str:
+    """Format a value for a report, truncated; bytes appear as ASCII if printable, else as hex."""
     if isinstance(value, bytes):
         text = value.decode("ascii", "replace")
         value = text if text.isprintable() and text.isascii() else value.hex(" ")

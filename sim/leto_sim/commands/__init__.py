@@ -1,9 +1,12 @@
-"""The subcommands of `leto-sim`: each module has `add_flags(parser)` and `run(arguments)`.
+"""The subcommands of `leto-sim`. Each module defines `add_flags(parser)` and `run(arguments)`.
 
-`run` returns the exit code: 0 if everything is as it should be, 1 if a property was violated or
-something that must occur did not, 2 if the command line or a file that it names is wrong.
+`run` returns the exit code: 0 on success, 1 if a property was violated or a required situation
+never occurred, and 2 if the command line or a file that it names is invalid.
+
+The subcommands are `run`, `campaign`, `replay`, `shrink`, `view`, `lincheck`, `drift`, `mutants`
+and `proxy`. They share the helpers in `arguments`.
 """
 
 
 class CommandLineError(Exception):
-    """The user asked for something impossible; the message is one line, and says what."""
+    """An invalid command line or input file. The message is one line for the user."""

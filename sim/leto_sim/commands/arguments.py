@@ -1,4 +1,4 @@
-"""What several subcommands share: flags, the scenario that is asked for, files and progress."""
+"""Helpers shared by subcommands: flags, scenario selection, output files and progress bars."""
 
 import os
 import shutil
@@ -30,11 +30,12 @@ DEFAULT_LEVEL: Final = "node"
 DEFAULT_EVENTS: Final = 10_000
 _COLUMNS_MAX: Final = 200
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600}
-_LOG_INTERVAL_SECONDS: Final = 30.0  # where the standard error is a file
-_PROGRESS_DELAY_SECONDS: Final = 2.0  # what takes no longer shows no bar
+_LOG_INTERVAL_SECONDS: Final = 30.0  # between progress lines if stderr is not a terminal
+_PROGRESS_DELAY_SECONDS: Final = 2.0  # shorter work shows no progress bar
 
 
 def add_size_flags(parser: ArgumentParser) -> None:
+    """Add `--level`, `--nodes`, `--events` and `--divide`."""
     parser.add_argument(
         "--level",
         choices=sorted(LEVELS),
@@ -56,6 +57,7 @@ def add_size_flags(parser: ArgumentParser) -> None:
 
 
 def selected_level(arguments: Namespace) -> Level[Any]:
+    """Return the simulation level that the flags select, and check that it supports `--divide`."""
     level = level_named(arguments.level or DEFAULT_LEVEL)
     if arguments.divide and level.draw_with_splits is None:
         raise CommandLineError("--divide needs --level server")
@@ -63,20 +65,26 @@ def selected_level(arguments: Namespace) -> Level[Any]:
 
 
 def add_count_flag(
-    parser: ArgumentParser, flag: str, meaning: str, default: int | None = None, metavar: str = "N"
+    parser: ArgumentParser,
+    flag: str,
+    description: str,
+    default: int | None = None,
+    metavar: str = "N",
 ) -> None:
     """Add a flag that takes a positive number; the help shows the default, if there is one."""
-    shown = meaning if default is None else f"{meaning} (default {default})"
-    parser.add_argument(flag, type=parse_positive, default=default, metavar=metavar, help=shown)
+    help_text = description if default is None else f"{description} (default {default})"
+    parser.add_argument(flag, type=parse_positive, default=default, metavar=metavar, help=help_text)
 
 
-def add_path_flag(parser: ArgumentParser, flag: str, meaning: str, metavar: str = "FILE") -> None:
-    parser.add_argument(flag, type=Path, metavar=metavar, help=meaning)
+def add_path_flag(
+    parser: ArgumentParser, flag: str, description: str, metavar: str = "FILE"
+) -> None:
+    parser.add_argument(flag, type=Path, metavar=metavar, help=description)
 
 
 def add_time_flag(parser: ArgumentParser) -> None:
-    meaning = "stop after this time, such as 90s or 10m"
-    parser.add_argument("--time", type=parse_duration, metavar="T", help=meaning)
+    description = "stop after this time, such as 90s or 10m"
+    parser.add_argument("--time", type=parse_duration, metavar="T", help=description)
 
 
 def add_executor_flag(parser: ArgumentParser) -> None:
@@ -88,7 +96,7 @@ def add_executor_flag(parser: ArgumentParser) -> None:
 
 
 def load_executor(name: str) -> Executor:
-    """What that function makes; its module may be a file in the folder where we are."""
+    """Create an executor by calling `module:function`, which may be in the working directory."""
     sys.path.append(str(Path.cwd()))
     try:
         executor: object = resolve_name(name)()
@@ -100,12 +108,15 @@ def load_executor(name: str) -> Executor:
 
 
 def add_scenario_flags(parser: ArgumentParser) -> None:
+    """Add the argument that selects a seed or a scenario file, and the flags for seeds."""
     parser.add_argument("scenario", metavar="SEED|FILE", help="a seed, or a scenario file")
     add_size_flags(parser)
-    parser.set_defaults(level=None, events=None, divide=None)  # a file has its own
+    # So that `selected_scenario` sees if they were given.
+    parser.set_defaults(level=None, events=None, divide=None)
 
 
 def parse_positive(text: str, most: int | None = None) -> int:
+    """Parse an integer from 1 to `most`, or without an upper limit if `most` is None."""
     if not (text.isdecimal() and 1 <= int(text) <= (most or int(text))):
         limit = "" if most is None else f" to {most}"
         raise ArgumentTypeError(f"must be a number from 1{limit}, not {text!r}")
@@ -123,6 +134,7 @@ def _is_seed(text: str) -> bool:
 
 
 def parse_duration(text: str) -> float:
+    """Parse a duration such as `90s`, `10m` or `1h` into seconds."""
     number, unit = text[:-1], text[-1:]
     if unit in _UNITS and number.isdecimal() and int(number) > 0:
         return float(int(number) * _UNITS[unit])
@@ -130,6 +142,7 @@ def parse_duration(text: str) -> float:
 
 
 def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
+    """Return the scenario and level of the seed or scenario file named on the command line."""
     if _is_seed(arguments.scenario):
         level = selected_level(arguments)
         scenario = level.scenario_for_seed(
@@ -159,28 +172,28 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
 
 
 def format_command_line(name: str, scenario: int | str, options: Namespace) -> str:
-    """The command that does something else with the run of that seed or file."""
+    """Return the command line that runs the subcommand `name` on the same seed or scenario file."""
     if not _is_seed(str(scenario)):
         return f"leto-sim {name} {scenario}"
     level, events = options.level or DEFAULT_LEVEL, options.events or DEFAULT_EVENTS
-    founded = "" if options.nodes is None else f" --nodes {options.nodes}"
-    divide = " --divide" if options.divide else ""
-    return f"leto-sim {name} {scenario} --level {level}{founded} --events {events}{divide}"
+    nodes_flag = "" if options.nodes is None else f" --nodes {options.nodes}"
+    divide_flag = " --divide" if options.divide else ""
+    return f"leto-sim {name} {scenario} --level {level}{nodes_flag} --events {events}{divide_flag}"
 
 
 def describe_success(saved: SavedScenario) -> str:
-    """What is said when nothing is violated: more, if the file was kept for a violation."""
+    """Return the message for a passing run; mention the violation that the file was saved for."""
     if saved.violates is None:
         return "every property holds"
-    doubt = ", or the file does not say with which machine it was made"
+    caveat = ", or the file does not say with which machine it was made"
     return (
         f"every property holds, also {saved.violates!r}, which the file was kept for:"
-        f" that is mended{doubt if saved.made_with is None else ''}"
+        f" that is mended{caveat if saved.made_with is None else ''}"
     )
 
 
 def check_writable(flag: str, file: Path | None) -> None:
-    """Says so before the work is done, if what comes of it cannot be written."""
+    """Raise `CommandLineError` if an output file cannot be written, before any work is done."""
     if file is None:
         return
     if file.is_dir():
@@ -216,21 +229,21 @@ def terminal_columns() -> int:
     return min(max(shutil.get_terminal_size().columns, COLUMNS), _COLUMNS_MAX)
 
 
-class _ProgressBar(tqdm):  # type: ignore[type-arg]  # which has none when the program runs
+class _ProgressBar(tqdm):  # type: ignore[type-arg]  # tqdm is not generic at run time
     def update(self, n: float | None = 1) -> bool | None:
-        """In a file the first line comes soon, to say that something happens, and few follow."""
-        is_shown = super().update(n)
-        if is_shown and not sys.stderr.isatty():
+        """Advance the bar. If stderr is not a terminal, print rarely after the first line."""
+        was_printed = super().update(n)
+        if was_printed and not sys.stderr.isatty():
             self.mininterval = self.maxinterval = _LOG_INTERVAL_SECONDS
-        return is_shown
+        return was_printed
 
     def __del__(self) -> None:
-        with suppress(AttributeError):  # Ctrl-C may have come before it was whole
+        with suppress(AttributeError):  # Ctrl-C may have interrupted `__init__`
             self.close()
 
 
 def progress_bar(total: int, unit: str, *, done: int = 0, delay: float = 0) -> "tqdm[NoReturn]":
-    """A bar on the standard error; where that is not a terminal, a line now and then."""
+    """Return a progress bar on stderr; if that is not a terminal, it prints occasional lines."""
     return _ProgressBar(
         total=total,
         unit=unit,
@@ -243,15 +256,15 @@ def progress_bar(total: int, unit: str, *, done: int = 0, delay: float = 0) -> "
 
 
 def run_with_progress(run: Run, events_max: int) -> RunResult:
-    """Runs it, and tells how many events have happened if that takes long."""
+    """Execute a run, and show its event count in a progress bar if it takes long."""
     is_over = Event()
 
-    def look() -> None:
+    def update_progress() -> None:
         with progress_bar(events_max, "event", delay=_PROGRESS_DELAY_SECONDS) as bar:
             while not is_over.wait(1):
                 bar.update(run.journal.events - bar.n)
 
-    watcher = Thread(target=look, name="tells how far the run has come", daemon=True)
+    watcher = Thread(target=update_progress, name="tells how far the run has come", daemon=True)
     watcher.start()
     try:
         return run.run()

@@ -1,6 +1,6 @@
-"""`leto-sim campaign`: runs many seeds on several processors.
+"""`leto-sim campaign`: simulate many seeds in parallel.
 
-Interrupted, it reports what it has found; with a state file it can be taken up again.
+An interrupted campaign reports its results so far, and can be resumed from a state file.
 """
 
 import json
@@ -57,6 +57,7 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
+    """Run or resume the campaign, print its report, and return the exit code."""
     campaign = Campaign(
         level=shared.selected_level(arguments).name,
         first_seed=arguments.seeds[0],
@@ -69,7 +70,7 @@ def run(arguments: Namespace) -> int:
         if file not in (None, "-"):
             shared.check_writable(flag, Path(file))
     try:
-        tally = (
+        totals = (
             CampaignTotals() if arguments.state is None else load_state(arguments.state, campaign)
         )
     except (OSError, InvalidStateFile) as error:
@@ -77,7 +78,7 @@ def run(arguments: Namespace) -> int:
     was_interrupted = False
     try:
         with sigterm_as_interrupt():
-            _run_remaining_seeds(campaign, tally, arguments)
+            _run_remaining_seeds(campaign, totals, arguments)
     except KeyboardInterrupt:
         was_interrupted = True
     except BrokenExecutor as error:
@@ -85,15 +86,18 @@ def run(arguments: Namespace) -> int:
     except ExecutorFailed as error:
         raise CommandLineError(f"no seed can be run there: {error}") from error
     finally:
-        _save_progress(campaign, tally, arguments)
-    _print_report(campaign, tally, arguments)
-    is_missing = tally.missed_coverage(campaign.level) or tally.missed_commands(campaign.level)
-    if tally.violations or (arguments.enforce_sometimes and is_missing):
+        _save_progress(campaign, totals, arguments)
+    _print_report(campaign, totals, arguments)
+    has_coverage_gaps = totals.missed_coverage(campaign.level) or totals.missed_commands(
+        campaign.level
+    )
+    if totals.violations or (arguments.enforce_sometimes and has_coverage_gaps):
         return 1
     return EXIT_INTERRUPTED if was_interrupted else 0
 
 
 def parse_seed_range(text: str) -> tuple[int, int]:
+    """Parse `A..B`, or a single seed, into the first and the last seed."""
     first, dots, last = text.partition("..")
     if first.isdecimal() and (last.isdecimal() if dots else not last):
         seeds = (int(first), int(last) if dots else int(first))
@@ -102,43 +106,51 @@ def parse_seed_range(text: str) -> tuple[int, int]:
     raise ArgumentTypeError(f"must be A..B with A not above B, such as 1..1000, not {text!r}")
 
 
-def _save_progress(campaign: Campaign, tally: CampaignTotals, arguments: Namespace) -> None:
+def _save_progress(campaign: Campaign, totals: CampaignTotals, arguments: Namespace) -> None:
     if arguments.state is not None:
         try:
-            save_state(arguments.state, campaign, tally)
+            save_state(arguments.state, campaign, totals)
         except OSError as error:
             raise CommandLineError(f"--state: {shared.describe_os_error(error)}") from error
 
 
-def _run_remaining_seeds(campaign: Campaign, tally: CampaignTotals, arguments: Namespace) -> None:
-    started, earlier = time.monotonic(), tally.seconds
-    saved_at, known = started, len(tally.violations)
-    size, jobs = campaign.last_seed - campaign.first_seed + 1, arguments.jobs
+def _run_remaining_seeds(campaign: Campaign, totals: CampaignTotals, arguments: Namespace) -> None:
+    """Run the unfinished seeds with a progress bar, and save the state periodically.
+
+    Stop early at the limits of `--time` and `--maxfail`.
+    """
+    started, earlier_seconds = time.monotonic(), totals.seconds
+    saved_at, earlier_failures = started, len(totals.violations)
+    seed_count, jobs = campaign.last_seed - campaign.first_seed + 1, arguments.jobs
     executor = shared.load_executor(arguments.executor) if arguments.executor else WorkerPool(jobs)
 
     def is_over() -> bool:
-        worked = time.monotonic() - started
-        tally.seconds = earlier + worked
-        if arguments.maxfail is not None and len(tally.violations) - known >= arguments.maxfail:
+        """Update the elapsed time in `totals`, and return whether a limit has been reached."""
+        elapsed = time.monotonic() - started
+        totals.seconds = earlier_seconds + elapsed
+        if (
+            arguments.maxfail is not None
+            and len(totals.violations) - earlier_failures >= arguments.maxfail
+        ):
             return True
-        return arguments.time is not None and worked >= arguments.time
+        return arguments.time is not None and elapsed >= arguments.time
 
     def on_outcome(outcome: SeedOutcome) -> None:
         nonlocal saved_at
         is_over()
-        speed = f"{tally.events / tally.seconds:,.0f} events/s"
-        bar.set_postfix_str(f"{speed}, {len(tally.violations)} violations", refresh=False)
+        speed = f"{totals.events / totals.seconds:,.0f} events/s"
+        bar.set_postfix_str(f"{speed}, {len(totals.violations)} violations", refresh=False)
         bar.update()
         if outcome.failure is not None:
             bar.write(f"seed {outcome.seed}: {outcome.failure.property_name}", file=sys.stderr)
         if time.monotonic() - saved_at > SAVE_EVERY_SECONDS:
-            _save_progress(campaign, tally, arguments)
+            _save_progress(campaign, totals, arguments)
             saved_at = time.monotonic()
 
     try:
-        with shared.progress_bar(size, "seed", done=len(tally.done)) as bar:
+        with shared.progress_bar(seed_count, "seed", done=len(totals.done)) as bar:
             run_campaign(
-                campaign, executor, tally, jobs=jobs, is_over=is_over, on_outcome=on_outcome
+                campaign, executor, totals, jobs=jobs, is_over=is_over, on_outcome=on_outcome
             )
     finally:
         if isinstance(executor, WorkerPool):
@@ -147,39 +159,40 @@ def _run_remaining_seeds(campaign: Campaign, tally: CampaignTotals, arguments: N
             executor.shutdown(wait=False)
 
 
-def _print_report(campaign: Campaign, tally: CampaignTotals, arguments: Namespace) -> None:
-    told = json.dumps(build_report(campaign, tally, jobs=arguments.jobs), indent=2)
+def _print_report(campaign: Campaign, totals: CampaignTotals, arguments: Namespace) -> None:
+    report_json = json.dumps(build_report(campaign, totals, jobs=arguments.jobs), indent=2)
     if arguments.json == "-":
-        print(told)
+        print(report_json)
         return
-    print("\n".join(_report_lines(campaign, tally)))
+    print("\n".join(_report_lines(campaign, totals)))
     if arguments.json is not None:
-        shared.write_file("--json", Path(arguments.json), told + "\n")
+        shared.write_file("--json", Path(arguments.json), report_json + "\n")
 
 
-def _report_lines(campaign: Campaign, tally: CampaignTotals) -> Iterable[str]:
-    seeds, seconds = len(tally.done), max(tally.seconds, 1e-9)
-    yield f"{seeds} seeds at {campaign.level} level, {len(tally.violations)} violations"
-    yield f"events      {tally.events} in {tally.virtual_time_us / 1e6:.0f} virtual seconds"
-    yield f"speed       {tally.events / seconds:,.0f} events/s, {seeds / seconds:.1f} seeds/s"
-    yield f"elections   {tally.elections}"
-    yield f"commits     {tally.commits}"
-    for found in tally.violations:
-        word = "FAILED" if found.traceback else "VIOLATED"
-        yield f"\n{word}: {found.property_name} (seed {found.seed})"
-        yield f"  {found.explanation}"
-        yield f"  {found.command_line('replay')}"
-        if not found.traceback:  # only a violation can be made small
-            yield f"  {found.command_line('shrink')}"
-        yield from (f"    {line}" for line in found.traceback.splitlines())
+def _report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
+    """Yield the text report: totals, failures, and coverage counts."""
+    seeds, seconds = len(totals.done), max(totals.seconds, 1e-9)
+    yield f"{seeds} seeds at {campaign.level} level, {len(totals.violations)} violations"
+    yield f"events      {totals.events} in {totals.virtual_time_us / 1e6:.0f} virtual seconds"
+    yield f"speed       {totals.events / seconds:,.0f} events/s, {seeds / seconds:.1f} seeds/s"
+    yield f"elections   {totals.elections}"
+    yield f"commits     {totals.commits}"
+    for failure in totals.violations:
+        label = "FAILED" if failure.traceback else "VIOLATED"
+        yield f"\n{label}: {failure.property_name} (seed {failure.seed})"
+        yield f"  {failure.explanation}"
+        yield f"  {failure.command_line('replay')}"
+        if not failure.traceback:  # only a violation can be shrunk
+            yield f"  {failure.command_line('shrink')}"
+        yield from (f"    {line}" for line in failure.traceback.splitlines())
     yield "\nsometimes"
-    for title, count in tally.sometimes.items():
+    for title, count in totals.sometimes.items():
         yield f"  {count:>10}  {title}"
-    for title in tally.missed_coverage(campaign.level):
+    for title in totals.missed_coverage(campaign.level):
         yield f"  {'never':>10}  {title}"
-    if tally.commands:
-        never = tally.missed_commands(campaign.level)
-        yield f"\ncommands    {sum(tally.commands.values())} done by clients that send any"
-        yield from (f"  {'never':>10}  {way}" for way in never[:_LISTED_MAX])
-        if len(never) > _LISTED_MAX:
-            yield f"  and {len(never) - _LISTED_MAX} others never: --json names them"
+    if totals.commands:
+        missed = totals.missed_commands(campaign.level)
+        yield f"\ncommands    {sum(totals.commands.values())} done by clients that send any"
+        yield from (f"  {'never':>10}  {variant}" for variant in missed[:_LISTED_MAX])
+        if len(missed) > _LISTED_MAX:
+            yield f"  and {len(missed) - _LISTED_MAX} others never: --json names them"

@@ -1,4 +1,4 @@
-"""`leto-sim drift`: measures how far clocks may differ before a lease breaks its promise."""
+"""`leto-sim drift`: measure how much clock drift it takes to break a leader's lease."""
 
 import json
 from argparse import ArgumentParser, Namespace
@@ -19,7 +19,7 @@ from leto_sim.world.time import MS, TRUE_RATE
 
 PERCENTS = (0, 5, 10, 11, 12, 14, 16, 20)
 ELECTION_US = 200 * MS
-_ROUND_US = 1_000 * MS  # from one cut to the next: time to settle
+_ROUND_US = 1_000 * MS  # between isolations, so that the cluster can recover
 _ROUNDS = 4
 _FOREVER_US = 10**9
 _CLIENT_PROFILE = ClientProfile(
@@ -33,7 +33,7 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
-    """Measures; wrong is only a lease that breaks within the drift that it tolerates."""
+    """Print the measurements. Return 1 only if a lease broke within the tolerated drift."""
     measured = measure((percent / 100 for percent in PERCENTS), range(arguments.seeds))
     if arguments.json:
         print(json.dumps({"measured": [attrs.asdict(row) for row in measured]}))
@@ -46,19 +46,21 @@ def run(arguments: Namespace) -> int:
 
 @attrs.frozen(kw_only=True)
 class DriftResult:
-    drift: float  # how much slower the leader's clock runs than the voters'
+    """The number of runs in which leases broke, at one clock drift."""
+
+    drift: float  # the fraction by which the leader's clock is slower than the voters'
     runs: int
-    broken: int  # runs in which a lease was answered by after another leader was elected
+    broken: int  # runs with a lease read after another leader was elected
 
 
 def drift_scenario(seed: int, drift: float) -> Scenario:
-    """Leaders whose clocks are slower by that share are cut off, one after the other."""
-    slow = int(TRUE_RATE * (1 - drift))
+    """Build a scenario that repeatedly slows the leader's clock by `drift`, then isolates it."""
+    slow_rate = int(TRUE_RATE * (1 - drift))
     plan: list[PlannedFault] = []
-    for number in range(1, _ROUNDS + 1):
-        at_us = number * _ROUND_US
-        # Its clock is as good as the others' again before it may lead the next time.
-        plan.append(PlannedFault(at_us, DriftClock(LEADER, slow, _ROUND_US // 2)))
+    for round_number in range(1, _ROUNDS + 1):
+        at_us = round_number * _ROUND_US
+        # The clock returns to normal before this node can become leader again.
+        plan.append(PlannedFault(at_us, DriftClock(LEADER, slow_rate, _ROUND_US // 2)))
         cut = Isolate(LEADER, Direction.BOTH, _ROUND_US // 2)
         plan.append(PlannedFault(at_us + ELECTION_US, cut))
     return Scenario(
@@ -67,7 +69,7 @@ def drift_scenario(seed: int, drift: float) -> Scenario:
         duration_us=(_ROUNDS + 1) * _ROUND_US,
         config=Config(
             election_timeout_min_us=ELECTION_US,
-            election_timeout_max_us=ELECTION_US + 2 * MS,  # as soon as they may
+            election_timeout_max_us=ELECTION_US + 2 * MS,  # elect as early as possible
             heartbeat_interval_us=ELECTION_US // 10,
         ),
         weather=NetworkConditions(delay_least_us=100, delay_tail_us=100),
@@ -80,6 +82,7 @@ def drift_scenario(seed: int, drift: float) -> Scenario:
 
 
 def measure(drifts: Iterable[float], seeds: Iterable[int]) -> list[DriftResult]:
+    """Run every seed at every drift, and count the runs that violate a property."""
     seeds = list(seeds)
     measured: list[DriftResult] = []
     for drift in drifts:

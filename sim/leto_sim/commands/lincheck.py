@@ -1,7 +1,7 @@
-"""`leto-sim lincheck`: judges a history of operations from a file.
+"""`leto-sim lincheck`: check whether the history in a file is linearizable.
 
-Its exit code is 0 for linearizable, 1 for not linearizable, 2 if the file cannot be read, and 3 if
-the search was given up. The format: `docs/reference/history-format.md`.
+The exit code is 0 if it is, 1 if it is not, 2 if the file cannot be read, and 3 if the search
+exhausted its budget. See `docs/reference/history-format.md` for the formats.
 """
 
 import json
@@ -21,7 +21,7 @@ from leto_sim.lincheck.search import DEFAULT_STEP_BUDGET, check_history
 from leto_sim.lincheck.witness import Witness, find_witness, timeline
 from leto_sim.text_report import pluralize
 
-VERDICTS: Final = {  # what each is called, and the exit code
+VERDICTS: Final = {  # the printed name and the exit code of each verdict
     Verdict.LINEARIZABLE: ("linearizable", 0),
     Verdict.ILLEGAL: ("not linearizable", 1),
     Verdict.UNKNOWN: ("unknown", 3),
@@ -47,38 +47,45 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
+    """Read and check the history, print the verdict and any witness, and return the exit code."""
     file = arguments.file
-    sys.path.insert(0, "")  # where a model of the user's own may be
+    sys.path.insert(0, "")  # a custom model may be in the working directory
     try:
         data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
         if transactions := () if arguments.model else read_transactions(data):
             return _check_transactions(transactions, as_json=arguments.json)
-        found = read_file(data, arguments.model, arguments.initial)
+        history_file = read_file(data, arguments.model, arguments.initial)
     except OSError as error:
         raise CommandLineError(describe_os_error(error)) from error
     except HistoryError as error:
         raise CommandLineError(f"{file}, {error}") from error
-    dialect, history, model = found.dialect, found.operations, found.model
+    dialect, history, model = history_file.dialect, history_file.operations, history_file.model
     finding = check_history(history, model, arguments.budget)
     verdict, exit_code = VERDICTS[finding.verdict]
     is_illegal = finding.verdict is Verdict.ILLEGAL
     witness = find_witness(finding.operations, model) if is_illegal else Witness((), (), 0)
-    keys = len({operation.key for operation in history})
+    key_count = len({operation.key for operation in history})
     if arguments.json:
-        shown = witness.operations
+        witness_operations = witness.operations
         report = {
             "verdict": verdict,
             "model": dialect.name,
             "operations": len(history),
-            "keys": keys,
+            "keys": key_count,
             "steps": finding.steps,
             "key": str(finding.key) if exit_code else None,
-            "witness": [json.loads(line) for line in write_history(shown, dialect)][1:] or None,
-            "explained": [shown.index(one) for one in witness.explained] if shown else None,
+            "witness": [json.loads(line) for line in write_history(witness_operations, dialect)][1:]
+            or None,
+            "explained": [
+                witness_operations.index(explained_operation)
+                for explained_operation in witness.explained
+            ]
+            if witness_operations
+            else None,
         }
         print(json.dumps(report))
         return exit_code
-    size = f"{pluralize(len(history), 'operation')} on {pluralize(keys, 'key')}"
+    size = f"{pluralize(len(history), 'operation')} on {pluralize(key_count, 'key')}"
     if is_illegal:
         key = "" if finding.key == "" else f"on key {finding.key} "
         print(f"NOT LINEARIZABLE: {size}; {key}no order explains these:\n")
@@ -93,7 +100,7 @@ def run(arguments: Namespace) -> int:
 
 
 def _check_transactions(history: Sequence[Transaction], *, as_json: bool) -> int:
-    """Append-only lists, which have a judge of their own."""
+    """Check a list-append history for strict serializability; print it, return the exit code."""
     anomaly = find_anomaly(history)
     if as_json:
         report = {

@@ -1,6 +1,6 @@
-"""`leto-sim mutants`: plants bugs, and prints which property killed each, and how soon.
+"""`leto-sim mutants`: plant bugs, and report which property catches each one, and how fast.
 
-The exit code is 1 if a bug survives, or another property killed it than it was planted for.
+The exit code is 1 if a mutant survives, or is killed by a property other than the expected ones.
 """
 
 import json
@@ -58,24 +58,25 @@ def add_flags(parser: ArgumentParser) -> None:
 
 def run(arguments: Namespace) -> int:
     try:
-        collection = read_catalog(arguments.directory or _find_mutants_directory(Path.cwd()))
-        bugs = _select_mutants(collection, arguments)
+        catalog = read_catalog(arguments.directory or _find_mutants_directory(Path.cwd()))
+        bugs = _select_mutants(catalog, arguments)
         if arguments.list:
             for bug in bugs:
-                about = bug.description
-                print(f"{about.id:5} {about.level:6} {bug.name}: {about.title}")
+                spec = bug.description
+                print(f"{spec.id:5} {spec.level:6} {bug.name}: {spec.title}")
             return 0
-        return _run_and_report(collection, bugs, arguments)
+        return _run_and_report(catalog, bugs, arguments)
     except MutantError as error:
         raise CommandLineError(str(error)) from error
 
 
 def _run_mutants(
-    collection: MutantCatalog, bugs: Sequence[Mutant], arguments: Namespace
+    catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: Namespace
 ) -> Iterator[MutantOutcome]:
-    hunt = partial(
+    """Run the mutants in parallel, and yield each outcome as soon as it is ready."""
+    search = partial(
         run_mutant,
-        collection,
+        catalog,
         seeds=arguments.seeds,
         asserts=not arguments.without_asserts,
         seconds=arguments.time_each or math.inf,
@@ -86,48 +87,51 @@ def _run_mutants(
         if arguments.executor
         else ThreadPoolExecutor(arguments.jobs)
     )
-    hunts = [executor.submit(hunt, bug) for bug in bugs]
+    futures = [executor.submit(search, bug) for bug in bugs]
     try:
-        for ended in as_completed(hunts):
-            yield ended.result()
+        for finished in as_completed(futures):
+            yield finished.result()
     finally:
-        for waiting in hunts:
-            waiting.cancel()
+        for future in futures:
+            future.cancel()
         executor.shutdown(wait=not arguments.executor)
 
 
-def _run_and_report(collection: MutantCatalog, bugs: Sequence[Mutant], arguments: Namespace) -> int:
-    """Each bug at once: what is known when the user interrupts the hunt is not lost."""
+def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: Namespace) -> int:
+    """Run the mutants, write the reports, and return the exit code.
+
+    Each table row is printed as soon as it is known, so an interrupt loses no results.
+    """
     file, page = arguments.json, arguments.markdown
     if file not in (None, "-"):
         shared.check_writable("--json", Path(file))
     before, after = ("", "") if page is None else _text_around_matrix(page)
     outcomes: list[MutantOutcome] = []
-    exit_code, is_told = 0, file != "-"
-    if is_told:
+    exit_code, prints_table = 0, file != "-"
+    if prints_table:
         print(_TABLE_HEADER, flush=True)
     try:
         with shared.progress_bar(len(bugs), "bug") as bar:
-            for outcome in _run_mutants(collection, bugs, arguments):
+            for outcome in _run_mutants(catalog, bugs, arguments):
                 outcomes.append(outcome)
-                if is_told:
+                if prints_table:
                     bar.write(_format_row(outcome))
                     sys.stdout.flush()
                 bar.update()
     except KeyboardInterrupt:
         exit_code = EXIT_INTERRUPTED
-    hunted = sum(outcome.was_run for outcome in outcomes)
+    run_count = sum(outcome.was_run for outcome in outcomes)
     killed = sum(outcome.is_killed for outcome in outcomes)
     expected = sum(outcome.is_expected for outcome in outcomes)
-    seconds = sum(found.cpu_seconds for outcome in outcomes for found in outcome.findings)
+    seconds = sum(finding.cpu_seconds for outcome in outcomes for finding in outcome.findings)
     summary = (
-        f"{len(bugs)} planted{f', only {hunted} hunted' if hunted < len(bugs) else ''}, {killed}"
+        f"{len(bugs)} planted{f', only {run_count} hunted' if run_count < len(bugs) else ''}, {killed}"
         f" killed, {expected} of them by a property expected to; {seconds:.0f} s of CPU time."
     )
-    counts = {"planted": len(bugs), "hunted": hunted, "killed": killed, "expected": expected}
-    told = {outcome.bug.name: _as_json(outcome) for outcome in outcomes}
-    report = json.dumps({**counts, "bugs": told})
-    print(f"\n{summary}" if is_told else report)
+    counts = {"planted": len(bugs), "hunted": run_count, "killed": killed, "expected": expected}
+    outcomes_json = {outcome.bug.name: _as_json(outcome) for outcome in outcomes}
+    report = json.dumps({**counts, "bugs": outcomes_json})
+    print(f"\n{summary}" if prints_table else report)
     if file not in (None, "-"):
         shared.write_file("--json", Path(file), report + "\n")
     if page is not None:
@@ -138,15 +142,16 @@ def _run_and_report(collection: MutantCatalog, bugs: Sequence[Mutant], arguments
 
 
 def _format_row(outcome: MutantOutcome) -> str:
+    """Format one mutant's outcome as a row of the Markdown table."""
     bug, findings = outcome.bug.description, outcome.findings
     killers = ", then ".join(finding.violated or "survives" for finding in findings)
-    doubt = " (as without the bug!)" if outcome.fails_without_mutant else ""
+    caveat = " (as without the bug!)" if outcome.fails_without_mutant else ""
     cells = (
         bug.id,
         f"`{outcome.bug.name}`",
         bug.level,
         ", ".join(f"`{file}`" for file in outcome.bug.changed_files),
-        killers + doubt if outcome.was_run else "not hunted: there was no time",
+        killers + caveat if outcome.was_run else "not hunted: there was no time",
         "yes" if outcome.is_expected else "NO",
         " + ".join(str(finding.seeds) for finding in findings),
         " + ".join(f"{finding.cpu_seconds:.1f}" for finding in findings),
@@ -172,12 +177,12 @@ def _as_json(outcome: MutantOutcome) -> JsonObject:
 
 
 def _finding_as_json(finding: SearchResult) -> JsonObject:
-    told = attrs.asdict(finding)
-    return {"killed_by": told.pop("violated"), **told}
+    fields = attrs.asdict(finding)
+    return {"killed_by": fields.pop("violated"), **fields}
 
 
 def _text_around_matrix(page: Path) -> tuple[str, str]:
-    """What stands before and behind the matrix; nothing if the page does not exist yet."""
+    """Return the page's text before and after the kill matrix; blank if the page is new."""
     shared.check_writable("--markdown", page)
     text = page.read_text(encoding="utf-8") if page.exists() else MATRIX_BEGIN + MATRIX_END + "\n"
     before, begin, rest = text.partition(MATRIX_BEGIN)
@@ -189,26 +194,26 @@ def _text_around_matrix(page: Path) -> tuple[str, str]:
     return before, after
 
 
-def _find_mutants_directory(here: Path) -> Path:
-    for folder in (here, *here.parents):
+def _find_mutants_directory(start: Path) -> Path:
+    """Find `tests/mutants` in `start` or the nearest of its parents."""
+    for folder in (start, *start.parents):
         if (folder / DEFAULT_SETTINGS_PATH).is_file():
             return (folder / DEFAULT_SETTINGS_PATH).parent
     raise MutantError(
-        f"there is no {DEFAULT_SETTINGS_PATH} in {here} or above it: planted bugs belong to a"
+        f"there is no {DEFAULT_SETTINGS_PATH} in {start} or above it: planted bugs belong to a"
         " working copy of the source, and are not installed (see --directory)"
     )
 
 
-def _select_mutants(collection: MutantCatalog, arguments: Namespace) -> list[Mutant]:
+def _select_mutants(catalog: MutantCatalog, arguments: Namespace) -> list[Mutant]:
+    """Return the mutants that `--only` and `--level` select; reject unknown names."""
     names = set(arguments.only or ())
-    known = {bug.name for bug in collection.mutants} | {
-        bug.description.id for bug in collection.mutants
-    }
+    known = {bug.name for bug in catalog.mutants} | {bug.description.id for bug in catalog.mutants}
     if unknown := sorted(names - known):
         raise MutantError(f"no planted bug is called {', '.join(unknown)} (see --list)")
     bugs = [
         bug
-        for bug in collection.mutants
+        for bug in catalog.mutants
         if (not names or names & {bug.name, bug.description.id})
         and arguments.level in (None, bug.description.level)
     ]

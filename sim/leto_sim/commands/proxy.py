@@ -1,4 +1,4 @@
-"""`leto-sim proxy`: stands before a real server, and breaks its clients' connections by seed."""
+"""`leto-sim proxy`: a proxy for a real server that breaks client connections at random."""
 
 import asyncio
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
@@ -32,12 +32,14 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
-    def note(who: str, what: str) -> None:
-        if who == SERVER:
-            print(f"{who} {what}", flush=True)
+    """Serve as a proxy until interrupted. The seed decides at which commands connections break."""
 
-    calls = RandomFaultTracker(note, arguments.seed, arguments.every)
-    proxy = Proxy(arguments.listen, arguments.server, calls)
+    def print_server_event(source: str, text: str) -> None:
+        if source == SERVER:
+            print(f"{source} {text}", flush=True)
+
+    tracker = RandomFaultTracker(print_server_event, arguments.seed, arguments.every)
+    proxy = Proxy(arguments.listen, arguments.server, tracker)
     try:
         asyncio.run(_serve(proxy))
     except OSError as error:

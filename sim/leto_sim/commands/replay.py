@@ -1,4 +1,4 @@
-"""`leto-sim replay`: runs a seed or a scenario file again, and shows its last events and its nodes."""
+"""`leto-sim replay`: rerun a seed or scenario file, and print its last events and node states."""
 
 from argparse import ArgumentParser, Namespace
 from collections.abc import Iterable
@@ -23,11 +23,12 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
+    """Replay the scenario, up to `--until` if given. Return 1 if a property is violated."""
     saved, level = shared.selected_scenario(arguments)
-    course = level.create_run(saved.scenario, traced=True)
-    course.journal.halt_at = until = arguments.until
-    result = shared.run_with_progress(course, saved.scenario.events_max)
-    nodes = list(_describe_nodes(course, arguments.node))
+    simulation = level.create_run(saved.scenario, traced=True)
+    simulation.journal.halt_at = until = arguments.until
+    result = shared.run_with_progress(simulation, saved.scenario.events_max)
+    nodes = list(_describe_nodes(simulation, arguments.node))
     print(render_replay(result, lines=arguments.lines, columns=shared.terminal_columns()))
     if result.violation is None:
         if until is not None and result.events >= until:
@@ -39,11 +40,12 @@ def run(arguments: Namespace) -> int:
     return 0 if result.violation is None else 1
 
 
-def _describe_nodes(course: Run, names: Iterable[str]) -> Iterable[str]:
-    told = course.describe_nodes()
+def _describe_nodes(simulation: Run, names: Iterable[str]) -> Iterable[str]:
+    """Yield the lines that describe the state of each named node."""
+    descriptions = simulation.describe_nodes()
     for name in names:
-        if name not in told:
-            raise CommandLineError(f"there is no node {name}; there are {', '.join(told)}")
+        if name not in descriptions:
+            raise CommandLineError(f"there is no node {name}; there are {', '.join(descriptions)}")
         yield ""
         yield name
-        yield from (f"  {line}" for line in told[name])
+        yield from (f"  {line}" for line in descriptions[name])

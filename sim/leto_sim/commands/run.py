@@ -1,4 +1,4 @@
-"""`leto-sim run`: runs one seed, and checks every property."""
+"""`leto-sim run`: simulate one seed, and check every property."""
 
 import json
 from argparse import ArgumentParser, Namespace
@@ -21,16 +21,16 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
-    """Runs the seed; if a property is violated, once more to see the last events."""
+    """Simulate the seed, and print the result. A failing seed is rerun to trace its last events."""
     level = shared.selected_level(arguments)
     shared.check_writable("--history", arguments.history)
     scenario = level.scenario_for_seed(
         arguments.seed, nodes=arguments.nodes, events_max=arguments.events, splits=arguments.divide
     )
-    course = level.create_run(scenario)
-    result = shared.run_with_progress(course, arguments.events)
+    simulation = level.create_run(scenario)
+    result = shared.run_with_progress(simulation, arguments.events)
     if arguments.history is not None:
-        text = "".join(f"{line}\n" for line in course.history_lines())
+        text = "".join(f"{line}\n" for line in simulation.history_lines())
         shared.write_file("--history", arguments.history, text)
     if result.violation is not None:
         result = shared.run_with_progress(level.create_run(scenario, traced=True), arguments.events)

@@ -1,6 +1,6 @@
-"""`leto-sim shrink`: makes a failing seed or scenario file small.
+"""`leto-sim shrink`: minimize a failing seed or scenario file.
 
-Ctrl-C ends the search with what it has found.
+Ctrl-C stops the search, and prints the smallest scenario found so far.
 """
 
 import time
@@ -26,16 +26,17 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
+    """Shrink the scenario, then print and save it. Return 1, because it still fails."""
     shared.check_writable("--output", arguments.output)
     shared.check_writable("--pytest", arguments.pytest)
     saved, level = shared.selected_scenario(arguments)
     result = shared.run_with_progress(level.create_run(saved.scenario), saved.scenario.events_max)
     if result.violation is None:
         raise CommandLineError(f"nothing to shrink: {shared.describe_success(saved)}")
-    give_up_at = time.monotonic() + (arguments.time or inf)
+    deadline = time.monotonic() + (arguments.time or inf)
     with shared.progress_bar(arguments.attempts, "attempt") as bar:
 
-        def show(best: AnyScenario) -> None:
+        def show_progress(best: AnyScenario) -> None:
             size = f"{best.nodes} nodes, {len(best.plan)} faults, {best.events_max} events"
             bar.set_postfix_str(size, refresh=False)
             bar.update()
@@ -45,20 +46,20 @@ def run(arguments: Namespace) -> int:
             saved.scenario,
             result.violation.property_name,
             result=result,
-            is_over=lambda attempts: (
-                attempts >= arguments.attempts or time.monotonic() >= give_up_at
-            ),
-            on_attempt=show,
+            is_over=lambda attempts: attempts >= arguments.attempts or time.monotonic() >= deadline,
+            on_attempt=show_progress,
         )
-    small = attrs.evolve(saved, scenario=shrunk.scenario, violates=result.violation.property_name)
-    print(write_scenario(small), end="")
+    smallest = attrs.evolve(
+        saved, scenario=shrunk.scenario, violates=result.violation.property_name
+    )
+    print(write_scenario(smallest), end="")
     print(f"# {shrunk.result.events} events; {shrunk.summary}")
     if arguments.output is not None:
-        shared.write_file("--output", arguments.output, write_scenario(small))
+        shared.write_file("--output", arguments.output, write_scenario(smallest))
         print(f"# leto-sim replay {arguments.output}")
         if not shrunk.is_done:
             print(f"# to go on: leto-sim shrink {arguments.output} --output {arguments.output}")
     if arguments.pytest is not None:
-        shared.write_file("--pytest", arguments.pytest, render_pytest_file(small))
+        shared.write_file("--pytest", arguments.pytest, render_pytest_file(smallest))
         print(f"# pytest {arguments.pytest}")
     return 1

@@ -1,4 +1,4 @@
-"""`leto-sim view`: runs a seed or a scenario file again, and writes a page to look at it."""
+"""`leto-sim view`: rerun a seed or scenario file, and write an HTML page that shows the run."""
 
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
@@ -18,15 +18,16 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
+    """Record the run, and write its page. Return 1 if a property is violated."""
     saved, level = shared.selected_scenario(arguments)
     file = Path(arguments.output or f"leto-run-{saved.scenario.seed}.html")
     shared.check_writable("--output", file)
-    course = level.create_run(saved.scenario, traced=True)
-    recording = course.record()
-    result = shared.run_with_progress(course, saved.scenario.events_max)
+    simulation = level.create_run(saved.scenario, traced=True)
+    recording = simulation.record()
+    result = shared.run_with_progress(simulation, saved.scenario.events_max)
     replay = shared.format_command_line("replay", arguments.scenario, arguments)
     shared.write_file(
-        "--output", file, render_page(build_document(recording, result, course, replay))
+        "--output", file, render_page(build_document(recording, result, simulation, replay))
     )
     print(f"{file}: {len(recording.moments)} moments, {file.stat().st_size / 1e6:.1f} MB")
     if result.violation is None:

@@ -1,1 +1,5 @@
-"""Whether a state machine may be replicated: `trial`, `other_processes`, `classes` with commands, then `check`: all of it."""
+"""Tests of whether a user's state machine is safe to replicate.
+
+`check` is the entry point. `trial` tests one list of commands, `other_processes` repeats it under
+other hash seeds, and `classes` adapts classes with `@command` methods.
+"""

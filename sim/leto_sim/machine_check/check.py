@@ -1,7 +1,8 @@
-"""Whether a state machine may be replicated: everything that is tried, from quick to slow.
+"""`check_machine`, which tests whether a state machine is safe to replicate.
 
-Short lists of commands without a cluster, which Hypothesis generates and shrinks; then whole
-clusters under all faults, in which nodes' contents are compared after each command.
+The fast stage applies short lists of commands, generated and shrunk by Hypothesis, without a
+cluster. The slow stage simulates clusters with faults, and compares the nodes' contents after each
+command.
 """
 
 import warnings
@@ -36,17 +37,19 @@ from leto_sim.text_report import render
 from leto_sim.workloads import CommandWorkload, check_commands
 
 SEEDS = range(10)
-COMMANDS_MAX = 20  # of one list: what is tried grows with its square
+COMMANDS_MAX = 20  # per list; a trial takes quadratic time
 _NODES = (3, 5)
 
 Commands: TypeAlias = SearchStrategy[bytes] | Sequence[bytes] | Callable[[Random], bytes]
-"""Commands to choose from, a function that draws one, or a strategy of Hypothesis."""
+"""A source of commands: a sequence, a function that draws one, or a Hypothesis strategy."""
 
 
 class MachineBroken(AssertionError):
-    """A state machine cannot be replicated; the message says why, and with which commands.
+    """Raised if a state machine is not safe to replicate. The message shows how it failed.
 
-    Has either a `finding`, from a list of commands alone, or the `result` of a run.
+    Attributes:
+        finding: The failure, if a list of commands revealed it without a cluster.
+        result: The failed run, if a simulated cluster revealed it.
     """
 
     def __init__(
@@ -59,13 +62,21 @@ class MachineBroken(AssertionError):
 
 @attrs.frozen(kw_only=True)
 class MachineReport:
-    """What a machine has survived."""
+    """A summary of the tests that a state machine has passed.
 
-    lists: int  # of commands
-    runs: int  # of clusters
+    Attributes:
+        lists: The number of command lists tried without a cluster.
+        runs: The number of simulated clusters.
+        events: The total number of events in those runs.
+        commits: The total number of entries committed in those runs.
+        skipped: The tests that could not be run, each with the reason.
+    """
+
+    lists: int
+    runs: int
     events: int
     commits: int
-    skipped: tuple[str, ...] = ()  # what could not be tried, and why
+    skipped: tuple[str, ...] = ()
 
 
 def check_machine(
@@ -80,42 +91,50 @@ def check_machine(
     level: str = "node",
     earlier: ClassFactory | None = None,
 ) -> MachineReport:
-    """Tries whether a state machine of yours can be replicated.
+    """Test whether your state machine is safe to replicate.
 
-    The same commands must return the same results and lead to the same content: on
-    every machine, on one restored from a snapshot at any point, in a process where
-    strings hash differently, and on every node of a cluster that suffers every fault.
+    The same commands must give the same results and the same content: on every instance, after a
+    restore from a snapshot at any point, in processes with other hash seeds, and on every node of a
+    simulated cluster with faults.
 
     Args:
-        machine: makes a state machine; its class will do. It has either `apply`, `snapshot` and
-            `restore`, or fields and commands: a `Machine` of `leto_adapters.replicated`.
-        commands: what clients send; of a `Machine`, unless given, calls of all its commands.
-        seeds: one run of a cluster each.
-        events: of a run's stormy part.
-        examples: so many lists of commands are tried without a cluster.
-        invariants: what must hold in the cluster besides.
-        watches_calls: whether a clock or dice in `apply` are an error by themselves.
-        level: of the clusters: `"node"`, or `"server"` for whole servers.
-        earlier: the version of a `Machine` that nodes run before their upgrade: both are tried
-            together, with the commands that both have.
+        machine: A factory, such as the class. Its objects either have `apply`, `snapshot` and
+            `restore`, or are a `Machine` of `leto_adapters.replicated`.
+        commands: The commands to send: a sequence, a function that draws one from a `Random`, or a
+            Hypothesis strategy. For a `Machine`, the default is generated calls of all its
+            commands.
+        seeds: The seeds to simulate, with one cluster each.
+        events: The number of events in each run's fault phase.
+        examples: The number of command lists to try without a cluster.
+        invariants: Your own properties to check in the clusters.
+        watches_calls: Whether it is an error if `apply` reads a clock or a random source.
+        level: The simulation level: `"node"`, or `"server"` for whole servers.
+        earlier: The previous version of a `Machine`. Both versions are then also tested together,
+            as in a rolling upgrade, with the commands that they share.
+
+    Returns:
+        A summary of what was tested.
 
     Raises:
-        MachineBroken: it cannot; with the shortest list of commands that shows it, where
-            no cluster is needed to see it.
-        TypeError: a command is not made of bytes.
+        MachineBroken: The machine failed a test. If no cluster is needed to see the failure, the
+            error has the shortest list of commands that was found.
+        TypeError: A command is not `bytes`, or the machine is not a `Machine` and either `commands`
+            is missing or `earlier` is given.
     """
     name, factory = getattr(machine, "__name__", repr(machine)), as_class_factory(machine)
     if factory is None and (commands is None or earlier is not None):
         raise TypeError("a machine of bytes names no commands, and has no versions: say commands")
     if earlier is not None and factory is not None:
-        both, versions = (
+        mixed_name, versions = (
             f"{name} with its earlier version",
             partial(alternating_versions, factory, earlier),
         )
         calls = call_strategy(earlier, since=CommandTable(earlier()).version)
-        tried, _ = _check_without_cluster(versions, both, calls, examples, watches=False)
-        how = f"{name}, earlier=..."
-        _check_in_clusters(versions(), both, how, _unique_commands(tried), seeds, events, level)
+        tried, _ = _check_without_cluster(versions, mixed_name, calls, examples, watches=False)
+        call_text = f"{name}, earlier=..."
+        _check_in_clusters(
+            versions(), mixed_name, call_text, _unique_commands(tried), seeds, events, level
+        )
     if commands is None and factory is not None:
         commands = call_strategy(factory)
     assert commands is not None, "else it is of bytes"
@@ -124,13 +143,13 @@ def check_machine(
     tried, skipped = _check_without_cluster(
         lambda: machine, name, strategy, examples, watches=watches_calls
     )
-    # After each command, and before the first: by a new machine, and by a used one.
+    # Each snapshot (one per command, plus the first) is restored into a new and a used machine.
     simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried)
-    if isinstance(commands, SearchStrategy):  # the clusters' clients send what was tried
+    if isinstance(commands, SearchStrategy):  # in clusters, reuse the commands already tried
         simplest = find(commands, lambda _: True, settings=settings(database=None))
         commands = _unique_commands([[simplest], *tried])
-    how = f"{name}, ..."
-    runs = _check_in_clusters(machine, name, how, commands, seeds, events, level, invariants)
+    call_text = f"{name}, ..."
+    runs = _check_in_clusters(machine, name, call_text, commands, seeds, events, level, invariants)
     return MachineReport(
         lists=len(tried),
         runs=len(runs),
@@ -147,13 +166,18 @@ def _unique_commands(lists: Iterable[Sequence[bytes]]) -> Sequence[bytes]:
 def _check_in_clusters(
     machine: Factory,
     name: str,
-    how: str,
+    call_text: str,
     commands: Sequence[bytes] | Callable[[Random], bytes],
     seeds: Iterable[int],
     events: int,
     level: str,
     invariants: Sequence[Invariant] = (),
 ) -> Sequence[RunResult]:
+    """Simulate one cluster per seed, and raise `MachineBroken` at the first violation.
+
+    `call_text` is the start of the argument list in the `check_machine` call that the error
+    suggests.
+    """
     runs: list[RunResult] = []
     for seed in seeds:
         run = simulate(
@@ -167,8 +191,10 @@ def _check_in_clusters(
             compares_every_content=True,
         )
         if run.violation is not None:
-            again = f"check_machine({how}, seeds=[{seed}], events={events}, level={level!r})"
-            raise MachineBroken(f"{name}, in a cluster\n{render(run, again)}", result=run)
+            rerun_call = (
+                f"check_machine({call_text}, seeds=[{seed}], events={events}, level={level!r})"
+            )
+            raise MachineBroken(f"{name}, in a cluster\n{render(run, rerun_call)}", result=run)
         runs.append(run)
     return runs
 
@@ -181,28 +207,31 @@ def _check_without_cluster(
     *,
     watches: bool,
 ) -> tuple[Sequence[Sequence[bytes]], tuple[str, ...]]:
-    """The lists of commands that were tried, and what could not be."""
-    tried: list[Sequence[bytes]] = []
-    found: list[Finding] = []  # what is wrong may show itself only sometimes
-    address = locate_factory(new_factory())
-    with HashSeedProcesses(address) as elsewhere:
+    """Try generated command lists here and under other hash seeds; raise `MachineBroken`.
 
-        def shows_something(commands: Sequence[bytes]) -> bool:
+    If all pass, return the lists that were tried, and the reasons for any skipped tests.
+    """
+    tried: list[Sequence[bytes]] = []
+    findings: list[Finding] = []  # keep all of them, because a failure may be flaky
+    location = locate_factory(new_factory())
+    with HashSeedProcesses(location) as subprocesses:
+
+        def reveals_failure(commands: Sequence[bytes]) -> bool:
             tried.append(commands)
-            elsewhere.send(tuple(commands))  # they work while this process does
+            subprocesses.send(tuple(commands))  # they run in parallel with this process
             try:
                 try:
                     steps = Trial(new_factory(), commands, watches_calls=watches).run()
                 finally:
-                    answers = elsewhere.receive()
-                if elsewhere.is_ready:
-                    elsewhere.compare(commands, steps, answers)
+                    responses = subprocesses.receive()
+                if subprocesses.is_ready:
+                    subprocesses.compare(commands, steps, responses)
             except RuleBroken as broken:
-                found.append(broken.finding)
+                findings.append(broken.finding)
                 return True
             return False
 
-        plan = settings(
+        search_settings = settings(
             max_examples=examples,
             database=None,
             derandomize=True,
@@ -211,13 +240,13 @@ def _check_without_cluster(
         )
         lists = st.lists(strategy, max_size=COMMANDS_MAX)
         with suppress(NoSuchExample, Flaky):
-            find(lists, shows_something, settings=plan)
-    if found:
-        shortest = min(found, key=lambda finding: finding.size)
+            find(lists, reveals_failure, settings=search_settings)
+    if findings:
+        shortest = min(findings, key=lambda finding: finding.size)
         raise MachineBroken(shortest.render(name), finding=shortest)
-    if elsewhere.is_ready:
+    if subprocesses.is_ready:
         return tried, ()
-    if address is None:
+    if location is None:
         return tried, (f"other hash seeds: {name} has no name in a module",)
     reason = f"other processes cannot load {name} (the standard error says why)"
     warnings.warn(f"{reason}, so this test cannot see what depends on hash seeds", stacklevel=3)
@@ -226,7 +255,7 @@ def _check_without_cluster(
 
 def _as_strategy(commands: Commands) -> SearchStrategy[bytes]:
     if isinstance(commands, Sequence):
-        # For pyright, a strategy that is also a sequence would be of anything; there is none.
+        # pyright assumes a strategy that is also a sequence, with unknown items; none exists.
         check_commands(commands)  # pyright: ignore[reportUnknownArgumentType]
         return st.sampled_from(commands)  # pyright: ignore[reportUnknownArgumentType]
     if callable(commands):

@@ -1,7 +1,7 @@
-"""Classes with fields and commands (`leto.replicated.Machine`), where machines of bytes are tried.
+"""Support for `leto.replicated.Machine` classes in tests that expect a bytes state machine.
 
-Responsible for calls by chance, made of the types that commands name, and for two versions of a program in one
-cluster: as in a rolling upgrade, and back.
+This module generates random calls from the type annotations of commands. It also mixes two versions
+of a program in one cluster, as in a rolling upgrade or rollback.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -21,7 +21,7 @@ Factory: TypeAlias = Callable[[], StateMachine]
 ClassFactory: TypeAlias = Callable[[], Machine]
 AnyFactory: TypeAlias = Factory | ClassFactory
 
-# Few values meet more often than many.
+# Small domains make it likely that different calls use the same values.
 _SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
     int: st.integers(-2, 9),
     str: st.sampled_from(("", "a", "b")) | st.text(max_size=3),
@@ -29,9 +29,9 @@ _SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
 
 
 def as_bytes_factory(factory: AnyFactory) -> Factory:
-    """A factory of machines of bytes; a class with commands is made into one."""
+    """Return a factory of `StateMachine`s, which wraps any `Machine` in a `BytesAdapter`."""
 
-    @wraps(factory)  # another process finds it by its name
+    @wraps(factory)  # so that a subprocess can import it by name
     def make() -> StateMachine:
         machine = factory()
         return BytesAdapter(machine) if isinstance(machine, Machine) else machine
@@ -40,12 +40,12 @@ def as_bytes_factory(factory: AnyFactory) -> Factory:
 
 
 def as_class_factory(factory: AnyFactory) -> ClassFactory | None:
-    """Return the factory if it makes machines with commands, else None."""
+    """Return the factory if it creates `Machine` objects, else None."""
     return cast("ClassFactory", factory) if isinstance(factory(), Machine) else None
 
 
 def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchStrategy[bytes]:
-    """Calls of all its commands; of those that a version of the program has, if one is given."""
+    """Return a strategy for encoded calls of the public commands, as of version `since`."""
     table = CommandTable(factory())
     names = [name for name in table.names(since) if not name.rpartition(".")[2].startswith("_")]
     if not names:
@@ -54,36 +54,42 @@ def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchS
 
 
 def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[bytes]:
-    arguments = {key: _value_strategy(kind) for key, kind in table.parameters(name).items()}
+    """Return a strategy for encoded calls of one command, with arguments of its declared types."""
+    arguments = {
+        key: _value_strategy(annotation) for key, annotation in table.parameters(name).items()
+    }
 
-    def written(values: Mapping[str, object]) -> bytes | None:
+    def encode_call(values: Mapping[str, object]) -> bytes | None:
         try:
             return table.build_call(name, (), values).body
-        except NotPlain:  # a number that is none, in a tuple
+        except NotPlain:  # such as NaN inside a tuple
             return None
 
-    calls = st.fixed_dictionaries(arguments).map(written)
+    calls = st.fixed_dictionaries(arguments).map(encode_call)
     return cast("SearchStrategy[bytes]", calls.filter(lambda call: call is not None))
 
 
-def _value_strategy(kind: object) -> SearchStrategy[object]:
+def _value_strategy(annotation: object) -> SearchStrategy[object]:
     return (
-        _SMALL_DOMAINS[kind] if kind in _SMALL_DOMAINS else st.from_type(cast("type[object]", kind))
+        _SMALL_DOMAINS[annotation]
+        if annotation in _SMALL_DOMAINS
+        else st.from_type(cast("type[object]", annotation))
     )
 
 
 class MixedVersionMachine(BytesAdapter):
-    """A machine of one version, whose snapshots can be compared with the other's."""
+    """An adapter for one version of a machine, with snapshots comparable to the other's."""
 
-    def __init__(self, machine: Machine, known: frozenset[str]) -> None:
+    def __init__(self, machine: Machine, common_fields: frozenset[str]) -> None:
         super().__init__(machine)
-        self._common_fields = known  # the fields that both have
+        self._common_fields = common_fields  # the fields that both versions have
 
     def snapshot_lines(self) -> Iterable[bytes]:
-        """Without fields that the other version lacks, as long as they hold what they began as."""
+        """Return the snapshot without version-specific fields that still have initial values."""
         return [line for line in super().snapshot_lines() if self._is_compared(from_bytes(line))]
 
     def _is_compared(self, parts: list[object]) -> bool:
+        """Return whether a snapshot line is of a common field, or is not marked as initial."""
         return parts[0] in self._common_fields or len(parts) == _UNMARKED_LENGTH
 
 
@@ -91,10 +97,10 @@ _UNMARKED_LENGTH: Final = 2
 
 
 def alternating_versions(newer: ClassFactory, earlier: ClassFactory) -> Factory:
-    """Make machines of both versions in turn."""
-    known = frozenset(_field_paths(newer)) & frozenset(_field_paths(earlier))
+    """Return a factory that alternates between the earlier and the newer version."""
+    common_fields = frozenset(_field_paths(newer)) & frozenset(_field_paths(earlier))
     factories = cycle((earlier, newer))
-    return lambda: MixedVersionMachine(next(factories)(), known)
+    return lambda: MixedVersionMachine(next(factories)(), common_fields)
 
 
 def _field_paths(factory: ClassFactory) -> Iterable[str]:

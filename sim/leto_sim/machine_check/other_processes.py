@@ -1,7 +1,7 @@
-"""Applies a machine's commands again in other processes, where strings hash differently.
+"""Repetition of a state machine's commands in subprocesses with other hash seeds.
 
-Within one process, what depends on the order of a set, on `hash()` or on `id()` always agrees with
-itself. The machine must be found by its name there: a class in a module, not inside a function.
+Behaviour that depends on set order, `hash()` or `id()` looks deterministic within one process. The
+subprocesses import the machine by name, so it must not be defined inside a function.
 """
 
 import os
@@ -31,130 +31,139 @@ from leto_sim.machine_check.trial import (
 
 HASH_SEEDS: Final = (1, 2)
 _SUBPROCESS_ENV_VAR: Final = (
-    "LETO_SIM_ELSEWHERE"  # set there, so that no process starts others in turn
+    "LETO_SIM_ELSEWHERE"  # set in subprocesses, so that they start none of their own
 )
 
 
 @attrs.frozen
 class FactoryLocation:
+    """The module, file and name from which a subprocess can import a machine's factory."""
+
     module: str
     file: str
     name: str
-    needs_django: bool = False  # a module that imports models needs Django's setup first
+    needs_django: bool = False  # a module that imports Django models needs `django.setup()` first
 
     def load(self) -> Factory:
+        """Import the factory by its module's name, or failing that, from its file."""
         if self.needs_django:
             resolve_name("django:setup")()
         try:
-            made = resolve_name(f"{self.module}:{self.name}")
+            factory = resolve_name(f"{self.module}:{self.name}")
         except (ImportError, AttributeError):
             spec = spec_from_file_location("leto_sim_checked", self.file)
             assert spec is not None, self.file
             assert spec.loader is not None, self.file
             module = sys.modules[spec.name] = module_from_spec(spec)
             spec.loader.exec_module(module)
-            made = attrgetter(self.name)(module)
-        return as_bytes_factory(cast("AnyFactory", made))
+            factory = attrgetter(self.name)(module)
+        return as_bytes_factory(cast("AnyFactory", factory))
 
 
 def locate_factory(machine: Factory) -> FactoryLocation | None:
-    """Where another process finds it; None if nowhere."""
+    """Return where a subprocess can import the factory, or None if it cannot."""
     name = getattr(machine, "__qualname__", "<")
     module = getattr(machine, "__module__", "__main__")
     file = getattr(sys.modules.get(module), "__file__", None)
-    # Loading a script (`__main__`) would run it again.
+    # Importing a script (`__main__`) would run it again.
     if "<" in name or module == "__main__" or file is None or _SUBPROCESS_ENV_VAR in os.environ:
         return None
     return FactoryLocation(module, str(Path(file).resolve()), name, _is_django_set_up())
 
 
 def _is_django_set_up() -> bool:
-    """Whether this process has set Django up, with settings that another process finds too."""
+    """Return whether Django is set up here, with settings that a subprocess can also find."""
     registry = sys.modules.get("django.apps")
     return registry is not None and registry.apps.ready and "DJANGO_SETTINGS_MODULE" in os.environ
 
 
 class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
-    """Processes of other hash seeds, which apply commands as they are told."""
+    """One subprocess per hash seed, each of which applies the command lists sent to it."""
 
-    def __init__(self, address: FactoryLocation | None) -> None:
-        self._processes = [] if address is None else [_start_process(seed) for seed in HASH_SEEDS]
-        self.send(address)
+    def __init__(self, location: FactoryLocation | None) -> None:
+        self._processes = [] if location is None else [_start_process(seed) for seed in HASH_SEEDS]
+        self.send(location)
         ready = self.receive()
-        self.is_ready = bool(ready) and None not in ready  # whether the machine was found there
+        self.is_ready = bool(ready) and None not in ready  # all have loaded the machine
 
     def __exit__(self, *_: object) -> None:
         for process in self._processes:
             process.communicate()
 
-    def send(self, question: object) -> None:
-        """Has all of them begin; their answers must be taken before anything else is asked."""
+    def send(self, request: object) -> None:
+        """Send a request to every subprocess. Call `receive` before sending another one."""
         for process in self._processes:
             assert process.stdin is not None, "it is a pipe"
             with suppress(BrokenPipeError):
-                pickle.dump(question, process.stdin)
+                pickle.dump(request, process.stdin)
                 process.stdin.flush()
 
     def receive(self) -> list[object]:
-        """What each answers; None if it has ended."""
-        answers: list[object] = []
+        """Return each subprocess's response; None for one that has exited."""
+        responses: list[object] = []
         for process in self._processes:
             assert process.stdout is not None, "it is a pipe"
             try:
-                answers.append(pickle.load(process.stdout))  # noqa: S301 - of our own process
+                responses.append(pickle.load(process.stdout))  # noqa: S301 - sent by our own subprocess
             except EOFError:
-                answers.append(None)
-        return answers
+                responses.append(None)
+        return responses
 
     def compare(
-        self, commands: Sequence[bytes], expected: Sequence[Step], answers: Sequence[object]
+        self, commands: Sequence[bytes], expected: Sequence[Step], responses: Sequence[object]
     ) -> None:
-        """Raises `Broken` if the machine did not do the same there."""
+        """Raise `RuleBroken` unless every subprocess has reported the `expected` steps."""
         where = " in a process of another hash seed"
-        for seed, steps in zip(HASH_SEEDS, answers, strict=True):
+        for seed, steps in zip(HASH_SEEDS, responses, strict=True):
             if not isinstance(steps, list):
-                what = f"{steps or 'the machine ends'}{where}"
-                raise RuleBroken(Finding(rule=WELL_BEHAVED, what=what, commands=tuple(commands)))
+                explanation = f"{steps or 'the machine ends'}{where}"
+                raise RuleBroken(
+                    Finding(rule=WELL_BEHAVED, what=explanation, commands=tuple(commands))
+                )
             hint = f"{where} (does it iterate over a set?)"
             compare_steps(commands, expected, steps, f"PYTHONHASHSEED={seed}", where=hint)
 
 
 def _start_process(hash_seed: int) -> subprocess.Popen[bytes]:
-    here = str(Path.cwd())
-    return subprocess.Popen(  # noqa: S603 - our own interpreter, with our own module
+    working_directory = str(Path.cwd())
+    return subprocess.Popen(  # noqa: S603 - runs this module with this interpreter
         [sys.executable, "-m", __name__],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         env={
             **os.environ,
             "PYTHONHASHSEED": str(hash_seed),
-            "PYTHONPATH": os.pathsep.join(path or here for path in sys.path),
+            "PYTHONPATH": os.pathsep.join(path or working_directory for path in sys.path),
             _SUBPROCESS_ENV_VAR: "1",
         },
     )
 
 
-def serve(asked: IO[bytes], answered: IO[bytes]) -> None:
-    """What the other process does: makes a machine for each list of commands."""
+def serve(requests: IO[bytes], responses: IO[bytes]) -> None:
+    """Run a subprocess's main loop: load the machine, then try each list of commands.
+
+    The first request is a `FactoryLocation`. Each later one is answered with the steps of a new
+    machine, or with an error text.
+    """
     machine: Factory | None = None
     while True:
         try:
-            question = pickle.load(asked)  # noqa: S301 - of the process that has started this one
+            request = pickle.load(requests)  # noqa: S301 - sent by our parent process
         except EOFError:
             return
-        answer: object = True
+        response: object = True
         if machine is None:
-            machine = question.load()
+            machine = request.load()
         else:
             try:
-                answer = list(Trial(machine, question, watches_calls=False).steps(machine()))
+                response = list(Trial(machine, request, watches_calls=False).steps(machine()))
             except RuleBroken as broken:
-                answer = str(broken)
-        pickle.dump(answer, answered)
-        answered.flush()
+                response = str(broken)
+        pickle.dump(response, responses)
+        responses.flush()
 
 
 if __name__ == "__main__":
     with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as pipe:
-        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # a machine may print
+        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # keep a machine's prints out of the pipe
         serve(sys.stdin.buffer, pipe)

@@ -1,7 +1,7 @@
-"""One sequence of commands, applied, snapshotted and restored in every way a cluster could.
+"""A trial: one list of commands, applied with a snapshot and a restore at every position.
 
-Without a cluster this is quick, and gives the shortest list of commands, in whose length it is
-quadratic.
+It needs no cluster, so it is fast enough for shrinking. Its time is quadratic in the length of the
+list.
 """
 
 import gc
@@ -24,13 +24,12 @@ RESTORE_ROUND_TRIPS = "restore() brings back what snapshot() gave, and nothing e
 PURE = "apply() depends on the commands alone"
 WELL_BEHAVED = "the machine returns bytes, and raises nothing"
 _LISTED_COMMANDS_MAX = 12
-_PURE_TIME_FUNCTIONS: Final = frozenset(
-    {"asctime", "mktime", "strftime", "struct_time"}
-)  # of `time`
+# In the module `time`.
+_PURE_TIME_FUNCTIONS: Final = frozenset({"asctime", "mktime", "strftime", "struct_time"})
 _CLOCK_METHODS: Final = frozenset(
     {"datetime.now", "datetime.utcnow", "date.today", "datetime.today"}
 )
-_SHARED_GENERATOR: object = getattr(random, "_inst")  # noqa: B009 - what random.random() draws from
+_SHARED_GENERATOR: object = getattr(random, "_inst")  # noqa: B009 - the generator behind random.random()
 
 Factory = Callable[[], StateMachine]
 ResultT = TypeVar("ResultT")
@@ -38,27 +37,40 @@ ResultT = TypeVar("ResultT")
 
 @attrs.frozen(kw_only=True)
 class Finding:
+    """A failure of a state machine that a list of commands reveals without a cluster.
+
+    Attributes:
+        rule: The requirement that was violated.
+        what: A one-sentence description of the failure.
+        commands: The commands, up to the one that reveals it.
+        restored_after: The number of commands before the restore; None if there was none.
+        sides: For each of two disagreeing machines, a label and its result or content.
+        used_by: The commands that the restored machine had applied before the restore.
+    """
+
     rule: str
-    what: str  # one sentence
-    commands: tuple[bytes, ...]  # up to the one that shows it
-    restored_after: int | None = None  # so many commands; None if nothing was restored
-    sides: tuple[tuple[str, bytes], ...] = ()  # which machine, and what it returned or held
-    used_by: tuple[bytes, ...] = ()  # what the machine that was restored had applied before
+    what: str
+    commands: tuple[bytes, ...]
+    restored_after: int | None = None
+    sides: tuple[tuple[str, bytes], ...] = ()
+    used_by: tuple[bytes, ...] = ()
 
     @property
     def size(self) -> tuple[int, int, int]:
+        """A sort key by which simpler findings come first."""
         commands = self.commands + self.used_by
         return len(commands), sum(map(len, commands)), len(self.used_by)
 
     def render(self, name: str) -> str:
+        """Format the finding for display, with `name` as the machine's name."""
         lines = [f"{name}: {self.what}", f"  broken: {self.rule}", ""]
-        first = max(0, len(self.commands) - _LISTED_COMMANDS_MAX)
-        if first:
-            lines.append(f"       ({first} commands before)")
-        for number, command in enumerate((b"", *self.commands)):
-            if number > first:
-                lines.append(f"  {number:>3}  {format_bytes(command)}")
-            if number == self.restored_after:
+        omitted_count = max(0, len(self.commands) - _LISTED_COMMANDS_MAX)
+        if omitted_count:
+            lines.append(f"       ({omitted_count} commands before)")
+        for position, command in enumerate((b"", *self.commands)):
+            if position > omitted_count:
+                lines.append(f"  {position:>3}  {format_bytes(command)}")
+            if position == self.restored_after:
                 lines.append("       -- snapshot, and restore elsewhere --")
         if self.used_by:
             before = ", ".join(
@@ -66,23 +78,25 @@ class Finding:
             )
             lines.append(f"\n  before it was restored, the used machine had applied {before}")
         if self.sides:
-            width = max(len(who) for who, _ in self.sides) + 2
+            width = max(len(label) for label, _ in self.sides) + 2
             contents = [content for _, content in self.sides]
             lines.append("")
-            for (who, content), other in zip(self.sides, reversed(contents), strict=True):
-                lines.append(f"  {who:<{width}}{format_bytes(content, other)}")
+            for (label, content), other in zip(self.sides, reversed(contents), strict=True):
+                lines.append(f"  {label:<{width}}{format_bytes(content, other)}")
         return "\n".join(lines)
 
 
 @attrs.frozen
 class Step:
-    """What a machine returned for a command, and what it held then."""
+    """A command's result, and the machine's snapshot after it."""
 
     result: bytes
     content: bytes
 
 
 class RuleBroken(Exception):
+    """An internal exception that carries a `Finding` out of a trial."""
+
     def __init__(self, finding: Finding) -> None:
         super().__init__(finding.what)
         self.finding = finding
@@ -92,137 +106,149 @@ def compare_steps(
     commands: Sequence[bytes],
     expected: Sequence[Step],
     steps: Iterable[Step],
-    who: str,
+    label: str,
     *,
     restored_after: int | None = None,
     where: str = "",
 ) -> None:
-    """Raises `RuleBroken` if another machine does not do the same, from its first step on."""
+    """Raise `RuleBroken` at the first of `steps` that differs from `expected`.
+
+    `steps` start with the other machine's initial content, or with its content after a restore.
+    `label` names that machine in the finding, and `where` is appended to the description.
+    """
     first = restored_after or 0
-    for number, (ours, theirs) in enumerate(zip(expected[first:], steps, strict=True), first):
-        if number > first and theirs.result != ours.result:
-            what, sides = "returns another result", (ours.result, theirs.result)
+    for position, (ours, theirs) in enumerate(zip(expected[first:], steps, strict=True), first):
+        if position > first and theirs.result != ours.result:
+            difference, sides = "returns another result", (ours.result, theirs.result)
         elif theirs.content != ours.content:
-            what, sides = "leads to another content", (ours.content, theirs.content)
+            difference, sides = "leads to another content", (ours.content, theirs.content)
         else:
             continue
-        begins = "making a machine" if restored_after is None else "restore()"
+        first_action = "making a machine" if restored_after is None else "restore()"
         finding = Finding(
             rule=DETERMINISTIC if restored_after is None else RESTORE_ROUND_TRIPS,
-            what=f"{begins if number == first else f'command {number}'} {what}{where}",
-            commands=tuple(commands[:number]),
+            what=f"{first_action if position == first else f'command {position}'} {difference}{where}",
+            commands=tuple(commands[:position]),
             restored_after=restored_after,
-            sides=(("the machine", sides[0]), (who, sides[1])),
+            sides=(("the machine", sides[0]), (label, sides[1])),
         )
         raise RuleBroken(finding)
 
 
 @attrs.frozen
 class Trial:
-    """A list of commands, tried on machines of one kind. Raises `RuleBroken` if something is wrong."""
+    """A test of one list of commands on several instances of a machine. Raises `RuleBroken`."""
 
     _machine: Factory
     _commands: tuple[bytes, ...] = attrs.field(converter=tuple[bytes, ...])
     _watches_calls: bool = attrs.field(default=True, kw_only=True)
 
     def run(self) -> Sequence[Step]:
-        """Tries everything; returns what an honest machine does."""
+        """Run all checks, and return the steps of a machine that is never restored."""
         machine = self._machine()
         expected: list[Step] = []
-        for number, step in enumerate(self.steps(machine)):
+        for position, step in enumerate(self.steps(machine)):
             expected.append(step)
-            if (again := self._snapshot(machine, number)) != step.content:
-                sides = (("once", step.content), ("again", again))
-                what = "two snapshots at the same place differ"
-                raise self._make_error(DETERMINISTIC, what, number, sides)
-        # To watch calls takes the most time, and once is enough.
+            if (second_snapshot := self._snapshot(machine, position)) != step.content:
+                sides = (("once", step.content), ("again", second_snapshot))
+                description = "two snapshots at the same place differ"
+                raise self._make_error(DETERMINISTIC, description, position, sides)
+        # Detecting impure calls is the slowest part, and once is enough.
         Trial(self._machine, self._commands, watches_calls=False).compare_with(expected)
         return expected
 
     def compare_with(self, expected: Sequence[Step]) -> None:
-        """Raises `RuleBroken` unless other machines do the same, restored at any point or not."""
+        """Check that other instances reproduce `expected`, also after a restore at each point."""
         compare_steps(self._commands, expected, self.steps(self._machine()), "another machine")
-        for after in range(len(expected)):
-            self._check_after_restore(expected, self._machine(), after, "a new machine")
+        for position in range(len(expected)):
+            self._check_after_restore(expected, self._machine(), position, "a new machine")
         used = self._machine()
         deque(self.steps(used), maxlen=0)
         try:
-            for after in range(len(expected)):
-                self._check_after_restore(expected, used, after, "a used machine")
+            for position in range(len(expected)):
+                self._check_after_restore(expected, used, position, "a used machine")
         except RuleBroken as broken:
             raise RuleBroken(attrs.evolve(broken.finding, used_by=self._commands)) from broken
 
     def steps(self, machine: StateMachine, after: int = 0) -> Iterator[Step]:
-        """What it holds after so many commands, and what each of the others does to it."""
+        """Yield the machine's content, then apply and yield each command after position `after`."""
         yield Step(b"", self._snapshot(machine, after))
-        for number, command in enumerate(self._commands[after:], after + 1):
+        for position, command in enumerate(self._commands[after:], after + 1):
             apply = partial(
-                self._call_for_bytes, "apply()", number, partial(machine.apply, command)
+                self._call_for_bytes, "apply()", position, partial(machine.apply, command)
             )
-            result, call = (
+            result, impure_call = (
                 call_detecting_impurity(apply) if self._watches_calls else (apply(), None)
             )
-            if call is not None:
-                raise self._make_error(PURE, f"apply() calls {call}", number)
-            yield Step(result, self._snapshot(machine, number))
+            if impure_call is not None:
+                raise self._make_error(PURE, f"apply() calls {impure_call}", position)
+            yield Step(result, self._snapshot(machine, position))
 
     def _check_after_restore(
-        self, expected: Sequence[Step], machine: StateMachine, after: int, who: str
+        self, expected: Sequence[Step], machine: StateMachine, after: int, label: str
     ) -> None:
+        """Restore the snapshot taken after `after` commands, and compare the remaining steps."""
         content = expected[after].content
         self._call_checked(f"restore({content!r})", after, partial(machine.restore, content))
         steps = self.steps(machine, after)
-        compare_steps(self._commands, expected, steps, f"{who}, restored", restored_after=after)
+        compare_steps(self._commands, expected, steps, f"{label}, restored", restored_after=after)
 
-    def _snapshot(self, machine: StateMachine, number: int) -> bytes:
-        return self._call_for_bytes("snapshot()", number, machine.snapshot)
+    def _snapshot(self, machine: StateMachine, position: int) -> bytes:
+        return self._call_for_bytes("snapshot()", position, machine.snapshot)
 
-    def _call_for_bytes(self, call: str, number: int, perform: Callable[[], object]) -> bytes:
-        """A bytearray or a view would change when later commands are applied."""
-        value = self._call_checked(call, number, perform)
+    def _call_for_bytes(self, call_text: str, position: int, method: Callable[[], object]) -> bytes:
+        """Call a machine's method, and require `bytes`: a bytearray or view could change later."""
+        value = self._call_checked(call_text, position, method)
         if not isinstance(value, bytes):
-            what = f"{call} returns a {type(value).__name__}, not bytes"
-            raise self._make_error(WELL_BEHAVED, what, number)
+            description = f"{call_text} returns a {type(value).__name__}, not bytes"
+            raise self._make_error(WELL_BEHAVED, description, position)
         return value
 
-    def _call_checked(self, call: str, number: int, perform: Callable[[], object]) -> object:
+    def _call_checked(self, call_text: str, position: int, method: Callable[[], object]) -> object:
+        """Call a machine's method, and convert any exception into `RuleBroken`."""
         try:
-            return perform()
-        except Exception as mistake:
-            what = f"{call} raises {type(mistake).__name__}: {mistake}"
-            raise self._make_error(WELL_BEHAVED, what, number) from mistake
+            return method()
+        except Exception as error:
+            description = f"{call_text} raises {type(error).__name__}: {error}"
+            raise self._make_error(WELL_BEHAVED, description, position) from error
 
     def _make_error(
-        self, rule: str, what: str, number: int, sides: Iterable[tuple[str, bytes]] = ()
+        self, rule: str, description: str, position: int, sides: Iterable[tuple[str, bytes]] = ()
     ) -> RuleBroken:
-        commands = self._commands[:number]
-        return RuleBroken(Finding(rule=rule, what=what, commands=commands, sides=tuple(sides)))
+        """Build a `RuleBroken` for a failure after the first `position` commands."""
+        commands = self._commands[:position]
+        return RuleBroken(
+            Finding(rule=rule, what=description, commands=commands, sides=tuple(sides))
+        )
 
 
-def call_detecting_impurity(perform: Callable[[], ResultT]) -> tuple[ResultT, str | None]:
-    """Performs, and tells the first forbidden call in it; not while a profiler runs."""
+def call_detecting_impurity(function: Callable[[], ResultT]) -> tuple[ResultT, str | None]:
+    """Call `function`; return its result, and its first use of a clock or randomness, if any.
+
+    Detection uses `sys.setprofile`, so it is skipped while another profiler is active.
+    """
     if sys.getprofile() is not None:
-        return perform(), None
-    found: list[str] = []
+        return function(), None
+    impure_calls: list[str] = []
 
-    def look(frame: FrameType, event: str, called: object) -> None:
-        if event == "c_call" and not found and (name := _impure_call_name(called)):
-            found.append(f"{name} ({Path(frame.f_code.co_filename).name}:{frame.f_lineno})")
+    def on_profile_event(frame: FrameType, event: str, called: object) -> None:
+        if event == "c_call" and not impure_calls and (name := _impure_call_name(called)):
+            impure_calls.append(f"{name} ({Path(frame.f_code.co_filename).name}:{frame.f_lineno})")
 
-    collects = gc.isenabled()
-    gc.disable()  # what others do when it collects is not the machine's doing
-    sys.setprofile(look)
+    was_gc_enabled = gc.isenabled()
+    gc.disable()  # calls made by finalizers are not the machine's fault
+    sys.setprofile(on_profile_event)
     try:
-        result = perform()
+        result = function()
     finally:
         sys.setprofile(None)
-        if collects:
+        if was_gc_enabled:
             gc.enable()
-    return result, found[0] if found else None
+    return result, impure_calls[0] if impure_calls else None
 
 
 def _impure_call_name(called: object) -> str | None:
-    """The name of what was called, if it depends on more than its arguments."""
+    """Return the name of a C function if it reads a clock or a random source, else None."""
     name = getattr(called, "__name__", "")
     module = getattr(called, "__module__", None)
     if module == "time" and name not in _PURE_TIME_FUNCTIONS:

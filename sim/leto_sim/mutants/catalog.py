@@ -1,7 +1,7 @@
-"""Planted bugs: small changes of real code, each with the property that must notice it.
+"""The catalog of mutants: small bugs planted in real code, and the properties that catch them.
 
-Their folder belongs to the code that is broken. Its `settings.toml` is a `Settings`; each other
-file is a bug, a `MutantSpec`.
+The mutants' folder is kept with the code under test. Its `settings.toml` holds a `Settings`, and
+every other TOML file a `MutantSpec`.
 """
 
 import shutil
@@ -20,22 +20,22 @@ ValueT = TypeVar("ValueT")
 
 
 class MutantError(Exception):
-    """The folder, or a file of it, is not as it should be; or the code has moved."""
+    """An invalid mutants folder or file, or a mutant that no longer fits the source."""
 
 
 @attrs.frozen(kw_only=True)
 class LevelSettings:
-    """What runs a seed: `module:function`, called with seed, nodes and events at most."""
+    """The way to run seeds at one level. `run` is a `module:function(seed, nodes, events)`."""
 
     run: str
-    nodes: tuple[int, ...] = (3,)  # by turns
+    nodes: tuple[int, ...] = (3,)  # cluster sizes, used in rotation
     events: int = 3_000
-    seeds: int = 2_000  # at most
+    seeds: int = 2_000  # the most seeds to try
 
 
 @attrs.frozen(kw_only=True)
 class Settings:
-    """What all bugs of a folder share. `root` is relative to the folder."""
+    """The settings that all mutants of a folder share. `root` is relative to that folder."""
 
     root: str
     packages: tuple[str, ...]
@@ -44,7 +44,7 @@ class Settings:
 
 @attrs.frozen(kw_only=True)
 class Replacement:
-    """A text that occurs once in a file, and what takes its place."""
+    """An edit of a source file. `old` must occur in it exactly once."""
 
     file: str
     old: str
@@ -53,13 +53,13 @@ class Replacement:
 
 @attrs.frozen(kw_only=True)
 class MutantSpec:
-    """A bug as its file has it. `nodes` and `events` replace those of the level."""
+    """The content of a mutant's file. `nodes` and `events` override the level's settings."""
 
     id: str
     title: str
-    origin: str  # the real bug: whose, and where it is told of
+    origin: str  # the real bug that it imitates, with a reference
     level: str
-    caught_by: tuple[str, ...]  # properties; any of them will do
+    caught_by: tuple[str, ...]  # the properties expected to catch it; any one suffices
     replacements: tuple[Replacement, ...]
     nodes: tuple[int, ...] | None = None
     events: int | None = None
@@ -67,7 +67,9 @@ class MutantSpec:
 
 @attrs.frozen(kw_only=True)
 class Mutant:
-    name: str  # of its file
+    """A planted bug, with the effective settings for running it."""
+
+    name: str  # the stem of its file's name
     description: MutantSpec
     level: LevelSettings
 
@@ -78,22 +80,22 @@ class Mutant:
 
 @attrs.frozen(kw_only=True)
 class MutantCatalog:
-    """The bugs of a folder, by name, and the source that they are planted in."""
+    """The mutants of a folder, and the source packages in which they are planted."""
 
     root: Path
     packages: tuple[str, ...]
     mutants: tuple[Mutant, ...]
 
     def find_mismatches(self) -> list[str]:
-        """Which texts do not occur exactly once in the source: the code has moved."""
-        return [misfit for bug in self.mutants for misfit in _find_mismatches(self.root, bug)]
+        """Return a message for each replacement that no longer fits the source."""
+        return [mismatch for bug in self.mutants for mismatch in _find_mismatches(self.root, bug)]
 
     def copy_with_mutant(self, bug: Mutant, target: Path) -> None:
-        """Copies the packages to `target`, with the bug. Raises `MutantError` for a misfit."""
+        """Copy the packages to `target`, and plant the bug; raise `MutantError` on a mismatch."""
         for package in self.packages:
             shutil.copytree(self.root / package, target / package, ignore=_build_artifacts)
-        for misfit in _find_mismatches(target, bug):
-            raise MutantError(misfit)
+        for mismatch in _find_mismatches(target, bug):
+            raise MutantError(mismatch)
         for change in bug.description.replacements:
             file = target / change.file
             text = file.read_text(encoding="utf-8")
@@ -101,7 +103,7 @@ class MutantCatalog:
 
 
 def read_catalog(folder: Path) -> MutantCatalog:
-    """The planted bugs of a folder, and of the folders in it. May raise `MutantError`."""
+    """Read the mutants in a folder and its subfolders. May raise `MutantError`."""
     path = folder / SETTINGS
     if not path.is_file():
         raise MutantError(f"{folder} has no {SETTINGS}: no planted bugs live there")
@@ -120,25 +122,26 @@ def read_catalog(folder: Path) -> MutantCatalog:
     return MutantCatalog(root=root, packages=settings.packages, mutants=tuple(bugs))
 
 
-def _read_toml(file: Path, kind: type[ValueT]) -> ValueT:
+def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:
     converter = cattrs.Converter(forbid_extra_keys=True)
     try:
-        return converter.structure(tomllib.loads(file.read_text(encoding="utf-8")), kind)
-    except tomllib.TOMLDecodeError as mistake:
-        raise MutantError(f"{file}: {mistake}") from mistake
-    except ClassValidationError as mistake:
-        reasons = "; ".join(cattrs.transform_error(mistake))
-        raise MutantError(f"{file}: {reasons}") from mistake
+        return converter.structure(tomllib.loads(file.read_text(encoding="utf-8")), cls)
+    except tomllib.TOMLDecodeError as error:
+        raise MutantError(f"{file}: {error}") from error
+    except ClassValidationError as error:
+        reasons = "; ".join(cattrs.transform_error(error))
+        raise MutantError(f"{file}: {reasons}") from error
 
 
 def _build_artifacts(_folder: str, names: list[str]) -> set[str]:
-    """What Python would take instead of the source: a module that was compiled stands beside it."""
+    """Return the names not to copy: caches, and compiled modules that would shadow the source."""
     sources = {name.removesuffix(".py") for name in names if name.endswith(".py")}
     compiled = {name for name in names if name.endswith(tuple(EXTENSION_SUFFIXES))}
     return {name for name in compiled if name.partition(".")[0] in sources} | {"__pycache__"}
 
 
 def _find_mismatches(root: Path, bug: Mutant) -> Iterator[str]:
+    """Yield a message for each replacement whose old text does not occur exactly once."""
     for change in bug.description.replacements:
         file = root / change.file
         if not file.is_file():

@@ -1,1 +1,5 @@
-"""A run as a page: `recording`, then `document` (the same as JSON), `page` and its `program/`."""
+"""The HTML view of a run.
+
+`recording` collects the data, and `document` embeds it as JSON in a page, whose scripts are in
+`program/`.
+"""

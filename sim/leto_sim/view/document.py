@@ -1,20 +1,23 @@
-"""A recorded run as one compact JSON value, which the page draws.
+"""The conversion of a recorded run to compact JSON, and to the HTML page that draws it.
 
-Moments are columns (arrays of the same length); the rest refers to a moment by its position:
+A moment is one line of the trace. Moments are stored as parallel arrays, and all other keys refer
+to a moment by its position:
 
-    run        seed, level, verdict and the like
-    names      the machines, in the order of their lanes
-    events     each moment's number, by which people know it
-    times_us, lanes, texts    when, at which machine (-1: the world, -2: a client), what
-    steps      [moment, [what the node did, ...]]
-    standings  [moment, machine, up, paused, role, term, voted for, commit, applied,
-               [log after, [[term, count], ...]], the same of the disk]
-    messages   [source, target, text, sent at, [[reached it at, taken in at or -1], ...]]
-    cuts       [moment, [[source, target], ...]], an end by its name if it has no lane
-    resets     [moment, one, other], in the same way
-    operations [client, text, result or null, first moment, last moment, 1 if still open then]
-    witness    lines that show a violation, and the operations in them by position;
-               writes, the ones that it is about: [moment, text]
+    run        the seed, level, verdict and counts
+    names      the nodes, in the order of their columns
+    events     each moment's event number
+    times_us   each moment's virtual time
+    lanes      each moment's column: a node, -1 for the simulator, -2 for a client
+    texts      each moment's description
+    steps      [moment, [protocol step, ...]]
+    standings  [moment, node, up, paused, role, term, voted for, commit, applied,
+               [index before the log, [[term, count], ...]], the same for the disk]
+    messages   [source, target, text, sent at, [[arrived at, handled at or -1], ...]]
+    cuts       [moment, [[source, target], ...]]; an endpoint without a column is a name
+    resets     [moment, endpoint, endpoint], likewise
+    operations [client, text, result or null, first moment, last moment, 1 if still pending]
+    witness    the evidence of a violation: its lines, the positions of its operations,
+               and its writes as [moment, text]
 """
 
 import json
@@ -31,94 +34,108 @@ from leto_sim.view.recording import Recording
 
 _WORLD_COLUMN: Final = -1
 _CLIENT_COLUMN: Final = -2
-_WORLD_EVENT_PREFIX: Final = "*"  # begins the trace of what no node was told
+_WORLD_EVENT_PREFIX: Final = "*"  # starts the trace lines of `Journal.log_event`
 
 
 def build_document(
     recording: Recording, result: RunResult, current_run: Run, command: str = ""
 ) -> Mapping[str, Json]:
-    """All that the page knows. `command` replays the run."""
+    """Build the JSON document for a recorded run. `command` is the command that replays it."""
     moments = recording.moments
     evidence = Evidence() if result.violation is None else result.violation.evidence
-    machines = () if result.violation is None else current_run.describe_machines()
-    asked = sorted(current_run.operations(), key=lambda one: one.position)
+    machine_lines = () if result.violation is None else current_run.describe_machines()
+    operations = sorted(current_run.operations(), key=lambda item: item.position)
     names = list(dict.fromkeys(change.summary.name for change in recording.changes))
-    numbers = {name: number for number, name in enumerate(names)}
+    columns = {name: column for column, name in enumerate(names)}
     return {
         "run": {**cast("Mapping[str, Json]", result.as_json()), "command": command},
         "names": names,
         "events": [moment.event for moment in moments],
         "times_us": [moment.time_us for moment in moments],
-        "lanes": [_column_of(moment.text, numbers) for moment in moments],
+        "lanes": [_column_of(moment.text, columns) for moment in moments],
         "texts": [_strip_node_name(moment.text, names) for moment in moments],
         "steps": [
             [position, moment.steps] for position, moment in enumerate(moments) if moment.steps
         ],
         "standings": [
-            [change.moment, numbers[change.summary.name], *change.summary[1:]]
+            [change.moment, columns[change.summary.name], *change.summary[1:]]
             for change in recording.changes
         ],
-        "messages": list(_encode_messages(recording, numbers)),
+        "messages": list(_encode_messages(recording, columns)),
         "cuts": [
-            [moment, [[numbers.get(end, end) for end in link] for link in links]]
+            [moment, [[columns.get(end, end) for end in link] for link in links]]
             for moment, links in recording.cuts.items()
         ],
         "resets": [
-            [min(moment, len(moments) - 1), *(numbers.get(end, end) for end in ends)]
+            [min(moment, len(moments) - 1), *(columns.get(end, end) for end in ends)]
             for moment, *ends in recording.resets
         ],
-        "operations": list(_encode_operations(recording, asked)),
+        "operations": list(_encode_operations(recording, operations)),
         "witness": {
-            "lines": list(dict.fromkeys([*evidence.lines, *machines])),
+            "lines": list(dict.fromkeys([*evidence.lines, *machine_lines])),
             "operations": [
-                place for place, one in enumerate(asked) if one.is_in_evidence(evidence)
+                operation_index
+                for operation_index, item in enumerate(operations)
+                if item.is_in_evidence(evidence)
             ],
             "writes": [
-                [bisect_left(moments, line.event, key=lambda one: one.event), line.text]
+                [bisect_left(moments, line.event, key=lambda item: item.event), line.text]
                 for line in evidence.events
             ],
         },
     }
 
 
-def _column_of(text: str, numbers: Mapping[str, int]) -> int:
+def _column_of(text: str, columns: Mapping[str, int]) -> int:
+    """Return the column of a trace line, from the name with which it starts."""
     first = text.partition(" ")[0]
-    return _WORLD_COLUMN if first == _WORLD_EVENT_PREFIX else numbers.get(first, _CLIENT_COLUMN)
+    return _WORLD_COLUMN if first == _WORLD_EVENT_PREFIX else columns.get(first, _CLIENT_COLUMN)
 
 
 def _strip_node_name(text: str, names: Sequence[str]) -> str:
-    """Without the machine's name, which the lane shows."""
+    """Remove the leading node name or `*` from a trace line, because its column shows that."""
     first, _, rest = text.partition(" ")
     return rest if first in names or first == _WORLD_EVENT_PREFIX else text
 
 
-def _encode_messages(recording: Recording, numbers: Mapping[str, int]) -> Iterator[Json]:
+def _encode_messages(recording: Recording, columns: Mapping[str, int]) -> Iterator[Json]:
+    """Yield the document's `messages`: those between nodes, with events mapped to moments."""
     events = [moment.event for moment in recording.moments]
 
     def moment_of(event: int | None) -> int:
         return -1 if event is None else min(bisect_left(events, event), len(events) - 1)
 
-    for passage in recording.flights:
-        if passage.source in numbers and passage.target in numbers:
-            sent = moment_of(passage.sent_event)
+    for flight in recording.flights:
+        if flight.source in columns and flight.target in columns:
+            sent = moment_of(flight.sent_event)
             arrived = [
-                (moment_of(one.arrived_event), moment_of(one.handled_event))
-                for one in passage.arrivals
+                (moment_of(arrival.arrived_event), moment_of(arrival.handled_event))
+                for arrival in flight.arrivals
             ]
-            yield [numbers[passage.source], numbers[passage.target], passage.text, sent, arrived]
+            yield [columns[flight.source], columns[flight.target], flight.text, sent, arrived]
 
 
-def _encode_operations(recording: Recording, asked: Iterable[ClientOperation]) -> Iterator[Json]:
+def _encode_operations(
+    recording: Recording, operations: Iterable[ClientOperation]
+) -> Iterator[Json]:
+    """Yield the document's `operations`, with their times mapped to moments."""
     times = [moment.time_us for moment in recording.moments]
     last = len(times) - 1
-    for one in asked if times else ():
-        ended_us = one.given_up_us if one.returned_us is None else one.returned_us
-        started = min(bisect_left(times, one.invoked_us), last)
+    for operation in operations if times else ():
+        ended_us = operation.given_up_us if operation.returned_us is None else operation.returned_us
+        started = min(bisect_left(times, operation.invoked_us), last)
         ended = last if ended_us is None else max(bisect_right(times, ended_us) - 1, started)
-        yield [one.client, one.text, one.result, started, ended, int(ended_us is None)]
+        yield [
+            operation.client,
+            operation.text,
+            operation.result,
+            started,
+            ended,
+            int(ended_us is None),
+        ]
 
 
-SCRIPT_NAMES: Final = (  # parts with one scope: each stands on those before it
+SCRIPT_NAMES: Final = (  # concatenated into one scope; each uses the earlier ones
     "run",
     "colours",
     "state",
@@ -136,18 +153,19 @@ _RESOURCES: Final = files("leto_sim.view")
 
 
 def render_page(document: Mapping[str, Json]) -> str:
+    """Return a self-contained HTML page with the styles, the scripts and the document."""
     data = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
-    # Bytes of clients that are not UTF-8 are lone surrogates here. JSON has escapes for these.
+    # Client bytes that are not UTF-8 appear as lone surrogates; write them as JSON escapes.
     data = data.encode("utf-8", "backslashreplace").decode()
     parts = {
         "@@STYLE@@": _read_resource("common.css") + _read_resource("page.css"),
         "@@PROGRAM@@": "\n".join(_read_resource("program", f"{part}.js") for part in SCRIPT_NAMES),
-        # No text of a run may end the element that it stands in.
+        # Escape `<`, so that no text in the run can close the script element.
         "@@RUN@@": data.replace("<", "\\u003c"),
     }
     page = _read_resource("page.html")
-    for mark, part in parts.items():
-        page = page.replace(mark, part)
+    for placeholder, part in parts.items():
+        page = page.replace(placeholder, part)
     return page
 
 

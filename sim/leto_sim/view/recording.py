@@ -1,4 +1,4 @@
-"""What is written down of a traced run, to be looked at later; other runs pay nothing for it."""
+"""The data recorded from a traced run for the HTML view. Unrecorded runs pay nothing for it."""
 
 from collections.abc import Callable, Sequence
 
@@ -10,49 +10,57 @@ from leto_sim.text_report import NodeSummary
 
 @attrs.frozen
 class SummaryChange:
-    moment: int  # the position in `Recording.moments`
+    """A node's new state, and the moment at which it changed."""
+
+    moment: int  # a position in `Recording.moments`
     summary: NodeSummary
 
 
 @attrs.define(eq=False)
 class Arrival:
-    """A message, or a copy of it, has reached its target, which may not get to it at once."""
+    """The arrival of a message, or of a duplicate, at its target, which may handle it later."""
 
-    arrived_event: int  # the one at which it came, or the last before that
-    handled_event: int | None = None  # the one at which it was taken in
+    arrived_event: int  # the last event at or before the arrival
+    handled_event: int | None = None  # None until the target has handled it
 
 
 @attrs.define(eq=False)
 class MessageFlight:
+    """A message between nodes, from its sending to its arrivals."""
+
     source: str
     target: str
     text: str
     sent_event: int
-    arrivals: list[Arrival] = attrs.Factory(list[Arrival])  # of copies, several
+    arrivals: list[Arrival] = attrs.Factory(list[Arrival])  # several if it was duplicated
 
 
 class Recording:
+    """A collector of a run's trace lines ("moments"), node states, messages and link faults."""
+
     def __init__(self, get_summaries: Callable[[], Sequence[NodeSummary]]) -> None:
         self.moments: list[TraceLine] = []
         self.changes: list[SummaryChange] = []
         self.flights: list[MessageFlight] = []
-        # By the position of the next moment: all links, by the names of their ends, that let
-        # nothing through from then on; and connections that break then.
+        # Keyed by the position of the next moment: all links that are cut from then on, and the
+        # connections that are reset then. Endpoints are given by name.
         self.cuts: dict[int, Sequence[tuple[str, str]]] = {}
         self.resets: list[tuple[int, str, str]] = []
-        self._get_summaries = get_summaries  # how every machine stands now
+        self._get_summaries = get_summaries  # returns every node's current state
         self._latest: dict[str, NodeSummary] = {}
 
     def on_trace_line(self, line: TraceLine) -> None:
+        """Record a moment, and the state of each node that has changed since the last one."""
         position = len(self.moments)
         self.moments.append(line)
-        for standing in self._get_summaries():
-            if self._latest.get(standing.name) != standing:
-                self._latest[standing.name] = standing
-                self.changes.append(SummaryChange(position, standing))
+        for summary in self._get_summaries():
+            if self._latest.get(summary.name) != summary:
+                self._latest[summary.name] = summary
+                self.changes.append(SummaryChange(position, summary))
 
     def on_links_cut(self, links: Sequence[tuple[str, str]]) -> None:
         self.cuts[len(self.moments)] = sorted(links)
 
-    def on_reset(self, one: str, other: str) -> None:
-        self.resets.append((len(self.moments), one, other))
+    def on_reset(self, endpoint: str, other_endpoint: str) -> None:
+        """Record that the connection between two endpoints was reset."""
+        self.resets.append((len(self.moments), endpoint, other_endpoint))

@@ -1,1 +1,1 @@
-"""What both levels of simulation are built on: `time`, `randomness`, `durable_log`."""
+"""The building blocks of both simulation levels: `time`, `randomness`, `links`, `durable_log`."""

@@ -1,4 +1,4 @@
-"""What a node's disk holds, as a sequence of `Write`s leaves it, and what a start finds of it."""
+"""A model of a node's disk: the state that a sequence of `Write`s produces, and its recovery."""
 
 import zlib
 from collections.abc import Sequence
@@ -10,12 +10,14 @@ from leto_sim.result import PropertyViolated
 
 
 class ImpossibleWrite(PropertyViolated):
-    def __init__(self, what: str) -> None:
-        super().__init__("writes describe a disk that can be", what)
+    """A violation: a node has requested a disk operation that contradicts the disk's state."""
+
+    def __init__(self, explanation: str) -> None:
+        super().__init__("writes describe a disk that can be", explanation)
 
 
 class LogImage:
-    """A log as a sequence of writes leaves it: the entries after `before_log`."""
+    """A Raft log, rebuilt from a node's writes. It holds the entries after `before_log`."""
 
     __slots__ = ("before_log", "entries")
 
@@ -32,19 +34,19 @@ class LogImage:
         return self.before_log.index + len(self.entries)
 
     def id_at(self, index: Index) -> EntryId | None:
-        """The id of the entry at that index; None if it is not here (any more)."""
+        """Return the id at `index`, including `before_log`; None if outside the log."""
         before = self.before_log.index
         if before < index <= before + len(self.entries):
             return self.entries[index - before - 1].id
         return self.before_log if index == before else None
 
     def entries_between(self, after: Index, up_to: Index) -> list[Entry]:
-        """The entries after the one index, up to the other, as far as they are here."""
+        """Return the stored entries with `after < index <= up_to`."""
         before = self.before_log.index
         return self.entries[max(after - before, 0) : max(up_to - before, 0)]
 
     def contains(self, entry: EntryId) -> bool:
-        """Whether the entry is here, or was compacted away (which only committed ones are)."""
+        """Return whether the log holds the entry, or has compacted it (so it was committed)."""
         position = entry.index - self.before_log.index - 1
         if position < 0:
             return position < -1 or self.before_log == entry
@@ -54,38 +56,43 @@ class LogImage:
         )
 
     def apply_write(self, write: Write) -> None:
+        """Apply a write's truncation, entries and snapshot; raise `ImpossibleWrite` on a gap."""
         if write.truncate_from is not None:
             kept = write.truncate_from - self.before_log.index - 1
             if not 0 <= kept <= len(self.entries):
-                what = f"truncates from {write.truncate_from}, with a log after {self.before_log}"
-                raise ImpossibleWrite(what)
+                explanation = (
+                    f"truncates from {write.truncate_from}, with a log after {self.before_log}"
+                )
+                raise ImpossibleWrite(explanation)
             del self.entries[kept:]
         if write.entries:
             first = write.entries[0].id
             if first.index != self.last_index + 1:
                 raise ImpossibleWrite(f"appends {first} to a log that ends with {self.last}")
             self.entries.extend(write.entries)
-        mark = write.snapshot
-        if mark is not None and mark.before_log.index > self.last_index:
-            # The log does not reach the snapshot: it starts anew. What is left of it lies
-            # before an older snapshot, and was not compacted yet.
+        snapshot = write.snapshot
+        if snapshot is not None and snapshot.before_log.index > self.last_index:
+            # The log ends before the snapshot, so it restarts there. Any remaining entries precede
+            # an older snapshot, and just have not been compacted yet.
             self.entries.clear()
-            self.before_log = mark.before_log
+            self.before_log = snapshot.before_log
 
     def compact(self, before_log: EntryId) -> None:
+        """Drop the entries up to and including `before_log`."""
         if before_log.index > self.before_log.index:
             del self.entries[: before_log.index - self.before_log.index]
             self.before_log = before_log
 
 
 class DurableState:
-    """The durable image: term and vote, log, the named snapshot and contents beside the log."""
+    """The state that survives a power cut: hard state, log, and snapshot metadata and contents."""
 
     def __init__(self, initial_snapshot: SnapshotMark | None = None, content: bytes = b"") -> None:
         self.hard_state = HardState()
         self.snapshot = initial_snapshot
         self.log = LogImage()
-        # Contents of our own taking and from a leader; a name decides which of them counts.
+        # Snapshots by last included entry: complete ones, and one being received from a leader.
+        # Only the one that `snapshot` refers to is used on recovery.
         self._contents: dict[EntryId, bytes] = {}
         self._received: dict[EntryId, bytearray] = {}
         if initial_snapshot is not None:
@@ -96,9 +103,9 @@ class DurableState:
         return self.log.last
 
     def contains(self, entry: EntryId) -> bool:
-        """Whether the entry would be found after a power cut, itself or in the snapshot."""
-        mark = self.snapshot
-        covered = mark is not None and entry.index <= mark.last_included.index
+        """Return whether the entry survives a power cut, in the log or in the snapshot."""
+        snapshot = self.snapshot
+        covered = snapshot is not None and entry.index <= snapshot.last_included.index
         return covered or self.log.contains(entry)
 
     def apply_write(self, write: Write) -> None:
@@ -114,11 +121,12 @@ class DurableState:
         self._contents[last_included] = content
 
     def snapshot_content(self, mark: SnapshotMark) -> bytes:
+        """Return a snapshot's content; raise `ImpossibleWrite` if it is missing or differs."""
         content = self._contents.get(mark.last_included)
         if content is None or not _is_content_of(mark, content):
-            what = f"no content for the snapshot {mark.last_included}, which the log names"
+            explanation = f"no content for the snapshot {mark.last_included}, which the log names"
             sizes = f"{len(content or b'')} bytes are durable, but not the right {mark.size_bytes}"
-            raise ImpossibleWrite(f"{what}: {sizes}")
+            raise ImpossibleWrite(f"{explanation}: {sizes}")
         return content
 
     def read_snapshot_chunk(self, last_included: EntryId, offset: int, size_bytes: int) -> bytes:
@@ -133,6 +141,7 @@ class DurableState:
         return tuple(self.log.entries_between(first.index - 1, last_index))
 
     def compact(self, before_log: EntryId, last_included: EntryId) -> None:
+        """Drop the log up to `before_log`, and all snapshots except that of `last_included`."""
         self.log.compact(before_log)
         for entry in [entry for entry in self._contents if entry != last_included]:
             if self.snapshot is not None and entry == self.snapshot.last_included:
@@ -140,29 +149,31 @@ class DurableState:
             del self._contents[entry]
 
     def recover(self, node_id: NodeId, incarnation: int) -> Restored:
-        """What a node that starts finds here. Deletes the snapshots that are not named."""
-        mark = self.snapshot
-        if mark is None:
+        """Return the state from which a node starts, and delete all but the current snapshot."""
+        snapshot = self.snapshot
+        if snapshot is None:
             self._contents.clear()
         else:
-            self._contents = {mark.last_included: self.snapshot_content(mark)}
-            self.log.compact(mark.before_log)
+            self._contents = {snapshot.last_included: self.snapshot_content(snapshot)}
+            self.log.compact(snapshot.before_log)
         return Restored(
             node_id=node_id,
             incarnation=incarnation,
             hard_state=self.hard_state,
-            snapshot=mark,
+            snapshot=snapshot,
             entries=tuple(self.log.entries),
             part=self._partial_snapshot(),
         )
 
     def _partial_snapshot(self) -> SnapshotPart | None:
+        """Describe the partly received snapshot, if any, so that its transfer can resume."""
         for last, received in self._received.items():
             checksum = zlib.crc32(received)
             return SnapshotPart(last_included=last, size_bytes=len(received), checksum=checksum)
         return None
 
     def _store_chunk(self, chunk: SnapshotChunk) -> None:
+        """Append a received snapshot chunk. Offset 0 starts a new snapshot, dropping any other."""
         if chunk.offset == 0:
             self._received = {chunk.last_included: bytearray()}
         received = self._received.get(chunk.last_included)
@@ -173,6 +184,7 @@ class DurableState:
         received += chunk.data
 
     def _install_snapshot(self, mark: SnapshotMark) -> None:
+        """Make a snapshot the current one. It must be complete, and not older than the last."""
         received = self._received.pop(mark.last_included, None)
         if received is not None and _is_content_of(mark, received):
             self._contents[mark.last_included] = bytes(received)
@@ -183,8 +195,9 @@ class DurableState:
                 f" {before.last_included}"
             )
         self.snapshot = mark
-        self.snapshot_content(mark)  # is all here
+        self.snapshot_content(mark)  # raises unless the content is complete
 
 
 def _is_content_of(mark: SnapshotMark, content: bytes | bytearray) -> bool:
+    """Return whether `content` has the size and checksum that the snapshot's metadata gives."""
     return len(content) == mark.size_bytes and zlib.crc32(content) == mark.checksum

@@ -1,4 +1,4 @@
-"""Which links between nodes are cut, clogged and slow, at both levels."""
+"""The faults of network links, shared by both simulation levels."""
 
 from collections.abc import Callable, Hashable, Iterable
 from typing import Generic, TypeVar
@@ -10,36 +10,40 @@ EndT = TypeVar("EndT", bound=Hashable)
 
 
 class Links(Generic[EndT]):
+    """The set of directed links that are cut, clogged or slow. `EndT` identifies an endpoint."""
+
     def __init__(self, scheduler: Scheduler) -> None:
-        # For a recording: told of all links that are cut, whenever that changes.
+        # A hook for recordings, called with all cut links whenever they change.
         self.on_cut: Callable[[list[tuple[EndT, EndT]]], None] = lambda _: None
         self._scheduler = scheduler
-        self._cuts: dict[tuple[EndT, EndT], int] = {}  # and how often it was cut
-        self._clogged: dict[tuple[EndT, EndT], Micros] = {}  # until then
-        self._slow: dict[tuple[EndT, EndT], int] = {}  # times as long
+        self._cuts: dict[tuple[EndT, EndT], int] = {}  # the number of active cuts of each link
+        self._clogged: dict[tuple[EndT, EndT], Micros] = {}  # the time at which each clog ends
+        self._slow: dict[tuple[EndT, EndT], int] = {}  # latency multipliers
 
     @property
     def cut_links(self) -> list[tuple[EndT, EndT]]:
         return list(self._cuts)
 
     def cut(self, links: Iterable[tuple[EndT, EndT]]) -> None:
-        """Lets nothing pass on these links, until `restore` was called as often."""
+        """Cut the links. Cuts nest: each needs its own call of `restore`."""
         for link in links:
             self._cuts[link] = self._cuts.get(link, 0) + 1
         self.on_cut(self.cut_links)
 
     def restore(self, links: Iterable[tuple[EndT, EndT]]) -> None:
+        """Undo one cut of each link."""
         for link in links:
-            times = self._cuts.pop(link, 0)
-            if times > 1:
-                self._cuts[link] = times - 1
+            cut_count = self._cuts.pop(link, 0)
+            if cut_count > 1:
+                self._cuts[link] = cut_count - 1
         self.on_cut(self.cut_links)
 
     def clog(self, link: tuple[EndT, EndT], until: Micros) -> None:
+        """Hold back the link's traffic until the given time, or later if already clogged."""
         self._clogged[link] = max(until, self._clogged.get(link, 0))
 
     def slow_down(self, links: Iterable[tuple[EndT, EndT]], factor: int) -> None:
-        """Lets everything take so many times longer on these links; 1 is as before."""
+        """Multiply the latency of the links by `factor`; 1 restores it."""
         self._slow.update(dict.fromkeys(links, factor))
 
     def heal(self) -> None:
@@ -48,5 +52,6 @@ class Links(Generic[EndT]):
         self.on_cut([])
 
     def delayed_us(self, link: tuple[EndT, EndT], delay_us: Micros) -> Micros:
+        """Return a message's latency on a link: `delay_us`, adjusted for slowdown and clog."""
         clogged_us = self._clogged.get(link, 0) - self._scheduler.now
         return delay_us * self._slow.get(link, 1) + max(0, clogged_us)

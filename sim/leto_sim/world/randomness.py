@@ -1,7 +1,7 @@
-"""Where chance comes from: everything random in a run is derived from its seed by name.
+"""Seeded randomness: every random value of a run is derived from its seed and a name.
 
-A message's fate depends on its number alone, and stays when a fault is taken out of the plan:
-shrinking a failure rests on that.
+What happens to a message depends only on its sequence number, so it does not change when a fault is
+removed from the plan. Shrinking relies on this.
 """
 
 from hashlib import blake2b
@@ -17,18 +17,18 @@ DRAW_RANGE = 1 << DRAW_BITS
 DRAWS_PER_ROLL = 8
 
 Roll: TypeAlias = tuple[int, ...]
-"""Eight draws, each uniform from 0 to `DRAW_RANGE - 1`."""
+"""Eight random integers, each uniform from 0 to `DRAW_RANGE - 1`."""
 
 _unpack_roll = Struct(f"<{DRAWS_PER_ROLL}I").unpack
 
 
 def stream(seed: int, *names: str | int) -> Random:
-    """A generator for one purpose. The same seed and names give the same generator."""
+    """Return a random generator for one purpose, determined only by `seed` and `names`."""
     return Random(int.from_bytes(_named_digest(seed, names), "big"))
 
 
 class Draws:
-    """Numbered rolls for one purpose, each a pure function of seed, names and number."""
+    """A counter-based generator: each roll is a pure function of the seed, names and a number."""
 
     __slots__ = ("_base",)
 
@@ -36,17 +36,19 @@ class Draws:
         self._base = blake2b(_named_digest(seed, names), digest_size=DRAWS_PER_ROLL * 4)
 
     def roll(self, number: int) -> Roll:
+        """Return the eight random integers for the counter value `number`."""
         hasher = self._base.copy()
         hasher.update(b"%d" % number)
         return _unpack_roll(hasher.digest())
 
 
 def probability_threshold(probability: float) -> int:
-    """The threshold below which a draw falls with that probability."""
+    """Return the threshold below which a uniform draw falls with the given probability."""
     return int(probability * DRAW_RANGE)
 
 
 def exponential_us(mean_us: int, uniform: int) -> Micros:
+    """Convert a uniform draw into an exponentially distributed duration with the given mean."""
     return int(-log((uniform + 1) / DRAW_RANGE) * mean_us)
 
 

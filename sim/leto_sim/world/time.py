@@ -1,6 +1,6 @@
-"""Virtual time: what happens next, what a node's clock shows, when a slow process gets to work.
+"""Virtual time: the event scheduler, nodes' clocks, and paused or slow processors.
 
-All times are integers, so that every machine computes the same.
+All times are integers, so that runs are identical on every platform.
 """
 
 import signal
@@ -26,19 +26,22 @@ EventT = TypeVar("EventT")
 MS: Final = 1_000
 SECOND: Final = 1_000 * MS
 TRUE_RATE = 1_000_000
-NEVER: Micros = 1 << 62  # when a clock that stands still shows something later
+NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later reading
 
 TIME_ADVANCES: Final = "time goes on"
 _STACK_FRAMES_MAX: Final = 5
 STALL_CHECK_INTERVAL_SECONDS: Final = (
-    10.0  # of the processor's time: an event takes less than a thousandth
+    10.0  # CPU time; a normal event takes less than a thousandth of it
 )
 
 _CLOCK_OFFSETS_US = 10**12
 
 
 class Scheduler:
-    """A queue of calls to come. The number in second place keeps comparisons from what is called."""
+    """A discrete-event scheduler: a heap of (time, sequence number, function, arguments).
+
+    The sequence number breaks ties in FIFO order, so functions are never compared.
+    """
 
     def __init__(self) -> None:
         self.now: Micros = 0
@@ -48,17 +51,19 @@ class Scheduler:
     def at(
         self, time_us: Micros, perform: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
-        """Calls `perform(*arguments)` at that time, or now if the time has passed."""
-        due = max(self.now, time_us)
-        heappush(self.queue, (due, self._next_number(), perform, arguments))
+        """Schedule `perform(*arguments)` for `time_us`, or for now if that time has passed."""
+        run_at = max(self.now, time_us)
+        heappush(self.queue, (run_at, self._next_number(), perform, arguments))
 
     def after(
         self, delay_us: Micros, perform: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
-        due = self.now + delay_us if delay_us > 0 else self.now
-        heappush(self.queue, (due, self._next_number(), perform, arguments))
+        """Schedule `perform(*arguments)` for `delay_us` from now."""
+        run_at = self.now + delay_us if delay_us > 0 else self.now
+        heappush(self.queue, (run_at, self._next_number(), perform, arguments))
 
     def step(self) -> bool:
+        """Advance time to the next scheduled call, and run it. Return false if there is none."""
         if not self.queue:
             return False
         self.now, _, perform, arguments = heappop(self.queue)
@@ -68,7 +73,10 @@ class Scheduler:
 
 @attrs.define
 class Clock:
-    """Shows `offset_us` at the world's time `since`, and runs at `rate` millionths of true time."""
+    """A node's monotonic clock, which may drift.
+
+    It reads `offset_us` at the virtual time `since`, and runs at `rate` millionths of true time.
+    """
 
     offset_us: Micros
     rate: int = TRUE_RATE
@@ -76,35 +84,40 @@ class Clock:
 
     @classmethod
     def draw(cls, rng: Random, drift: float) -> "Clock":
-        """A clock that runs too fast or too slow by up to half of `drift`."""
+        """Create a clock with a random offset, and a rate error of up to `drift / 2` either way."""
         deviation = int(rng.uniform(-drift / 2, drift / 2) * TRUE_RATE)
         return cls(rng.randrange(_CLOCK_OFFSETS_US), TRUE_RATE + deviation)
 
     def reading_at(self, time_us: Micros) -> Micros:
+        """Return the clock's reading at the virtual time `time_us`."""
         return self.offset_us + (time_us - self.since) * self.rate // TRUE_RATE
 
-    def world_time_of(self, shown: Micros) -> Micros:
-        """The world's first time at which the clock shows that, or more."""
+    def world_time_of(self, reading: Micros) -> Micros:
+        """Return the first virtual time at which the clock reads at least `reading`."""
         if self.rate == 0:
-            return self.since if shown <= self.offset_us else NEVER
-        return self.since - ((self.offset_us - shown) * TRUE_RATE // self.rate)
+            return self.since if reading <= self.offset_us else NEVER
+        return self.since - ((self.offset_us - reading) * TRUE_RATE // self.rate)
 
     def set_rate(self, rate: int, now: Micros) -> None:
+        """Change the clock's rate at the virtual time `now`, without a jump in its reading."""
         self.offset_us, self.since, self.rate = self.reading_at(now), now, rate
 
 
 class Processor(Generic[EventT]):
-    """A process that may be paused or slow: while it `is_deferring`, events are to be `defer`."""
+    """The event queue of a simulated process, which can be paused or slowed down.
+
+    While `is_deferring` is true, callers must pass events to `defer` instead of handling them.
+    """
 
     def __init__(self, scheduler: Scheduler, handle: Callable[[EventT], None]) -> None:
         self.is_paused = False
-        self.is_deferring = False  # paused or slow
+        self.is_deferring = False  # paused, slow or occupied
         self.waiting: deque[EventT] = deque()
         self._scheduler = scheduler
         self._handle = handle
-        self._event_us: Micros = 0  # to handle one, while it is slow
-        self._free_at: Micros = 0  # when it has done the last one
-        self._is_busy = False  # with an event that takes its time
+        self._event_us: Micros = 0  # the time per event; 0 at normal speed
+        self._free_at: Micros = 0  # when the work given to `occupy_for` ends
+        self._is_busy = False  # a call of `_handle_slow_event` is scheduled
         self._is_over = False
 
     def defer(self, event: EventT) -> None:
@@ -119,7 +132,7 @@ class Processor(Generic[EventT]):
         self._catch_up()
 
     def slow_down(self, event_us: Micros) -> None:
-        """To handle an event takes so long from now on; 0 is as before."""
+        """Make each event take `event_us` from now on; 0 restores the normal speed."""
         self._event_us = event_us
         if not self.is_paused:
             self._catch_up()
@@ -129,7 +142,7 @@ class Processor(Generic[EventT]):
         return self._scheduler.now < self._free_at
 
     def occupy_for(self, work_us: Micros) -> None:
-        """The event that it has just handled has taken so long: the others wait."""
+        """Charge `work_us` for the event just handled, and defer other events until then."""
         self.is_deferring, self._free_at = True, self._scheduler.now + work_us
         self._scheduler.at(self._free_at, self._on_free)
 
@@ -138,15 +151,18 @@ class Processor(Generic[EventT]):
             self._catch_up()
 
     def end(self) -> None:
+        """Stop handling events permanently, because the process has ended."""
         self._is_over = True
 
     def _catch_up(self) -> None:
+        """Handle the waiting events: immediately at normal speed, or one by one if slow."""
         self.is_deferring = self._event_us > 0 or self.is_occupied
         while self.waiting and not (self.is_deferring or self._is_over):
             self._handle(self.waiting.popleft())
         self._schedule_slow_event()
 
     def _schedule_slow_event(self) -> None:
+        """Schedule the next waiting event of a slow process, unless one is already scheduled."""
         if (
             self.waiting
             and self._event_us
@@ -156,6 +172,7 @@ class Processor(Generic[EventT]):
             self._scheduler.after(self._event_us, self._handle_slow_event)
 
     def _handle_slow_event(self) -> None:
+        """Handle one waiting event if the process can still run, and schedule the next."""
         self._is_busy = False
         is_free = not (self.is_paused or self.is_occupied or self._is_over)
         if self.waiting and self._event_us and is_free:
@@ -164,64 +181,75 @@ class Processor(Generic[EventT]):
 
 
 def format_duration(us: Micros) -> str:
-    """That many microseconds as people read them, such as `1.5 s`."""
+    """Format microseconds in the largest unit that fits, such as `1.5 s`."""
     units = ((SECOND, "s"), (MS, "ms"), (1, "µs"))
-    size, unit = next((one for one in units if abs(us) >= one[0]), units[-1])
+    size, unit = next((candidate for candidate in units if abs(us) >= candidate[0]), units[-1])
     return f"{us / size:.12g} {unit}"
 
 
-# --- the real time that a simulation takes ------------------------------------------------
+# --- Real-time limits on a simulation -----------------------------------------------------
 
 SignalHandler: TypeAlias = Callable[[int, FrameType | None], None]
-"""May raise an exception wherever the main thread's work happens to be."""
+"""A signal handler. It may raise an exception at any point in the main thread."""
 
 
 @contextmanager
 def signal_timer(
-    timer: int, number: int, ring: SignalHandler, seconds: float, again: float = 0
+    timer: int, signal_number: int, handler: SignalHandler, seconds: float, interval: float = 0
 ) -> Generator[None]:
-    """Calls `ring` after so many seconds of a `with` block; `number` is the timer's signal."""
-    former = signal.signal(number, ring)
-    signal.setitimer(timer, seconds, again)
+    """Run a `with` block under an interval timer that calls `handler` after `seconds`.
+
+    `timer` is an `ITIMER_*` constant, and `signal_number` its signal. If `interval` is not 0, the
+    timer repeats at that interval.
+    """
+    previous_handler = signal.signal(signal_number, handler)
+    signal.setitimer(timer, seconds, interval)
     try:
         yield
     finally:
         signal.setitimer(timer, 0)
-        signal.signal(number, former)
+        signal.signal(signal_number, previous_handler)
 
 
 class _TimeStalled(BaseException):
-    """Raised wherever the run happens to be; nothing in it may catch this."""
+    """An interrupt raised from the watchdog's signal handler. The simulation must not catch it."""
 
 
-def _describe_frame(call: FrameType) -> str:
-    """With the variables that may be keys or values."""
-    held = [f"{name}={one[:40]!r}" for name, one in call.f_locals.items() if isinstance(one, bytes)]
-    return f"{call.f_code.co_qualname}({', '.join(held)})"
+def _describe_frame(frame: FrameType) -> str:
+    """Describe a stack frame with its `bytes` variables, which may be keys or values."""
+    variables = [
+        f"{name}={value[:40]!r}"
+        for name, value in frame.f_locals.items()
+        if isinstance(value, bytes)
+    ]
+    return f"{frame.f_code.co_qualname}({', '.join(variables)})"
 
 
 @contextmanager
 def detect_stalled_time(
     scheduler: Scheduler, every_seconds: float = STALL_CHECK_INTERVAL_SECONDS
 ) -> Generator[None]:
-    """Ends a run whose time stands still; only in the main thread, where there is a timer."""
+    """Raise `PropertyViolated` if virtual time stands still for `every_seconds` of CPU time.
+
+    This watchdog for infinite loops needs a signal timer, so it works only in the main thread.
+    """
     if not hasattr(signal, "setitimer") or current_thread() is not main_thread():
         yield
         return
-    seen = -1
+    last_time_us = -1
 
-    def look(_number: int, frame: FrameType | None) -> None:
-        nonlocal seen
-        if scheduler.now == seen:
-            calls = [*walk_stack(frame)][:_STACK_FRAMES_MAX]
-            raise _TimeStalled(", called by ".join(_describe_frame(call) for call, _ in calls))
-        seen = scheduler.now
+    def check_progress(_number: int, frame: FrameType | None) -> None:
+        nonlocal last_time_us
+        if scheduler.now == last_time_us:
+            frames = [*walk_stack(frame)][:_STACK_FRAMES_MAX]
+            raise _TimeStalled(", called by ".join(_describe_frame(caller) for caller, _ in frames))
+        last_time_us = scheduler.now
 
     try:
         with signal_timer(
-            signal.ITIMER_VIRTUAL, signal.SIGVTALRM, look, every_seconds, every_seconds
+            signal.ITIMER_VIRTUAL, signal.SIGVTALRM, check_progress, every_seconds, every_seconds
         ):
             yield
-    except _TimeStalled as standstill:
-        what = f"what happens at {format_duration(seen)} has no end: after {every_seconds:g} s, it is in"
-        raise PropertyViolated(TIME_ADVANCES, f"{what} {standstill}") from standstill
+    except _TimeStalled as stall:
+        explanation = f"what happens at {format_duration(last_time_us)} has no end: after {every_seconds:g} s, it is in"
+        raise PropertyViolated(TIME_ADVANCES, f"{explanation} {stall}") from stall
