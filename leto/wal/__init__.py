@@ -1,14 +1,23 @@
-"""The write-ahead log and the snapshot files of a node: what survives a crash.
+"""A node's stable storage: the write-ahead log (WAL) and the snapshot files.
 
-Reading order: `records` (what the log says), `frames` (how it lies in its files), `image`
-(what it amounts to), `log` (writing it), `chain` and `recovery` (reading it after a
-crash), `snapshots` (the files beside it), `partial_snapshot` (of one that was being received),
-`snapshot_verifier` (whether they are still whole), `entry_reader` (read from the log for followers), `disk_ops`
-and `corruption` (the words for the disk and for the operator).
+The package does no I/O. It returns *steps*, disk operations that the driver performs in order.
 
-At start: perform `Recovery.step` and `feed` it until there is an `outcome`; then
-`open_log` or `create_log`, whose steps make this life of the node durable. From then on
-each `Write` becomes `WriteAheadLog.steps_for(write)`, and `synced(end)` when they are done.
+At startup, perform `Recovery.step` and `feed` it the result until there is an `outcome`. Then call
+`open_log` or `create_log`, and perform the steps of the result. After that, perform
+`WriteAheadLog.steps_for(write)` for each `Write`, and call `synced(end)` when the steps are done.
+
+The modules, in reading order:
+    - `records`: the record types and their encoding.
+    - `frames`: segment files, and the checksummed frames in them.
+    - `image`: the state that results from replaying records.
+    - `log`: writing and compacting the log.
+    - `chain` and `recovery`: reading the log at startup.
+    - `snapshots`: writing and reading snapshot files.
+    - `partial_snapshot`: resuming an interrupted snapshot transfer.
+    - `snapshot_verifier`: verifying a snapshot while it is sent.
+    - `entry_reader`: reading old entries for followers.
+    - `disk_ops`: the disk operations.
+    - `corruption`: the error report for the operator.
 """
 
 from leto.wal.corruption import Corrupt

@@ -1,8 +1,8 @@
-"""How segments continue each other: from frames to one log, or to an objection.
+"""Replay of consecutive WAL segments during recovery.
 
-Responsible for going on from segment to segment, for replaying what they say into an
-image, and for judging a bad frame by what follows it (`leto.wal.recovery` tells how a
-torn tail differs from corruption). It reads nothing.
+The chain checks that each segment continues the previous one, replays the records into a
+`LogImage`, and tracks bad frames. `leto.wal.recovery` does the reading, and explains how a torn
+tail is distinguished from corruption.
 """
 
 from collections.abc import Container
@@ -21,16 +21,16 @@ from leto.wire.values import ClusterId
 
 @attrs.define
 class Segment:
-    """A segment that is there, and the highest index of any entry in it."""
+    """A segment file of the log, with the highest entry index that was written to it."""
 
     number: int
     highest_index: Index = 0
-    full_bytes: int = 0  # of its file, if that is worth being used again
+    full_bytes: int = 0  # the file's size once it is full, if it is worth recycling
 
 
 @attrs.frozen
 class Damage:
-    """A place in the log, and what is wrong there."""
+    """The position and the description of a problem in the log."""
 
     at: Position
     reason: str
@@ -40,37 +40,41 @@ class Damage:
 
     @property
     def as_corrupt(self) -> Corrupt:
-        """Describe the bad frame as corruption, for the operator."""
+        """This problem as a corruption report for the operator."""
         return Corrupt(segment_name(self.at.segment), self.at.offset, self.reason)
 
 
 @attrs.define
 class SegmentChain:
-    """The log as far as it was read. Written by its own methods only."""
+    """The state of recovery after the segments that have been read so far."""
 
-    head: SegmentHead | None = None  # of the last segment, with the cluster named since
-    image: LogImage | None = None  # there is one as soon as there is a head
+    head: SegmentHead | None = None  # of the last segment, with the latest cluster id
+    image: LogImage | None = None  # set when the first head is read
     segments: list[Segment] = attrs.field(factory=list[Segment])
-    last_sequence: int = 0  # the number of its last frame
-    end: Position = NOWHERE  # of the last segment that was closed
-    damage: Damage | None = None  # the first bad frame since the last good head
-    torn: Damage | None = None  # the first of those bad frames that is not blank
-    furthest_synced: Position = NOWHERE  # the furthest sync mark since then
-    entry_positions: EntryPositions = attrs.field(factory=EntryPositions)  # where the entries are
+    last_sequence: int = 0  # the sequence number of the last good frame
+    end: Position = NOWHERE  # the end of the good frames in the last closed segment
+    damage: Damage | None = None  # the first bad frame since the last valid head
+    torn: Damage | None = None  # the first such frame that is not just an end marker
+    furthest_synced: Position = NOWHERE  # the highest sync mark since the last valid head
+    entry_positions: EntryPositions = attrs.field(factory=EntryPositions)
 
     def enter_segment(
-        self, segment: int, head: SegmentHead, sequence: int, found: Container[int]
+        self, segment: int, head: SegmentHead, sequence: int, existing_segments: Container[int]
     ) -> Damage | None:
-        """Go on with the segment that begins with this head; `found` are those that exist."""
-        previous = head.previous.segment
-        if self.segments and self.segments[-1].number == previous:
-            rejection = self._check_continuation(segment, head, sequence)
-            if rejection is not None:
-                return rejection
-        elif previous in found:
+        """Continue with the segment that starts with `head`; return the damage if it does not fit.
+
+        `sequence` is the sequence number of the head's frame, and `existing_segments` has the
+        numbers of all segment files in the directory.
+        """
+        previous_segment = head.previous.segment
+        if self.segments and self.segments[-1].number == previous_segment:
+            damage = self._check_continuation(segment, head, sequence)
+            if damage is not None:
+                return damage
+        elif previous_segment in existing_segments:
             reason = f"it cannot be read, but {segment_name(segment)} continues it"
-            return self.damage or Damage(Position(previous, 0), reason)
-        else:  # the first one, or compaction deleted what was between
+            return self.damage or Damage(Position(previous_segment, 0), reason)
+        else:  # the first segment, or compaction has deleted its predecessor
             self.image = LogImage.from_head(head)
             self.segments.clear()
             self.entry_positions = EntryPositions()
@@ -80,8 +84,8 @@ class SegmentChain:
         self.damage, self.torn, self.furthest_synced = None, None, NOWHERE
         return None
 
-    def replay(self, at: Position, record: ClusterJoined | Write) -> Damage | None:
-        """Let the next record of the segment count."""
+    def replay(self, position: Position, record: ClusterJoined | Write) -> Damage | None:
+        """Replay the record at `position`; return the damage if it is inconsistent with the log."""
         assert self.head is not None, "a segment begins with a head"
         assert self.image is not None, "a head begins an image"
         self.last_sequence += 1
@@ -90,37 +94,38 @@ class SegmentChain:
         if isinstance(record, ClusterJoined):
             return None
         reason = self.image.replay(record)
-        self.entry_positions.record_write(record, at.segment, at.offset)
+        self.entry_positions.record_write(record, position.segment, position.offset)
         if record.entries:
             newest = self.segments[-1]
             newest.highest_index = max(newest.highest_index, record.entries[-1].id.index)
-        return None if reason is None else Damage(at, reason)
+        return None if reason is None else Damage(position, reason)
 
     def close_segment(self, reader: SegmentReader) -> None:
-        """The segment has been read to its end."""
+        """Record where a fully read segment ends, its highest sync mark, and any bad frame."""
         if self.segments and self.segments[-1].number == reader.segment:
             self.end = reader.end
             self.entry_positions.close_segment(reader.end)
         self.furthest_synced = max(self.furthest_synced, reader.furthest_synced)
         if reader.error is not None:
-            rejection = Damage(reader.end, reader.error)
-            self.damage = self.damage or rejection
-            self.torn = self.torn or (None if reader.is_blank else rejection)
+            damage = Damage(reader.end, reader.error)
+            self.damage = self.damage or damage
+            self.torn = self.torn or (None if reader.is_blank else damage)
 
     def check_complete(self) -> Damage | None:
-        """What is wrong with the log as a whole, now that all of it has been read."""
+        """Return the damage if, in the whole log, a synced frame is bad or entries are missing."""
         if self.damage is not None and self.furthest_synced > self.damage.at:
             return self.damage
-        lacking = None if self.image is None else self.image.check_missing_entries()
-        if lacking is not None:
-            return Damage(Position(self.segments[0].number, 0), lacking)
+        missing_reason = None if self.image is None else self.image.check_missing_entries()
+        if missing_reason is not None:
+            return Damage(Position(self.segments[0].number, 0), missing_reason)
         return None
 
     def _check_continuation(self, segment: int, head: SegmentHead, sequence: int) -> Damage | None:
+        """Return the damage if `head` disagrees with the previous segment's end or state."""
         assert self.image is not None, "a head begins an image"
         if head.previous > self.end:
             return self.damage or Damage(self.end, "the segment ends too early")
-        continues = head.previous == self.end and sequence > self.last_sequence
-        if not continues or self.image.contradicts(head):
+        is_contiguous = head.previous == self.end and sequence > self.last_sequence
+        if not is_contiguous or self.image.contradicts(head):
             return Damage(Position(segment, 0), "its head contradicts the segment before it")
         return None

@@ -1,7 +1,6 @@
-"""What the operator is told when the data on disk is not what was made durable.
+"""The error report for damaged data on disk.
 
-Responsible for the one value that says so. It is found out by `leto.wal.recovery` for
-the log and by `leto.wal.snapshots` for snapshots.
+`leto.wal.recovery` detects damage in the log, and `leto.wal.snapshots` in snapshots.
 """
 
 from typing import Final
@@ -17,7 +16,14 @@ UPGRADE_REMEDY: Final = "Start a Leto at least as new as the one that wrote this
 
 @attrs.frozen
 class Corrupt:
-    """Something that was durable is damaged or gone: the node must not start."""
+    """A report that durable data is damaged or missing. The node must not run with this data.
+
+    Attributes:
+        file: The name of the affected file.
+        offset: The position of the problem in the file.
+        reason: A description of the problem.
+        remedy: What the operator should do.
+    """
 
     file: str
     offset: int

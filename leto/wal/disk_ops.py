@@ -1,8 +1,7 @@
-"""What the log asks of a disk: the steps of a disk job.
+"""The disk operations (*steps*) that `leto.wal` returns for its driver to perform.
 
-Responsible for the words in which `leto.wal` speaks to a world's disk. They are part
-of the system-call boundary, and `leto.server.world` says what a world promises
-about them; they stand here because the log, which is below the server, utters them.
+They belong to the I/O interface, whose guarantees `leto.server.world` documents. They are defined
+here because the WAL is a lower layer than the server.
 """
 
 from typing import TypeAlias
@@ -12,7 +11,7 @@ import attrs
 
 @attrs.define
 class WriteAt:
-    """Write `data` at `offset`; creates the file if there is none."""
+    """A step that writes `data` at `offset`, creating the file if necessary."""
 
     file: str
     offset: int
@@ -21,19 +20,19 @@ class WriteAt:
 
 @attrs.frozen
 class SyncFile:
-    """Make the file's content and length durable (fdatasync)."""
+    """A step that makes a file's content and size durable (fdatasync)."""
 
     file: str
 
 
 @attrs.frozen
 class SyncDirectory:
-    """Make creations, renames and deletions durable."""
+    """A step that makes all earlier file creations, renames and deletions durable."""
 
 
 @attrs.frozen
 class Rename:
-    """Give a file another name, replacing the file of that name."""
+    """A step that renames `file` to `to`, replacing any file with that name."""
 
     file: str
     to: str
@@ -41,7 +40,7 @@ class Rename:
 
 @attrs.frozen
 class Truncate:
-    """Cut the file to `size_bytes`."""
+    """A step that truncates a file to `size_bytes`."""
 
     file: str
     size_bytes: int
@@ -49,14 +48,14 @@ class Truncate:
 
 @attrs.frozen
 class Delete:
-    """Remove the file; it is not a failure if there is none."""
+    """A step that deletes a file. A missing file is not an error."""
 
     file: str
 
 
 @attrs.frozen
 class ReadAt:
-    """Read at most `size_bytes` from `offset`; short only at the file's end."""
+    """A step that reads `size_bytes` from `offset`, or fewer if the file ends before that."""
 
     file: str
     offset: int

@@ -1,16 +1,17 @@
-"""Reads old entries back from the log's files, while the node runs.
+"""Reading old entries from the WAL while the node is running.
 
-A leader keeps only its newest entries in memory (`leto.raft.log`), and followers may need older ones.
-Responsible for remembering where in the files the entries are, and for finding entries in the bytes that
-were read there. It reads nothing itself.
+A leader keeps only recent entries in memory (`leto.raft.log`), but a follower may need older ones.
+This module keeps a sparse index from entry indexes to file positions, with one point for each
+`INDEX_INTERVAL_BYTES` of log.
 
-The node remembers one place for each `INDEX_INTERVAL_BYTES` of the log, not one for each entry. A read
-begins at such a place. So it also brings frames before the wanted ones, and entries that another leader
-has replaced since: a term and an index name one entry (§3.5), so these are recognised by their term.
+A read starts at an index point, so it may include earlier frames, and entries that were later
+overwritten. A term and an index identify an entry (§3.5), so the overwritten ones are filtered out
+by their term.
 
 Invariants:
-    1. The marks are in the order of their indexes, and of their places.
-    2. An entry is between the last mark at or before its index and the next mark, in one segment.
+    1. Index points are sorted both by entry index and by position.
+    2. An entry lies between the last point at or before its index and the next point, within one
+       segment.
 """
 
 from bisect import bisect_right
@@ -27,12 +28,15 @@ from leto.wal.frames import SegmentReader, segment_name, segment_number
 from leto.wal.records import Position
 
 INDEX_INTERVAL_BYTES: Final = 64 << 10
-"""One order reads this much, and at most one frame more: some 5 ms of parsing if all writes were small."""
+"""The distance between index points. One read covers this much, plus at most one frame.
+
+Parsing that takes about 5 ms if all writes were small.
+"""
 
 
 @attrs.define
 class _IndexPoint:
-    """A place in the log: the frame there begins with the entry at `index`."""
+    """The position of a frame whose first entry has the index `index`."""
 
     index: Index
     segment: int
@@ -41,16 +45,16 @@ class _IndexPoint:
 
 @attrs.define
 class EntryPositions:
-    """Where the entries of the log are. Written by its own methods only."""
+    """A sparse index from entry indexes to positions in the WAL's segment files."""
 
     _points: list[_IndexPoint] = attrs.field(factory=list[_IndexPoint])
-    _next_offset: int = 0  # the first frame from here on in the newest segment gets a mark
+    _next_offset: int = 0  # the first frame at or after this offset gets an index point
     _segment_ends: dict[int, int] = attrs.field(
         factory=dict[int, int]
-    )  # of older segments with marks
+    )  # The end offsets of the closed segments that have index points, by segment number.
 
     def record_write(self, write: Write, segment: int, offset: int) -> None:
-        """The frame of this write begins there."""
+        """Update the index for a write whose frame starts at `offset` in `segment`."""
         if write.truncate_from is not None:
             while self._points and self._points[-1].index >= write.truncate_from:
                 self._points.pop()
@@ -60,57 +64,62 @@ class EntryPositions:
             self._next_offset = offset + INDEX_INTERVAL_BYTES
 
     def close_segment(self, end: Position) -> None:
-        """The segment ends there, and the log goes on in the next one."""
+        """Record where a segment ends, and make the next segment start with an index point."""
         if self._points and self._points[-1].segment == end.segment:
             self._segment_ends[end.segment] = end.offset
         self._next_offset = 0
 
     def forget_until(self, index: Index) -> None:
-        """Nothing will read the entries up to `index` any more."""
-        marks = self._points
-        del marks[: max(_last_point_at_or_before(marks, index + 1), 0)]
+        """Drop the index points that are needed only for the entries up to `index`."""
+        points = self._points
+        del points[: max(_last_point_at_or_before(points, index + 1), 0)]
         self._segment_ends = {
-            n: end for n, end in self._segment_ends.items() if marks and n >= marks[0].segment
+            segment: end
+            for segment, end in self._segment_ends.items()
+            if points and segment >= points[0].segment
         }
 
-    def step_for(self, order: ReadEntries, end: Position) -> ReadAt:
-        """The step that reads at least the first of these entries. The log ends at `end`."""
-        marks = self._points
-        at = _last_point_at_or_before(marks, order.first.index)
-        assert at >= 0, f"the log begins after {order.first}"
-        mark = marks[at]
-        until = self._segment_ends.get(mark.segment, end.offset)
-        if at + 1 < len(marks) and marks[at + 1].segment == mark.segment:
-            until = marks[at + 1].offset
-        return ReadAt(segment_name(mark.segment), mark.offset, until - mark.offset)
+    def step_for(self, request: ReadEntries, end: Position) -> ReadAt:
+        """Return a disk read that covers the first requested entry. The log ends at `end`."""
+        points = self._points
+        position = _last_point_at_or_before(points, request.first.index)
+        assert position >= 0, f"the log begins after {request.first}"
+        point = points[position]
+        end_offset = self._segment_ends.get(point.segment, end.offset)
+        if position + 1 < len(points) and points[position + 1].segment == point.segment:
+            end_offset = points[position + 1].offset
+        return ReadAt(segment_name(point.segment), point.offset, end_offset - point.offset)
 
 
-def _last_point_at_or_before(marks: list[_IndexPoint], index: Index) -> int:
-    """The position of the last mark at or before `index`; -1 if there is none."""
-    return bisect_right(marks, index, key=_index_of) - 1
+def _last_point_at_or_before(points: list[_IndexPoint], index: Index) -> int:
+    """Return the list position of the last point at or before `index`, or -1 if there is none."""
+    return bisect_right(points, index, key=_index_of) - 1
 
 
-def _index_of(mark: _IndexPoint) -> Index:
-    return mark.index
+def _index_of(point: _IndexPoint) -> Index:
+    return point.index
 
 
-def extract_entries(data: bytes, step: ReadAt, order: ReadEntries) -> tuple[Entry, ...] | Corrupt:
-    """The first of the ordered entries, as many as `step` has read; or why the first is not there."""
+def extract_entries(data: bytes, step: ReadAt, request: ReadEntries) -> tuple[Entry, ...] | Corrupt:
+    """Parse the requested entries from `data`, the result of the disk read `step`.
+
+    Return as many consecutive ones as `data` contains, or `Corrupt` if even the first is missing.
+    """
     segment = segment_number(step.file)
     assert segment is not None, "entries are in segments"
     reader = SegmentReader(segment, begin=step.offset)
-    found: dict[Index, Entry] = {}
+    entries_by_index: dict[Index, Entry] = {}
     for frame in reader.feed(data):
         if isinstance(frame.record, Write):
             for entry in frame.record.entries:
-                if entry.id.term == order.first.term:
-                    found[entry.id.index] = entry
+                if entry.id.term == request.first.term:
+                    entries_by_index[entry.id.index] = entry
     entries: list[Entry] = []
-    for index in range(order.first.index, order.last_index + 1):
-        if index not in found:
+    for index in range(request.first.index, request.last_index + 1):
+        if index not in entries_by_index:
             break
-        entries.append(found[index])
+        entries.append(entries_by_index[index])
     if not entries:
-        what = reader.error or f"entry {order.first} is missing"
-        return Corrupt(step.file, reader.end.offset, f"the log is damaged: {what}")
+        reason = reader.error or f"entry {request.first} is missing"
+        return Corrupt(step.file, reader.end.offset, f"the log is damaged: {reason}")
     return tuple(entries)

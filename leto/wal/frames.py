@@ -1,32 +1,25 @@
-"""Segments and frames: how the log lies in its files, and how it is read back.
+"""The layout of WAL segment files: a sequence of checksummed frames.
 
-Responsible for the names of segments, for a frame's header and checksums, and for
-reading the frames of one segment from bytes that come in pieces. What the frames
-amount to is `leto.wal.image`; which bad frame is a torn tail and which is corruption is
-`leto.wal.recovery`.
+A frame is a header followed by one record. The header has the record's size and checksum, the
+frame's sequence number (which increases across all segments), and a *sync mark*: the position up to
+which the log was known to be durable when the frame was written. The header has its own checksum,
+seeded with the segment number. Therefore:
 
-A frame is a header and a record. Its header says how long the record is, the frame's
-number in the log (1, 2, 3, ... across all segments), and its *sync mark*: how far the log
-was known to be durable when the frame was written. The header has a checksum of its
-own, which covers the segment's number and the record's checksum too; so
+    1. A frame from another segment, such as one left in a recycled file, is never valid here.
+    2. A valid header can be trusted even if its record is torn: its size locates the next frame,
+       and its sync mark is accurate.
 
-    1. the bytes of another segment, or of another place, are never a frame of this one;
-    2. a header that stands alone (its record torn) can be believed: its length says
-       where the next frame begins, and its sync mark counts.
+After a bad frame, the reader returns no more frames, but keeps scanning for headers. A sync mark
+beyond the bad frame proves that the frame was once durable, and only later frames can have such a
+mark. The scan skips a damaged record by its size, and gets past a damaged header by searching for
+the magic bytes. `leto.wal.recovery` uses the result to distinguish corruption from a torn tail.
 
-After a bad frame the reader delivers nothing more. It goes on looking at headers, for
-their sync marks: from a damaged record it goes on behind it, since its length can be
-believed; from a damaged header it looks for the next four bytes that begin a header, and
-for a header whose checksum is right. Only marks behind a bad frame can speak
-against it (a mark names a place before its own frame), so this look is needed.
+`END_MARKER` follows the last frame, so that old data in a recycled file does not look like a torn
+frame. The scan continues after it too, to detect a synced frame that was replaced with zeros.
 
-Behind the last frame stands `END_MARKER`, whatever an earlier segment has left in the file. So the
-end of a log that is whole is not taken for a torn frame, and a later frame still bears witness
-against zeros where one was synced.
-
-What lies there may be a copy of an earlier part of the segment: a write that went astray. A
-header that is numbered no higher than one before it is such a copy, and its length says nothing
-about that place. One that is numbered higher may hide only what has lower marks than its own.
+A misdirected write can leave a copy of an earlier frame in the scanned area. A header whose
+sequence number is not higher than an earlier one's is such a copy, and its size is ignored. A
+header with a higher number can only cause frames with lower sync marks to be skipped.
 """
 
 from collections.abc import Callable
@@ -43,33 +36,32 @@ from leto.wal.records import NOWHERE, Position, Record, decode_record, encode_re
 from leto.wire.values import U32, U64, MalformedError
 
 _MAGIC: Final = b"\x1eLeW"
-_CHECKSUMMED_HEADER: Final = Struct(
-    ">4sIQQQI"
-)  # magic, size, sequence, sync mark, checksum of the record
-_HEADER: Final = Struct(_CHECKSUMMED_HEADER.format + "I")  # and the checksum of all that
+# Magic, record size, sequence number, sync mark (segment, offset), record checksum.
+_CHECKSUMMED_HEADER: Final = Struct(">4sIQQQI")
+_HEADER: Final = Struct(_CHECKSUMMED_HEADER.format + "I")  # followed by the header's checksum
 HEADER_BYTES: Final = _HEADER.size
 
 END_MARKER: Final = bytes(len(_MAGIC))
-"""What stands where the next frame is going to begin."""
+"""The zeros written after the last frame, which the next frame overwrites."""
 
 _PREFIX: Final = "wal-"
 _SUFFIX: Final = ".log"
 _NUMBER_DIGITS: Final = 16
 
 
-@lru_cache(maxsize=1024)  # asked for again and again, as are those that follow
+@lru_cache(maxsize=1024)  # called often with the same few arguments
 def segment_name(segment: int) -> str:
-    """The file of a segment."""
+    """Return the file name of the segment with this number."""
     return f"{_PREFIX}{segment:0{_NUMBER_DIGITS}x}{_SUFFIX}"
 
 
 SPARE_NAME: Final = "wal-spare"
-"""A full segment on its way to become the next one; no log, whatever it holds."""
+"""The temporary name of a segment file that is being recycled. Recovery ignores its content."""
 
 
 @lru_cache(maxsize=1024)
 def segment_number(name: str) -> int | None:
-    """The segment that a file holds; None if it is not a segment."""
+    """Return the segment number in a file name, or None if it is not the name of a segment."""
     digits = name.removeprefix(_PREFIX).removesuffix(_SUFFIX)
     if len(digits) != _NUMBER_DIGITS or not set(digits) <= set("0123456789abcdef"):
         return None
@@ -80,38 +72,46 @@ def segment_number(name: str) -> int | None:
 def encode_frame(
     segment: int, sequence: int, synced: Position, record: Record, suffix: bytes = b""
 ) -> Body:
-    """The bytes of a frame, for that segment and no other; and others behind it."""
+    """Encode a record as a frame for `segment`, with the sync mark `synced`, followed by `suffix`.
+
+    A large frame is returned as a `Rope`, to avoid copying it.
+    """
     parts = encode_record(record)
     body_bytes = sum(map(len, parts))
-    place = segment, sequence, synced
+    header_fields = segment, sequence, synced
     if body_bytes > LONG_BYTES:
         return Rope(
-            [_encode_header(*place, body_bytes, crc32_of_parts(parts)), *raw_parts(parts), suffix]
+            [
+                _encode_header(*header_fields, body_bytes, crc32_of_parts(parts)),
+                *raw_parts(parts),
+                suffix,
+            ]
         )
     body = join_parts(parts)
-    return b"".join((_encode_header(*place, body_bytes, crc32(body)), body, suffix))
+    return b"".join((_encode_header(*header_fields, body_bytes, crc32(body)), body, suffix))
 
 
 def _encode_header(
     segment: int, sequence: int, synced: Position, body_bytes: int, body_checksum: int
 ) -> bytes:
-    numbers = body_bytes, sequence, synced.segment, synced.offset, body_checksum
-    covered = _CHECKSUMMED_HEADER.pack(_MAGIC, *numbers)
-    return covered + U32.pack(crc32(covered, _checksum_seed(segment)))
+    """Encode a frame header, and append its checksum, which is seeded with the segment number."""
+    fields = body_bytes, sequence, synced.segment, synced.offset, body_checksum
+    header = _CHECKSUMMED_HEADER.pack(_MAGIC, *fields)
+    return header + U32.pack(crc32(header, _checksum_seed(segment)))
 
 
 @lru_cache(maxsize=64)
 def _checksum_seed(segment: int) -> int:
-    """Where the checksum of each header in that segment begins."""
+    """Return the initial CRC-32 value for the header checksums in a segment."""
     return crc32(U64.pack(segment))
 
 
 @attrs.define
 class Frame:
-    """A frame that was read. Never mutated."""
+    """A decoded frame, with its sync mark in `synced`. Treat it as immutable."""
 
     sequence: int
-    offset: int  # where it begins in its segment
+    offset: int  # the frame's position in its segment
     synced: Position
     record: Record
 
@@ -124,39 +124,43 @@ class _Header(NamedTuple):
 
 
 class SegmentReader:
-    """Reads the frames of one segment from bytes that come in order, cut anywhere.
+    """An incremental parser for the frames of one segment. The input may be split anywhere.
 
-    `decode` makes a record of a frame's body, or raises `MalformedError`.
-    `end` is where its good frames end. `error` says why what follows is none, and
-    `furthest_synced` is the furthest sync mark of any header seen, also behind a bad frame.
+    Attributes:
+        error: Why parsing stopped at `end`, or None if it has not stopped.
+        furthest_synced: The highest sync mark of any valid header, including those after a bad
+            frame.
     """
 
     def __init__(
         self, segment: int, decode: Callable[[bytes], Record] = decode_record, *, begin: int = 0
     ) -> None:
-        """The first bytes to come are those at the offset `begin`, where a frame begins."""
+        """Start at the frame at offset `begin`.
+
+        `decode` parses a record or raises `MalformedError`.
+        """
         self.segment = segment
         self._decode = decode
         self._segment_checksum = _checksum_seed(segment)
         self.error: str | None = None
-        self.is_unknown_format = False  # the bad frame is whole: another version's, not torn
-        self.is_blank = False  # there is no bad frame: nothing was written behind the last one
-        self.is_not_a_log = False  # the file begins with what no write, torn or not, leaves there
+        self.is_unknown_format = False  # the bad frame is intact, but from another version
+        self.is_blank = False  # parsing stopped at an end marker, not at a bad frame
+        self.is_not_a_log = False  # the file does not start with even a torn frame
         self.furthest_synced = NOWHERE
         self.last_sequence = 0
         self._buffer = bytearray()
-        self._start = begin  # the offset of the buffer in the segment
+        self._start = begin  # the segment offset of the buffer's first byte
         self._end = begin
-        self._skip_bytes = 0  # of a damaged record, that have not come yet
-        self._seen_sequence = 0  # the highest number behind the bad frame
+        self._skip_bytes = 0  # the rest of a record that the scan skips, not yet fed
+        self._seen_sequence = 0  # the highest sequence number that the scan has seen
 
     @property
     def end(self) -> Position:
-        """Where the good frames end."""
+        """The position after the last good frame."""
         return Position(self.segment, self._end)
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that these bytes complete, in order. O(bytes)."""
+        """Consume the next bytes of the segment, and return the frames they complete. O(bytes)."""
         self._buffer += data
         frames: list[Frame] = []
         consumed = 0
@@ -172,60 +176,68 @@ class SegmentReader:
         return frames
 
     def finish(self) -> None:
-        """The segment ends here: what is left is not a frame."""
+        """Signal the end of the file. Any non-zero bytes that remain are a torn frame."""
         if self.error is None and any(self._buffer):
             self._set_error(0, "the file ends inside a frame")
             self._scan_sync_marks()
 
     def resume(self) -> None:
-        """Be fed again from `end` on, where something has been written since."""
+        """Clear the error and expect input from `end` again, to follow a segment that has grown."""
         self.error, self.is_blank = None, False
         self._buffer.clear()
         self._start, self._skip_bytes = self._end, 0
 
-    def _next_frame(self, at: int) -> Frame | None:
-        """The frame at that place of the buffer; None if it is bad, or has not all come."""
-        if self._buffer.startswith(END_MARKER, at):
+    def _next_frame(self, offset: int) -> Frame | None:
+        """Parse the frame at `offset` in the buffer; return None if it is incomplete or bad.
+
+        A bad frame or an end marker also sets `error`.
+        """
+        if self._buffer.startswith(END_MARKER, offset):
             self.error, self.is_blank = "there are zeros in place of a frame", True
             return None
-        if len(self._buffer) - at < HEADER_BYTES:
+        if len(self._buffer) - offset < HEADER_BYTES:
             return None
-        header = self._parse_header(at)
+        header = self._parse_header(offset)
         if header is None:
-            self._set_error(at, "the header of a frame is damaged")
+            self._set_error(offset, "the header of a frame is damaged")
             return None
-        body_at = at + HEADER_BYTES
-        end = body_at + header.body_bytes
+        body_offset = offset + HEADER_BYTES
+        end = body_offset + header.body_bytes
         if end > len(self._buffer):
             return None
         with memoryview(self._buffer) as view:
-            body = bytes(view[body_at:end])
+            body = bytes(view[body_offset:end])
         record = self._parse_record(header, body)
         if record is None:
             return None
         frame = Frame(header.sequence, self._end, header.synced, record)
-        self._end += end - at
+        self._end += end - offset
         self.last_sequence = header.sequence
         self.furthest_synced = max(self.furthest_synced, header.synced)
         return frame
 
-    def _set_error(self, at: int, error: str) -> None:
+    def _set_error(self, offset: int, error: str) -> None:
+        """Record a bad frame at `offset` in the buffer, and detect a file that is not a log."""
         self.error = error
-        first = bytes(self._buffer[at : at + len(_MAGIC)])
-        torn = (_MAGIC[:count] + END_MARKER for count in range(1, len(_MAGIC) + 1))
-        self.is_not_a_log = self._end == 0 and not any(one.startswith(first) for one in torn)
-
-    def _parse_header(self, at: int) -> _Header | None:
-        buffer = self._buffer
-        magic, body_bytes, sequence, segment, offset, body_checksum, checksum = _HEADER.unpack_from(
-            buffer, at
+        first_bytes = bytes(self._buffer[offset : offset + len(_MAGIC)])
+        torn_prefixes = (_MAGIC[:count] + END_MARKER for count in range(1, len(_MAGIC) + 1))
+        self.is_not_a_log = self._end == 0 and not any(
+            prefix.startswith(first_bytes) for prefix in torn_prefixes
         )
-        covered = buffer[at : at + _CHECKSUMMED_HEADER.size]
+
+    def _parse_header(self, offset: int) -> _Header | None:
+        """Parse the header at `offset` in the buffer; return None if it is invalid."""
+        buffer = self._buffer
+        magic, body_bytes, sequence, synced_segment, synced_offset, body_checksum, checksum = (
+            _HEADER.unpack_from(buffer, offset)
+        )
+        covered = buffer[offset : offset + _CHECKSUMMED_HEADER.size]
         if magic != _MAGIC or crc32(covered, self._segment_checksum) != checksum:
             return None
-        return _Header(body_bytes, sequence, Position(segment, offset), body_checksum)
+        return _Header(body_bytes, sequence, Position(synced_segment, synced_offset), body_checksum)
 
     def _parse_record(self, header: _Header, body: bytes) -> Record | None:
+        """Check a frame's sequence number and checksum, and decode it; on failure, set `error`."""
         if self.last_sequence and header.sequence != self.last_sequence + 1:
             self.error = f"frame {header.sequence} follows frame {self.last_sequence}"
         elif crc32(body) != header.body_checksum:
@@ -239,28 +251,32 @@ class SegmentReader:
         return None
 
     def _scan_sync_marks(self) -> None:
-        """Note the sync marks of the headers in the buffer, and keep only what may begin one."""
-        at = min(self._skip_bytes, len(self._buffer))
+        """Scan the bytes after a bad frame for valid headers, and update `furthest_synced`.
+
+        Keep only the bytes that may be the start of an incomplete header.
+        """
+        offset = min(self._skip_bytes, len(self._buffer))
         self._seen_sequence = max(self._seen_sequence, self.last_sequence)
-        self._skip_bytes -= at
-        while (found := self._buffer.find(_MAGIC, at)) >= 0:
-            if len(self._buffer) - found < HEADER_BYTES:
-                self._drop(found)
+        self._skip_bytes -= offset
+        while (magic_offset := self._buffer.find(_MAGIC, offset)) >= 0:
+            if len(self._buffer) - magic_offset < HEADER_BYTES:
+                self._drop(magic_offset)
                 return
-            header = self._parse_header(found)
+            header = self._parse_header(magic_offset)
             if header is None:
-                at = found + 1
+                offset = magic_offset + 1
                 continue
             if header.sequence <= self._seen_sequence:
-                at = found + 1  # a copy: whatever it would skip may be what bears witness
+                offset = magic_offset + 1  # a stale copy: its size could skip a real header
                 continue
             self._seen_sequence = header.sequence
             self.furthest_synced = max(self.furthest_synced, header.synced)
-            at = found + HEADER_BYTES + header.body_bytes
-        self._skip_bytes += max(0, at - len(self._buffer))
-        # The last bytes may be the first of a header's mark.
-        self._drop(min(len(self._buffer), max(at, len(self._buffer) - len(_MAGIC) + 1)))
+            offset = magic_offset + HEADER_BYTES + header.body_bytes
+        self._skip_bytes += max(0, offset - len(self._buffer))
+        # Keep the last bytes, which may be the start of the magic.
+        self._drop(min(len(self._buffer), max(offset, len(self._buffer) - len(_MAGIC) + 1)))
 
     def _drop(self, count: int) -> None:
+        """Remove the first `count` bytes from the buffer."""
         del self._buffer[:count]
         self._start += count

@@ -1,11 +1,10 @@
-"""What the records of a log amount to: hard state, snapshot and entries.
+"""The state that results from replaying WAL records: hard state, snapshot metadata and entries.
 
-Responsible for replaying writes in order, as `leto.raft.actions.Write` defines them, and
-for noticing a log that contradicts itself. It does not know frames or files.
+Writes are replayed as `leto.raft.actions.Write` specifies, and are checked for consistency.
 
-A replay may begin at a later segment than the log did: then the entries of the earlier
-ones are *absent*. That is right if the log has let go of them by its end, so an
-image says at the end what it lacks (`check_missing_entries`).
+Replay may start at a later segment than the log did, in which case the entries of the earlier
+segments are *absent*. That is valid only if a snapshot has compacted them by the end of the replay,
+which `check_missing_entries` verifies.
 """
 
 import attrs
@@ -19,46 +18,47 @@ from leto.wal.records import SegmentHead
 
 @attrs.define
 class LogImage:
-    """The log as of the last record that was replayed. Written by `replay` only."""
+    """The state of the log after the records replayed so far."""
 
     hard_state: HardState
     snapshot: SnapshotMark | None
-    last_index: Index  # of the log, whether the entry is at hand or absent
-    absent_until: Index  # entries up to here are not at hand; those after it are
-    had_peers: bool  # a configuration had more members than this node
+    last_index: Index  # the log's last index, even if that entry is absent
+    absent_until: Index  # `entries` starts after this index
+    had_peers: bool  # some configuration had more than one member
     entries: list[Entry] = attrs.field(factory=list[Entry])
 
     @classmethod
     def from_head(cls, head: SegmentHead) -> "LogImage":
-        """The image at the beginning of a segment, without those before it."""
-        last_index, mark = head.last_index, head.snapshot
-        had_others = head.had_peers or (mark is not None and mark.configuration.has_company)
-        return cls(head.hard_state, mark, last_index, last_index, had_others)
+        """Create the image at the start of a segment, with all earlier entries absent."""
+        last_index, snapshot = head.last_index, head.snapshot
+        had_peers = head.had_peers or (snapshot is not None and snapshot.configuration.has_company)
+        return cls(head.hard_state, snapshot, last_index, last_index, had_peers)
 
     @property
     def before_log(self) -> EntryId:
-        """The entry just below the first one that the log keeps."""
+        """The entry just before the first one that the log must contain."""
         return BEFORE_LOG if self.snapshot is None else self.snapshot.before_log
 
     def replay(self, write: Write) -> str | None:
-        """Do what the write ordered; says what is wrong if that contradicts the log."""
+        """Apply a write to the image; return an error message if it does not fit the log."""
         if write.hard_state is not None:
             self.hard_state = write.hard_state
         return self._truncate(write) or self._append(write) or self._apply_snapshot(write)
 
     def contradicts(self, head: SegmentHead) -> bool:
-        """Whether the head of the next segment tells another story."""
-        told = (head.hard_state, head.snapshot, head.last_index)
-        return told != (self.hard_state, self.snapshot, self.last_index)
+        """Return whether the state in the next segment's head differs from the replayed state."""
+        head_state = (head.hard_state, head.snapshot, head.last_index)
+        return head_state != (self.hard_state, self.snapshot, self.last_index)
 
     def check_missing_entries(self) -> str | None:
-        """Which entries the log should hold and does not."""
+        """Return an error message if entries that were not compacted are absent, or else None."""
         first = self.before_log.index + 1
         if self.absent_until < first:
             return None
         return f"the entries from {first} to {self.absent_until} are missing"
 
     def _truncate(self, write: Write) -> str | None:
+        """Apply the write's truncation, if any; return an error message if it is out of range."""
         index = write.truncate_from
         if index is None:
             return None
@@ -70,6 +70,7 @@ class LogImage:
         return None
 
     def _append(self, write: Write) -> str | None:
+        """Append the write's entries; return an error message if they are not contiguous."""
         for entry in write.entries:
             if entry.id.index != self.last_index + 1:
                 return f"entry {entry.id} follows a log that ends at {self.last_index}"
@@ -80,28 +81,31 @@ class LogImage:
         return None
 
     def _apply_snapshot(self, write: Write) -> str | None:
-        mark = write.snapshot
-        if mark is None:
+        """Compact to the write's snapshot, if any; return an error message if it does not fit."""
+        snapshot = write.snapshot
+        if snapshot is None:
             return None
-        before = mark.before_log
-        if before.index < self.before_log.index:
-            return f"the log from {self.before_log} is said to begin at {before} again"
-        if before.index > self.last_index and self.last_index > self.before_log.index:
-            return f"a log that ends at {self.last_index} is said to begin at {before}"
-        if mark.last_included.index > max(self.last_index, before.index):
-            return f"a log that ends at {self.last_index} is said to hold {mark.last_included}"
-        if any(self._conflicts_with(entry_id) for entry_id in (before, mark.last_included)):
-            return f"snapshot {mark.last_included} contradicts the log"
-        self.snapshot = mark
-        self.had_peers |= mark.configuration.has_company
-        self._forget_until(before.index)
+        before_log = snapshot.before_log
+        if before_log.index < self.before_log.index:
+            return f"the log from {self.before_log} is said to begin at {before_log} again"
+        if before_log.index > self.last_index and self.last_index > self.before_log.index:
+            return f"a log that ends at {self.last_index} is said to begin at {before_log}"
+        if snapshot.last_included.index > max(self.last_index, before_log.index):
+            return f"a log that ends at {self.last_index} is said to hold {snapshot.last_included}"
+        if any(self._conflicts_with(entry_id) for entry_id in (before_log, snapshot.last_included)):
+            return f"snapshot {snapshot.last_included} contradicts the log"
+        self.snapshot = snapshot
+        self.had_peers |= snapshot.configuration.has_company
+        self._forget_until(before_log.index)
         return None
 
     def _conflicts_with(self, entry_id: EntryId) -> bool:
-        at = entry_id.index - 1 - self.absent_until
-        return 0 <= at < len(self.entries) and self.entries[at].id != entry_id
+        """Return whether the image has an entry with the same index but a different term."""
+        position = entry_id.index - 1 - self.absent_until
+        return 0 <= position < len(self.entries) and self.entries[position].id != entry_id
 
     def _forget_until(self, index: Index) -> None:
+        """Drop the entries up to `index`, which may be beyond the end of the log."""
         if index > self.absent_until:
             del self.entries[: index - self.absent_until]
             self.absent_until = index

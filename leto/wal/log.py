@@ -1,30 +1,25 @@
-"""The write-ahead log: what the node orders to be durable, as steps for a disk.
+"""Writing the WAL: translation of Raft's `Write` and `Compact` actions into disk steps.
 
-Responsible for turning each `Write` into one frame and one sync, for rolling segments,
-and for deleting those that are needed no more. It performs nothing: a world does, in
-order, and the caller says when the steps were done (`synced`). What a log holds
-after a crash is `leto.wal.recovery`.
+Each `Write` becomes one frame and one sync. The log rolls over to a new segment when the current
+one is full, and deletes the segments that a snapshot supersedes. The driver performs the steps in
+order, and reports their completion with `synced`. `leto.wal.recovery` reads the log at startup.
 
-A sync takes half the time if the file does not grow with it. So a segment is filled with
-zeros ahead of the log, a piece at a time, and one that is full and needed no more becomes the
-next one. Nothing relies on that: a file that ends too early grows.
+A sync is twice as fast if the file does not grow. So segments are preallocated with zeros, a chunk
+at a time, and a superseded segment is recycled as the next one. Both are only optimizations.
 
 Invariants:
-    1. One record is one frame: all of it or nothing of it counts.
-    2. A segment is durable to its end before the first byte of the next is written: the
-       job that begins a segment syncs the old one first. So a torn tail lies in one
-       segment, and the existence of a segment proves the one before it.
-    3. A segment's directory entry is durable before the job that began it is done; and so is
-       that of the next one, whose file is made when the head is durable, and not before.
-    4. A segment that an earlier life of the node wrote is never written again: each boot
-       begins a new one, whose head says where the log ended. So a tail that was
-       dropped stays dropped. Of a segment whose head was torn the file is used again: each
-       life numbers its frames far above those that the one before may have left there.
-    5. A segment is deleted only if no entry in it, or before it, is above `before_log`, and
-       a later segment is known to be durable. Its head repeats whatever else the
-       deleted ones said.
-    6. A segment that becomes the next one has lost its old name durably before it is written,
-       and gets its new one when nothing is found in it any more.
+    1. Each record is one frame, so it is recovered completely or not at all.
+    2. A segment is synced to its end before the next one is written. So a torn tail lies within one
+       segment, and a segment's head proves that its predecessor is complete.
+    3. The steps that begin a segment make its directory entry durable. They also create the file of
+       the next segment, but only after the head is durable.
+    4. Each incarnation (run of the node) begins a new segment, whose head records where the log
+       ended, so a dropped tail stays dropped. Only a file whose head was torn is written again;
+       this is safe because each incarnation skips far ahead in sequence numbers.
+    5. A segment is deleted only if neither it nor an earlier one has an entry after `before_log`,
+       and a later segment is durable. The later segment's head repeats all other state.
+    6. A recycled file durably loses its old name before it is written, and gets its new name only
+       once it starts with `END_MARKER`.
 """
 
 from collections import deque
@@ -54,26 +49,30 @@ from leto.wal.snapshots import SnapshotFiles, received_name
 from leto.wire.values import NO_CLUSTER, ClusterId
 
 SEGMENT_BYTES: Final = 64 << 20
-"""When a segment is full. The log keeps at most twice this much more than it needs.
+"""The size at which a segment is full. The log keeps at most twice this much obsolete data.
 
-As much as the log grows from one snapshot to the next: so a segment is free when one is wanted.
+It equals the default amount of log between snapshots, so a segment is usually free for recycling.
 """
 
 PREALLOCATE_BYTES: Final = 256 << 10
-"""How much is filled with zeros at a time: a millisecond of the disk's, for hundreds of writes."""
+"""The size of each preallocation. It takes about 1 ms, and lasts for hundreds of writes."""
 
 _ROLL_MIN_BYTES: Final = 64 << 10
 
 _INCARNATION_SEQUENCE_GAP: Final = 1 << 32
-"""More frames than a life can have had in flight when it ended."""
+"""The jump in sequence numbers at a restart: more frames than can have been in flight at a crash.
+"""
 
 
 @attrs.frozen
 class Opened:
-    """A log that goes on where it was found.
+    """The result of `open_log` and `create_log`.
 
-    `steps` must have been done before the node starts with `restored`: they make
-    durable what was read, and its incarnation.
+    Attributes:
+        log: The log, ready for writing.
+        restored: The state with which to create the Raft node.
+        steps: The steps that make the recovered data and the new incarnation durable. They must be
+            complete before the node starts.
     """
 
     log: "WriteAheadLog"
@@ -82,12 +81,12 @@ class Opened:
 
 
 class WriteAheadLog:
-    """The log of a running node. Made by `open_log`."""
+    """The write-ahead log of a running node. Create it with `open_log` or `create_log`."""
 
     def __init__(self, head: SegmentHead, recovered: Recovered, segment_bytes: int) -> None:
-        """Go on behind what was recovered, with what `head` says."""
-        # What the head of the next segment will say: of this what changes with most writes is
-        # kept beside it until then.
+        """Continue after the recovered log, starting from the state in `head`."""
+        # The template for the next segment's head. The fields that change often are tracked
+        # separately, and are copied into it by `begin_segment`.
         self._head = head
         self._last_index = head.last_index
         self._hard_state = head.hard_state
@@ -96,13 +95,13 @@ class WriteAheadLog:
         self._entry_positions = recovered.entry_positions
         self._sequence = recovered.last_sequence + _INCARNATION_SEQUENCE_GAP
         self._end = recovered.end
-        self._synced = recovered.end  # before anything else is written
+        self._synced = recovered.end  # `Opened.steps` syncs this before any other write
         self._segment_bytes = segment_bytes
-        self._frame_bytes = 0  # of the last frame
-        self._file_bytes = 0  # of the newest segment
+        self._frame_bytes = 0  # the size of the last frame
+        self._file_bytes = 0  # the size of the current segment's file
         self._next_segment_bytes = (
             recovered.next_segment_bytes
-        )  # of the file that is prepared for the next segment
+        )  # The size of the file that is ready for the next segment.
         self.snapshots = SnapshotFiles.after_recovery(head.snapshot, recovered.part)
 
     @property
@@ -117,31 +116,34 @@ class WriteAheadLog:
 
     @property
     def incarnation(self) -> int:
-        """The number of this life of the node."""
+        """The number of this run of the node, which increases at each start."""
         return self._head.incarnation
 
     @property
     def had_peers(self) -> bool:
-        """Whether the node once had other members beside it."""
+        """True if the node has ever been in a cluster with other members."""
         return self._head.had_peers
 
     def record_has_peers(self) -> None:
-        """The node has other members beside it: each later segment says so."""
+        """Record that the cluster has other members. All later segment heads store this."""
         if not self._head.had_peers:
             self._head = attrs.evolve(self._head, had_peers=True)
 
     @property
     def end(self) -> Position:
-        """Where the log ends, once all steps so far are done."""
+        """The end of the log, once all steps returned so far are complete."""
         return self._end
 
     @property
     def file_bytes(self) -> int:
-        """What the segments of this life hold."""
+        """The size of the current segment, plus that of the full segments written by this run."""
         return sum([segment.full_bytes for segment in self._segments]) + self._end.offset
 
     def steps_for(self, write: Write) -> tuple[Step, ...]:
-        """The steps that make the write durable. Tell `synced(end)` when they are done."""
+        """Return the steps that make a write durable.
+
+        Read `end` after this call, and pass it to `synced` when the steps are complete.
+        """
         steps: tuple[Step, ...] = ()
         if write.chunk is not None:
             steps += self.snapshots.steps_for_chunk(write.chunk)
@@ -153,16 +155,17 @@ class WriteAheadLog:
         return steps
 
     def steps_for_cluster(self, cluster_id: ClusterId) -> tuple[Step, ...]:
-        """The steps that make durable which cluster the node belongs to."""
+        """Return the steps that durably record which cluster the node has joined."""
         steps = self._append(ClusterJoined(cluster_id))
         self._head = attrs.evolve(self._head, cluster_id=cluster_id)
         return steps
 
     def steps_for_compaction(self, compact: Compact, *, has_space: bool = True) -> tuple[Step, ...]:
-        """The steps that delete what is needed no more (invariant 5). Often there are none.
+        """Return the steps, if any, that delete superseded segments and snapshots (invariant 5).
 
-        One full segment becomes the next one, if the disk `has_room` for it. If it has none, the
-        newest segment goes too, once all its entries are needed no more.
+        If `has_space` is True, one full segment is recycled as the next segment. If the disk is
+        full, nothing is recycled, and the current segment is deleted too if all of its entries are
+        compacted.
         """
         self._entry_positions.forget_until(compact.before_log.index)
         steps = self.snapshots.delete_older_than(compact.last_included)
@@ -173,34 +176,35 @@ class WriteAheadLog:
             and self._end.offset >= _ROLL_MIN_BYTES
         ):
             steps += self._roll_segment()
-            self._synced = self._end  # by the steps so far, before any that follow
-        following = segment_name(self._end.segment + 1)
-        if not has_space and self._next_segment_bytes:  # of a segment that was to be used again
+            self._synced = self._end  # the steps above sync it before any deletion runs
+        next_file = segment_name(self._end.segment + 1)
+        if not has_space and self._next_segment_bytes:  # free the space of a recycled file
             self._next_segment_bytes = 0
-            steps += (Truncate(following, 0),)
-        reuse: tuple[Step, ...] = ()
+            steps += (Truncate(next_file, 0),)
+        recycle_steps: tuple[Step, ...] = ()
         while self._is_superseded(self._segments[0], compact.before_log.index):
             segment = self._segments.popleft()
             if has_space and segment.full_bytes > self._next_segment_bytes:
                 self._next_segment_bytes = segment.full_bytes
-                # Under a name that no recovery reads until its old frames cannot be found there.
+                # Use a name that recovery ignores until the old frames are invalidated.
                 steps += (Rename(segment_name(segment.number), SPARE_NAME),)
-                reuse = (
+                recycle_steps = (
                     *(WriteAt(SPARE_NAME, 0, END_MARKER), SyncFile(SPARE_NAME)),
-                    *(Rename(SPARE_NAME, following), SyncDirectory()),
+                    *(Rename(SPARE_NAME, next_file), SyncDirectory()),
                 )
             else:
                 steps += (Delete(segment_name(segment.number)),)
-        return (*steps, SyncDirectory(), *reuse) if steps else ()
+        return (*steps, SyncDirectory(), *recycle_steps) if steps else ()
 
-    def step_for_entries(self, order: ReadEntries) -> ReadAt:
-        """The step that reads old entries; `extract_entries` finds them in its result."""
-        return self._entry_positions.step_for(order, self._end)
+    def step_for_entries(self, request: ReadEntries) -> ReadAt:
+        """Return the disk read for a `ReadEntries` action. `extract_entries` parses its result."""
+        return self._entry_positions.step_for(request, self._end)
 
     def steps_before_snapshot(self) -> tuple[Step, ...]:
-        """The steps after which a snapshot can let go of all that the log holds now.
+        """Return the steps that start a new segment, so that a snapshot can free the current one.
 
-        For a full disk: else a single later entry would keep a whole segment.
+        This is for a full disk, where one entry after the snapshot would otherwise keep a whole
+        segment alive. Nothing is done if the segment is small.
         """
         if self._end.offset < _ROLL_MIN_BYTES:
             return ()
@@ -208,10 +212,10 @@ class WriteAheadLog:
         return self._roll_segment()
 
     def steps_to_preallocate(self, chunk_bytes: int, *, is_idle: bool) -> tuple[Step, ...]:
-        """The steps that fill the next piece of the segment with zeros. Mostly there are none.
+        """Return the steps that extend the segment with zeros, if it is nearly used up.
 
-        They hold up the writes behind them, so it is done early if the disk `is_idle`. Large
-        frames gain nothing: the zeros would cost more than a file that grows.
+        These steps delay later writes, so they are started earlier if the disk `is_idle`. They are
+        skipped after a large frame, for which writing zeros costs more than growing the file.
         """
         start = self._file_bytes
         if (
@@ -225,22 +229,25 @@ class WriteAheadLog:
         return WriteAt(file, start, bytes(chunk_bytes)), SyncFile(file)
 
     def steps_to_stop(self) -> tuple[Step, ...]:
-        """The steps after which no bit of the log can turn unnoticed; nothing is written behind.
+        """Return the steps for a clean shutdown. Nothing may be written after them.
 
-        They begin a segment, whose head says how far the log went.
+        They begin a new segment, whose head records the end of the log. Damage to the last frames
+        is then detected as corruption, instead of being mistaken for a torn tail.
         """
-        old = self._end
-        begin = self._roll_segment()
-        return (*begin, _truncate_at(old), _truncate_at(self._end))
+        old_end = self._end
+        roll_steps = self._roll_segment()
+        return (*roll_steps, _truncate_at(old_end), _truncate_at(self._end))
 
     def synced(self, end: Position) -> None:
-        """The steps up to those after which `end` was the log's end are done."""
+        """Record that the log is durable up to `end`, an earlier value of the `end` property."""
         self._synced = max(self._synced, end)
 
     def _is_superseded(self, segment: Segment, before_log: Index) -> bool:
+        """Return whether a segment can be deleted: it is compacted, and a later one is durable."""
         return segment.number < self._synced.segment and segment.highest_index <= before_log
 
     def _append(self, record: Record) -> tuple[Step, ...]:
+        """Return the steps that append and sync a record, in a new segment if this one is full."""
         if self._end.offset >= self._segment_bytes:
             self._segments[-1].full_bytes = self._file_bytes
             return self._roll_segment(record)
@@ -251,7 +258,7 @@ class WriteAheadLog:
         )
 
     def _write_frames(self, file: str, offset: int, *frames: Body) -> list[WriteAt]:
-        """Write what goes to the end of the log, and ends with `END_MARKER`."""
+        """Return the writes that store `frames`, which end with `END_MARKER`, at `offset`."""
         writes: list[WriteAt] = []
         for data in join_short(frames):
             writes.append(WriteAt(file, offset, data))
@@ -260,12 +267,15 @@ class WriteAheadLog:
         return writes
 
     def _roll_segment(self, *records: Record) -> tuple[Step, ...]:
-        """Open a new segment with the records, once the old one is durable (invariant 2)."""
-        old = self._end.segment
-        return (SyncFile(segment_name(old)), *self.begin_segment(old + 1, *records))
+        """Return the steps that sync this segment (invariant 2) and start the next one."""
+        old_segment = self._end.segment
+        return (SyncFile(segment_name(old_segment)), *self.begin_segment(old_segment + 1, *records))
 
-    def begin_segment(self, number: int, *records: Record) -> tuple[Step, ...]:
-        """The steps of a new segment: its head, then the records; the old one is durable."""
+    def begin_segment(self, segment: int, *records: Record) -> tuple[Step, ...]:
+        """Return the steps that write a new segment's head and `records`, and create the next file.
+
+        The previous segment must be synced before these steps run.
+        """
         self._head = attrs.evolve(
             self._head,
             format=FORMAT,
@@ -275,30 +285,31 @@ class WriteAheadLog:
             snapshot=self._snapshot,
         )
         self._entry_positions.close_segment(self._end)
-        # Whatever is written from now on is written after the old segment was synced.
+        # All later frames are written after the old segment has been synced.
         self._synced = max(self._synced, self._end)
-        self._segments.append(Segment(number))
-        self._end = Position(number, 0)
+        self._segments.append(Segment(segment))
+        self._end = Position(segment, 0)
         frames = [self._encode_next_frame(record) for record in (self._head, *records)]
-        file, following = segment_name(number), segment_name(number + 1)
+        file, next_file = segment_name(segment), segment_name(segment + 1)
         self._file_bytes, self._next_segment_bytes = self._next_segment_bytes, 0
-        made = WriteAt(following, 0, b""), SyncDirectory()
+        create_next_file = WriteAt(next_file, 0, b""), SyncDirectory()
         return (
             *self._write_frames(file, 0, *frames, END_MARKER),
             SyncFile(file),
             SyncDirectory(),
-            *made,
+            *create_next_file,
         )
 
-    def _encode_next_frame(self, record: Record, behind: bytes = b"") -> Body:
+    def _encode_next_frame(self, record: Record, suffix: bytes = b"") -> Body:
+        """Encode a record as the next frame, followed by `suffix`, and advance `end`."""
         self._sequence += 1
-        data = encode_frame(self._end.segment, self._sequence, self._synced, record, behind)
-        self._frame_bytes = len(data) - len(behind)
+        data = encode_frame(self._end.segment, self._sequence, self._synced, record, suffix)
+        self._frame_bytes = len(data) - len(suffix)
         self._end = Position(self._end.segment, self._end.offset + self._frame_bytes)
         return data
 
     def _track_write(self, write: Write) -> None:
-        """What the head of the next segment will say."""
+        """Update the entry index, and the state for the next segment's head, from `write`."""
         if write.hard_state is not None:
             self._hard_state = write.hard_state
         if write.truncate_from is not None:
@@ -318,6 +329,7 @@ class WriteAheadLog:
 
 
 def _needs_log_record(write: Write) -> bool:
+    """Return whether a write changes the hard state, the entries or the snapshot metadata."""
     return bool(
         write.entries
         or write.hard_state is not None
@@ -327,7 +339,15 @@ def _needs_log_record(write: Write) -> bool:
 
 
 def open_log(recovered: Recovered, *, segment_bytes: int = SEGMENT_BYTES) -> Opened:
-    """Go on with a log that holds a node, in its next incarnation."""
+    """Open an existing log for the node's next incarnation.
+
+    Args:
+        recovered: The outcome of `Recovery`. Its `head` must not be None.
+        segment_bytes: The size at which a segment is full.
+
+    Returns:
+        The log, the node's restored state, and the steps to perform before the node starts.
+    """
     head = recovered.head
     assert head is not None, "an empty directory holds no node: create_log"
     return _start_incarnation(
@@ -343,11 +363,21 @@ def create_log(
     founding: SnapshotMark | None = None,
     segment_bytes: int = SEGMENT_BYTES,
 ) -> Opened:
-    """Begin the log of a new node, in a directory that holds none.
+    """Create the log of a new node.
 
-    A founded node has its cluster and `founding`, the mark of a snapshot at index 0, in
-    its very first frame: there is no node that is founded by half. A blank one has neither.
-    The snapshot may be that of a backup: then its file is there already.
+    The cluster id and the bootstrap snapshot are stored in the first frame, so bootstrapping is
+    atomic. Omit both for a blank node that will join a cluster.
+
+    Args:
+        recovered: The outcome of `Recovery`. Its `head` must be None.
+        identity: The node's id and name.
+        cluster_id: The id of the cluster to bootstrap.
+        founding: The metadata of the bootstrap snapshot, normally an empty one at index 0. For a
+            snapshot from a backup, the file must already exist.
+        segment_bytes: The size at which a segment is full.
+
+    Returns:
+        The log, the node's initial state, and the steps to perform before the node starts.
     """
     assert recovered.head is None, f"the directory holds {recovered.head}"
     last_included = BEFORE_LOG if founding is None else founding.last_included
@@ -363,6 +393,7 @@ def create_log(
 
 
 def _start_incarnation(head: SegmentHead, recovered: Recovered, segment_bytes: int) -> Opened:
+    """Build the log and the restored state, with steps that start a segment and clean up."""
     log = WriteAheadLog(head, recovered, segment_bytes)
     restored = Restored(
         node_id=head.identity.node_id,
@@ -385,14 +416,14 @@ def _start_incarnation(head: SegmentHead, recovered: Recovered, segment_bytes: i
 
 
 def _sync_recovered(recovered: Recovered) -> tuple[Step, ...]:
-    """Make durable what was read: after a mere kill it may exist in the system's memory only."""
+    """Return the steps that sync the recovered data, which may be only in the page cache."""
     if recovered.end.segment == 0:
         return (SyncDirectory(),)
     return SyncFile(segment_name(recovered.end.segment)), SyncDirectory()
 
 
 def _trim_partial_snapshot(recovered: Recovered) -> tuple[Step, ...]:
-    """Cut off what of a received part may be torn: no reader may find it behind the rest."""
+    """Return the steps that cut the possibly torn tail off a partly received snapshot."""
     if recovered.part is None:
         return ()
     file = received_name(recovered.part.last_included)
@@ -400,7 +431,7 @@ def _trim_partial_snapshot(recovered: Recovered) -> tuple[Step, ...]:
 
 
 def _delete_leftovers(recovered: Recovered) -> tuple[Step, ...]:
-    """Give back the room behind the log's old end, and delete what no frame names."""
+    """Return the steps that truncate the last old segment to its end and delete orphaned files."""
     steps = () if recovered.end.segment == 0 else (_truncate_at(recovered.end),)
     if not recovered.leftovers:
         return steps

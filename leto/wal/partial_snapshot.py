@@ -1,12 +1,11 @@
-"""The beginning of a snapshot that was being received when the node stopped.
+"""Recovery of a snapshot that was partly received when the node stopped.
 
-Responsible for finding it among the files, and for how much of it a transfer may go on
-behind. It performs no read: it says which one is next and is fed the bytes.
+This module finds the file, and computes the size and checksum of the prefix from which the transfer
+can resume.
 
-A receiver asks for a chunk when the one before it is durable, so only the last chunk in
-the file may be torn: as many bytes as a chunk has are left away. Should chunks have been
-larger then than they are now, some of what is torn may stay; like a bit that rots, it is
-found out by the checksum of the whole, and the snapshot is received once more.
+A follower requests a chunk only when the previous one is durable, so only the last chunk can be
+torn, and one chunk's worth of bytes is discarded. If the chunk size was larger before the restart,
+some torn data may remain. The final checksum detects that, and the transfer starts over.
 """
 
 from collections.abc import Mapping
@@ -18,23 +17,25 @@ from leto.wal.disk_ops import ReadAt
 from leto.wal.snapshots import parse_received_name, received_name
 
 
-def find_partial_snapshot(files: Mapping[str, int], named: SnapshotMark | None) -> EntryId | None:
-    """The latest snapshot of which a part is there, and which the named one does not replace."""
-    replaced = EntryId(0, 0) if named is None else named.last_included
-    found = (entry for name in files if (entry := parse_received_name(name)) is not None)
-    return max((entry for entry in found if entry > replaced), default=None)
+def find_partial_snapshot(files: Mapping[str, int], current: SnapshotMark | None) -> EntryId | None:
+    """Return the id of the latest partial snapshot that is newer than `current`, or None."""
+    current_id = EntryId(0, 0) if current is None else current.last_included
+    partial_ids = (
+        entry_id for name in files if (entry_id := parse_received_name(name)) is not None
+    )
+    return max((entry_id for entry_id in partial_ids if entry_id > current_id), default=None)
 
 
 class PartialSnapshotReader:
-    """Reads a part in pieces, as far as it is sure to be durable.
+    """An incremental reader that checksums the durable prefix of a partly received snapshot.
 
-    Perform `step`, `feed` its result, until `step` is None; then `part` says what there is.
+    Perform `step` and `feed` its result until `step` is None. Then `part` has the result.
     """
 
     def __init__(
         self, last_included: EntryId, size_bytes: int, *, chunk_bytes: int, read_bytes: int
     ) -> None:
-        """The file has `size_bytes`, more than the `chunk_bytes` that a chunk has."""
+        """Prepare to read a file of `size_bytes`, except for its last `chunk_bytes`."""
         self._last_included = last_included
         self._size_bytes = size_bytes - chunk_bytes
         self._read_bytes = read_bytes
@@ -43,14 +44,14 @@ class PartialSnapshotReader:
 
     @property
     def step(self) -> ReadAt | None:
-        """The next read; None when all has been read."""
+        """The next disk read, or None when the prefix has been read."""
         size_bytes = min(self._read_bytes, self._size_bytes - self._offset)
         if size_bytes == 0:
             return None
         return ReadAt(received_name(self._last_included), self._offset, size_bytes)
 
     def feed(self, data: bytes) -> None:
-        """The result of the last `step`; nothing means that the file ends here."""
+        """Consume the result of the last `step`. Empty data means the end of the file."""
         self._offset += len(data)
         self._checksum = crc32(data, self._checksum)
         if not data:
@@ -58,7 +59,7 @@ class PartialSnapshotReader:
 
     @property
     def part(self) -> SnapshotPart | None:
-        """What has been read; None if that is nothing."""
+        """The size and checksum of the prefix read so far, or None if it is empty."""
         if self._offset == 0:
             return None
         return SnapshotPart(

@@ -1,12 +1,10 @@
-"""What the log on disk says, record by record.
+"""The three types of WAL record, and their encoding.
 
-Responsible for the three kinds of records and their bytes. A record is the body of one
-frame, and a frame holds all of it or does not count (`leto.wal.frames`).
+Each record is the body of one frame, which makes it atomic (`leto.wal.frames`).
 
 Invariant:
-    Every segment begins with a `SegmentHead` that repeats all that is neither an
-    entry nor said by a later record. So the segments from any one on are a log of
-    their own, once the entries of the older ones are needed no more.
+    Every segment starts with a `SegmentHead`, a checkpoint of all state except the entries. So any
+    suffix of the segments is a complete log, once the earlier entries are compacted.
 """
 
 from struct import Struct
@@ -36,21 +34,21 @@ from leto.wire.values import (
 )
 
 FORMAT: Final = 3
-"""Of segments. A log that a newer Leto wrote is refused, not guessed at.
+"""The version of the segment format. A log with a newer version is rejected.
 
-Since 2 a hard state may say that the node was admitted. One of 1 never does: then what
-the log holds tells, as it did. Since 3 the file of the next segment bears witness that a
-segment was begun. A start begins a segment of the present format.
+Version 2 added `HardState.was_admitted`; in version 1, only the log can show that. Since version 3,
+the existence of the next segment's file proves that a segment was begun. Each start of the node
+begins a segment in the current version.
 """
 _READABLE_FORMATS: Final = (1, 2, 3)
 NEXT_FILE_SINCE_FORMAT: Final = 3
-"""The format since which a segment is begun only where its file had been made before."""
+"""The first version in which the next segment's file is created in advance."""
 
 
 class Position(NamedTuple):
-    """A place in the log: the number of a segment, and an offset into it.
+    """A position in the WAL: a segment number and an offset in that segment.
 
-    A tuple, since two are compared for every frame that is read.
+    It is a tuple because positions are compared for every frame that is read.
     """
 
     segment: int
@@ -58,12 +56,17 @@ class Position(NamedTuple):
 
 
 NOWHERE: Final = Position(0, 0)
-"""Before the first segment."""
+"""The position before the first segment."""
 
 
 @attrs.frozen
 class Owner:
-    """The node to which the data belongs: the id that was born with it, and the member's name."""
+    """The identity of the node that a data directory belongs to.
+
+    Attributes:
+        node_id: The id that was generated when the directory was created.
+        name: The node's name as a member of the cluster.
+    """
 
     node_id: NodeId
     name: str
@@ -71,12 +74,19 @@ class Owner:
 
 @attrs.frozen(kw_only=True)
 class SegmentHead:
-    """The first record of each segment: what the log amounts to at its beginning.
+    """The first record of each segment: a checkpoint of the log's state, without the entries.
 
-    `previous` is where the log ended before. What the previous segment holds beyond
-    that was a tail that a power cut tore, and does not count. `had_peers` says that the node
-    once had other members beside it: the log may have forgotten them. Older releases neither
-    write it nor mind it.
+    Attributes:
+        identity: The node that owns the log.
+        cluster_id: The node's cluster, or `NO_CLUSTER`.
+        incarnation: The run of the node that wrote the segment.
+        hard_state: The term and the vote.
+        snapshot: The metadata of the current snapshot, or None.
+        last_index: The index of the last entry before this segment.
+        previous: The end of the log in the previous segment. Any data after that is a torn tail.
+        had_peers: Whether the node has ever been in a cluster with other members, which the log may
+            no longer show. Older releases neither write nor read this field.
+        format: The version of the segment format.
     """
 
     identity: Owner
@@ -92,20 +102,20 @@ class SegmentHead:
 
 @attrs.frozen
 class ClusterJoined:
-    """The cluster that answered the JOIN of a blank node."""
+    """A record of the cluster that accepted a blank node's JOIN."""
 
     cluster_id: ClusterId
 
 
 Record: TypeAlias = SegmentHead | ClusterJoined | Write
-"""A `Write` as the log holds it: its chunk is in the snapshot's file."""
+"""Any WAL record. A `Write` is stored without its chunk, which goes to the snapshot's file."""
 
 _HEAD: Final = 1
 _CLUSTER: Final = 2
 _WRITE: Final = 3
 
 _HEAD_NUMBERS: Final = Struct(">QQIQQQ")  # node, cluster, incarnation, last index, previous
-_WRITE_NUMBERS: Final = Struct(">BQBQ")  # kind, seq, what it has, truncate from
+_WRITE_NUMBERS: Final = Struct(">BQBQ")  # kind, seq, flags, truncate_from
 
 _HAS_HARD_STATE: Final = 1
 _HAS_TRUNCATION: Final = 2
@@ -114,7 +124,7 @@ _HAS_CLUSTER: Final = 8
 
 
 def encode_record(record: Record) -> Parts:
-    """The body of the frame that holds the record."""
+    """Encode a record as the body of a frame."""
     if isinstance(record, Write):
         return _put_write(record)
     if isinstance(record, SegmentHead):
@@ -123,10 +133,10 @@ def encode_record(record: Record) -> Parts:
 
 
 def decode_record(body: bytes) -> Record:
-    """Undoes `encode_record`.
+    """Decode the body of a frame.
 
     Raises:
-        MalformedError: the bytes are not a record that this version knows.
+        MalformedError: The bytes are not a record that this version supports.
     """
     reader = Reader(body)
     kind = reader.number(U8)
@@ -140,13 +150,14 @@ def decode_record(body: bytes) -> Record:
 
 
 def _put_write(write: Write) -> Parts:
-    has = (
+    """Encode a `Write` record. Flags say which of the optional fields are present."""
+    flags = (
         _HAS_HARD_STATE * (write.hard_state is not None)
         | _HAS_TRUNCATION * (write.truncate_from is not None)
         | _HAS_SNAPSHOT * (write.snapshot is not None)
         | _HAS_CLUSTER * (write.cluster_id is not None)
     )
-    parts: Parts = [_WRITE_NUMBERS.pack(_WRITE, write.seq, has, write.truncate_from or 0)]
+    parts: Parts = [_WRITE_NUMBERS.pack(_WRITE, write.seq, flags, write.truncate_from or 0)]
     if write.hard_state is not None:
         put_hard_state(parts, write.hard_state)
     put_entries(parts, write.entries)
@@ -158,19 +169,21 @@ def _put_write(write: Write) -> Parts:
 
 
 def _read_write(reader: Reader) -> Write:
-    _, seq, has, truncate_from = reader.unpack(_WRITE_NUMBERS)
+    """Decode a `Write` record, starting at its kind byte."""
+    _, seq, flags, truncate_from = reader.unpack(_WRITE_NUMBERS)
     return Write(
         seq=seq,
-        hard_state=read_hard_state(reader) if has & _HAS_HARD_STATE else None,
-        truncate_from=truncate_from if has & _HAS_TRUNCATION else None,
+        hard_state=read_hard_state(reader) if flags & _HAS_HARD_STATE else None,
+        truncate_from=truncate_from if flags & _HAS_TRUNCATION else None,
         entries=read_entries(reader),
-        snapshot=read_snapshot_mark(reader) if has & _HAS_SNAPSHOT else None,
-        cluster_id=reader.number(U64) if has & _HAS_CLUSTER else None,
+        snapshot=read_snapshot_mark(reader) if flags & _HAS_SNAPSHOT else None,
+        cluster_id=reader.number(U64) if flags & _HAS_CLUSTER else None,
     )
 
 
 def _put_head(head: SegmentHead) -> Parts:
-    numbers = _HEAD_NUMBERS.pack(
+    """Encode a `SegmentHead` record."""
+    fixed_fields = _HEAD_NUMBERS.pack(
         head.identity.node_id,
         head.cluster_id,
         head.incarnation,
@@ -178,7 +191,7 @@ def _put_head(head: SegmentHead) -> Parts:
         head.previous.segment,
         head.previous.offset,
     )
-    parts: Parts = [U8.pack(_HEAD), U16.pack(head.format), numbers]
+    parts: Parts = [U8.pack(_HEAD), U16.pack(head.format), fixed_fields]
     parts += text_parts(head.identity.name)
     put_hard_state(parts, head.hard_state)
     parts.append(U8.pack(head.snapshot is not None))
@@ -189,6 +202,7 @@ def _put_head(head: SegmentHead) -> Parts:
 
 
 def _read_head(reader: Reader) -> SegmentHead:
+    """Decode a `SegmentHead` record, starting after its kind byte; reject unknown formats."""
     version = reader.number(U16)
     if version not in _READABLE_FORMATS:
         raise MalformedError(f"this is a log of format {version}, this Leto reads {FORMAT}")

@@ -1,36 +1,32 @@
-"""What a log holds after a crash: found by reading, never by guessing.
+"""Crash recovery: reading and validating the WAL at startup.
 
-Responsible for reading the segments in order, for telling a torn tail from corruption,
-and for what the snapshot files must look like. It performs no read: it says which one is
-next (`step`) and is fed the bytes, so boot runs through the same door as everything.
+Recovery reads the segments in order, distinguishes a torn tail from corruption, and checks that the
+current snapshot's file exists. It does no I/O: the driver performs each `step`, and passes the
+result to `feed`.
 
-How a tail is told from corruption. The good frames of a segment end at the first bad one.
-Three things may be behind that place:
+The good frames of a segment end at the first bad one. What follows decides what that means:
 
-    1. A later segment whose head says that the log ended right there. Then the bad frame
-       was a torn tail, judged and dropped by an earlier boot: go on with that segment.
-    2. A later segment whose head says that the log went on beyond. That head was written
-       after the old segment was synced to its end, so the frame was durable: corruption.
-    3. No head that is good. Then all that follows belongs to the same unsynced tail, or
-       was durable and is damaged. Each frame's sync mark says how far the log was durable
-       when it was written; so if any header behind the place has a mark beyond it, what is
-       bad was durable: corruption. Otherwise nothing says that it was, and all from there
-       on is dropped: of several writes in flight a power cut may keep the second and lose
-       the first, which is not a corruption.
+    1. A later segment's head says that the log ended exactly there. The bad frame is a torn tail
+       that an earlier recovery dropped, so continue with that segment.
+    2. A later segment's head says that the log ended further on. That head was written after the
+       old segment was synced, so the bad frame was durable: this is corruption.
+    3. There is no later valid head. If any later frame header has a sync mark beyond the bad frame,
+       the frame was durable: this is corruption. Otherwise everything from the bad frame on is
+       dropped as a torn tail. It may include intact frames, because a power failure can preserve a
+       later unsynced write and lose an earlier one.
 
-What this cannot see is damage to the last frames that were synced, as long as no later
-frame bears witness: no checksum can tell them from a torn tail. Two frames is the most
-that the node has in flight; and a node that is stopped begins a segment as its last act,
-whose head bears witness to all of them.
+Damage to the last synced frames cannot be distinguished from a torn tail until a later frame has
+been written. That affects at most two frames, the most that a node has in flight. A clean shutdown
+begins a new segment, whose head covers all frames.
 
-That a segment was begun is told by the file of the next one, which is made as soon as the
-head is durable, and before anything is answered that the segment holds: so a head that is bad,
-or a file that is empty or gone, was durable if there is a later file. The last file holds
-nothing yet, or the torn head of a segment; anything else is not a log of ours.
+The loss of a whole segment is detected with the file of the next one. That file is created once the
+segment's head is durable, and before anything in the segment is acknowledged. So a bad head, or an
+empty or missing file, is corruption if a later file exists. The last file may be unused or have a
+torn head; with any other content it is not a Leto log.
 
-A segment that does not continue the one before it, because compaction has deleted what
-lies between (deletions reach the disk in any order), begins the log anew: its head
-repeats what matters, and the image says at the end whether an entry is missing.
+Compaction can leave gaps between segments, because deletions become durable in any order. Replay
+then restarts from the head of the segment after the gap, and checks at the end that no needed entry
+is missing.
 """
 
 from collections.abc import Iterable
@@ -55,36 +51,55 @@ from leto.wal.snapshots import (
 )
 
 LOG_READ_BYTES: Final = 256 << 10
-"""How much is read at a time: some 20 ms of parsing, if every write was small. A node that reads
-its log serves no client yet."""
+"""The size of each read during recovery. Parsing it takes about 20 ms if all writes were small.
+
+That pause is acceptable, because the node serves no clients yet.
+"""
 
 
 @attrs.frozen(kw_only=True)
 class Recovered:
-    """What the directory holds.
+    """The result of a successful recovery, to be passed to `open_log` or `create_log`.
 
-    `head` says what the log amounts to at its end; None if there is no node here.
+    Attributes:
+        head: The state at the end of the log, or None if the directory has no log.
+        entries: The entries after the snapshot's `before_log`.
+        end: The position after the last good frame.
+        last_sequence: The sequence number of that frame.
+        segments: The segments that make up the log.
+        entry_positions: The sparse index of the entries' positions.
+        next_segment: The number of the segment to begin next.
+        next_segment_bytes: The size of that segment's file, if it already exists.
+        part: The usable prefix of a partly received snapshot, or None.
+        leftovers: The orphaned segment and snapshot files, which can be deleted.
+        dropped_tail: A description of the torn tail for the operator, or None if there was none.
     """
 
     head: SegmentHead | None = None
-    entries: tuple[Entry, ...] = ()  # those after the snapshot's `before_log`
+    entries: tuple[Entry, ...] = ()
     end: Position = NOWHERE
-    last_sequence: int = 0  # the number of the log's last frame
+    last_sequence: int = 0
     segments: tuple[Segment, ...] = ()
-    entry_positions: EntryPositions = attrs.field(
-        factory=EntryPositions, eq=False
-    )  # where the entries are
+    entry_positions: EntryPositions = attrs.field(factory=EntryPositions, eq=False)
     next_segment: int = 1
-    next_segment_bytes: int = 0  # that its file has already
-    part: SnapshotPart | None = None  # of a snapshot that was being received
-    leftovers: tuple[str, ...] = ()  # files of ours that nothing names, but for that part
-    dropped_tail: str | None = None  # what was torn and where, for the operator
+    next_segment_bytes: int = 0
+    part: SnapshotPart | None = None
+    leftovers: tuple[str, ...] = ()
+    dropped_tail: str | None = None
 
 
 class Recovery:
-    """Reads a node's log, piece by piece.
+    """An incremental reader that recovers a node's state from its data directory.
 
-    Perform `step`, `feed` its result, until `outcome` says what there is.
+    Perform `step` and `feed` its result until `outcome` is set.
+
+    Args:
+        files: The name and the size in bytes of each file in the directory.
+        chunk_bytes: The size of the chunks in which snapshots are received.
+        piece_bytes: The size of each read.
+
+    Attributes:
+        outcome: `Recovered` or `Corrupt` when recovery has finished; None until then.
     """
 
     def __init__(
@@ -94,28 +109,24 @@ class Recovery:
         chunk_bytes: int,
         piece_bytes: int = LOG_READ_BYTES,
     ) -> None:
-        """The files of the directory, each with its name and its size in bytes.
-
-        `chunk_bytes` is the size of the chunks in which snapshots are received.
-        """
         self._files: Final = dict(files)
         self._read_bytes = piece_bytes
         self._chunk_bytes = chunk_bytes
-        numbers = (segment_number(name) for name in self._files)
-        self._segment_numbers = sorted(number for number in numbers if number is not None)
+        segment_numbers = (segment_number(name) for name in self._files)
+        self._segment_numbers = sorted(number for number in segment_numbers if number is not None)
         self._to_read = iter(self._segment_numbers)
         self._chain = SegmentChain()
         self._reader = SegmentReader(0)
         self._size_bytes = self._offset = 0
         self._part: tuple[PartialSnapshotReader, Recovered] | None = (
-            None  # when all else has been read
+            None  # Set in the last phase, while a partly received snapshot is read.
         )
-        self.outcome: Recovered | Corrupt | None = None  # written once
+        self.outcome: Recovered | Corrupt | None = None
         self._open_next_segment()
 
     @property
     def step(self) -> ReadAt | None:
-        """The next read; None when there is an outcome."""
+        """The next disk read, or None once there is an outcome."""
         if self.outcome is not None:
             return None
         if self._part is not None:
@@ -125,34 +136,39 @@ class Recovery:
 
     @property
     def entries(self) -> tuple[Entry, ...]:
-        """Those that have been read so far: of a damaged log, those before the damage."""
+        """The entries recovered so far. In a corrupt log, these are the ones before the damage."""
         return () if self._chain.image is None else tuple(self._chain.image.entries)
 
     def feed(self, data: bytes) -> None:
-        """The result of the last `step`."""
+        """Consume the result of the last `step`.
+
+        Args:
+            data: The bytes that were read. Empty data means the end of the file.
+        """
         if self._part is not None:
             self._feed_partial_snapshot(*self._part, data)
             return
         self._offset += len(data)
         for frame in self._reader.feed(data):
-            rejection = self._replay_frame(frame)
-            if rejection is not None:
-                self.outcome = rejection.as_corrupt
+            damage = self._replay_frame(frame)
+            if damage is not None:
+                self.outcome = damage.as_corrupt
                 return
         is_unused = self._reader.is_blank and self._reader.end.offset == 0
         if not data or self._offset >= self._size_bytes or is_unused:
             self._close_segment()
 
     def _open_next_segment(self) -> None:
-        """Turn to the next segment that has any bytes; conclude if there is none."""
-        for number in self._to_read:
-            self._size_bytes = self._files[segment_name(number)]
-            self._reader, self._offset = SegmentReader(number), 0
+        """Start reading the next non-empty segment, or finish with the log if there is none."""
+        for segment in self._to_read:
+            self._size_bytes = self._files[segment_name(segment)]
+            self._reader, self._offset = SegmentReader(segment), 0
             if self._size_bytes > 0:
                 return
         self._find_partial_snapshot(self._build_outcome())
 
     def _find_partial_snapshot(self, recovered: Recovered | Corrupt) -> None:
+        """Start reading a resumable partial snapshot if there is one; otherwise set the outcome."""
         if isinstance(recovered, Corrupt) or recovered.head is None:
             self.outcome = recovered
             return
@@ -172,6 +188,7 @@ class Recovery:
     def _feed_partial_snapshot(
         self, reader: PartialSnapshotReader, recovered: Recovered, data: bytes
     ) -> None:
+        """Consume data of the partial snapshot; at its end, set the outcome and keep its file."""
         reader.feed(data)
         if reader.step is not None:
             return
@@ -181,40 +198,40 @@ class Recovery:
         self.outcome = attrs.evolve(recovered, part=part, leftovers=leftovers)
 
     def _close_segment(self) -> None:
+        """Finish the current segment and open the next, unless its format is unknown or foreign."""
         self._reader.finish()
         self._chain.close_segment(self._reader)
-        place, reason = self._reader.end, self._reader.error or ""
+        end, reason = self._reader.end, self._reader.error or ""
         if self._reader.is_unknown_format:
-            self.outcome = Corrupt(
-                segment_name(place.segment), place.offset, reason, UPGRADE_REMEDY
-            )
+            self.outcome = Corrupt(segment_name(end.segment), end.offset, reason, UPGRADE_REMEDY)
         elif self._reader.is_not_a_log:
-            self.outcome = Corrupt(segment_name(place.segment), 0, "this is not a log")
+            self.outcome = Corrupt(segment_name(end.segment), 0, "this is not a log")
         else:
             self._open_next_segment()
 
     def _replay_frame(self, frame: Frame) -> Damage | None:
-        """Let the frame count, unless something speaks against it."""
-        at = Position(self._reader.segment, frame.offset)
+        """Pass a frame to the segment chain; return the damage if it does not fit the log."""
+        position = Position(self._reader.segment, frame.offset)
         is_head = isinstance(frame.record, SegmentHead)
         if is_head != (frame.offset == 0):
-            return Damage(at, "a segment has one head, and begins with it")
+            return Damage(position, "a segment has one head, and begins with it")
         if isinstance(frame.record, SegmentHead):
             return self._chain.enter_segment(
-                at.segment, frame.record, frame.sequence, self._segment_numbers
+                position.segment, frame.record, frame.sequence, self._segment_numbers
             )
-        return self._chain.replay(at, frame.record)
+        return self._chain.replay(position, frame.record)
 
     def _build_outcome(self) -> Recovered | Corrupt:
+        """Check the fully read log, and return the recovered state or the corruption."""
         chain = self._chain
-        rejection = chain.check_complete() or self._check_lost_segment()
-        if rejection is not None:
-            return rejection.as_corrupt
-        if chain.head is None and (widow := self._find_finished_snapshot()) is not None:
-            return Corrupt(widow, 0, "there is a snapshot, but no log that names it")
-        mark = None if chain.image is None else chain.image.snapshot
+        damage = chain.check_complete() or self._check_lost_segment()
+        if damage is not None:
+            return damage.as_corrupt
+        if chain.head is None and (orphan_file := self._find_finished_snapshot()) is not None:
+            return Corrupt(orphan_file, 0, "there is a snapshot, but no log that names it")
+        snapshot = None if chain.image is None else chain.image.snapshot
         next_segment = max([chain.end.segment + 1, *self._segment_numbers])
-        return self._check_snapshot_file(mark) or Recovered(
+        return self._check_snapshot_file(snapshot) or Recovered(
             head=self._final_head(),
             entries=self.entries,
             end=chain.end,
@@ -223,21 +240,21 @@ class Recovery:
             entry_positions=chain.entry_positions,
             next_segment=next_segment,
             next_segment_bytes=self._files.get(segment_name(next_segment), 0),
-            leftovers=self._find_leftovers(mark, next_segment),
+            leftovers=self._find_leftovers(snapshot, next_segment),
             dropped_tail=None if chain.torn is None else str(chain.torn),
         )
 
     def _check_lost_segment(self) -> Damage | None:
-        """One that was durable, since the file after it was made, and is not there to be read."""
+        """Return the damage if a later file proves that an unreadable segment was once durable."""
         head, newest = self._chain.head, max(self._segment_numbers, default=0)
-        is_witness = head is None or head.format >= NEXT_FILE_SINCE_FORMAT
-        if not is_witness or newest <= self._chain.end.segment + 1:
+        creates_next_file = head is None or head.format >= NEXT_FILE_SINCE_FORMAT
+        if not creates_next_file or newest <= self._chain.end.segment + 1:
             return None
         reason = f"the log went on here before {segment_name(newest)} was made, and cannot be read"
         return Damage(Position(newest - 1, 0), reason)
 
     def _final_head(self) -> SegmentHead | None:
-        """What the head of the next segment has to say."""
+        """Return a head with the state at the end of the log, or None if there is no log."""
         head, image = self._chain.head, self._chain.image
         if head is None or image is None:
             return None
@@ -251,29 +268,33 @@ class Recovery:
         )
 
     def _find_finished_snapshot(self) -> str | None:
-        """A file of a name that a snapshot gets when a log is there to name it."""
+        """Return the name of any finished snapshot file in the directory, or None."""
         return next(filter(is_finished_snapshot, sorted(self._files)), None)
 
-    def _check_snapshot_file(self, mark: SnapshotMark | None) -> Corrupt | None:
-        if mark is None or not has_file(mark):
+    def _check_snapshot_file(self, snapshot: SnapshotMark | None) -> Corrupt | None:
+        """Return `Corrupt` if the current snapshot's file is missing or has the wrong size."""
+        if snapshot is None or not has_file(snapshot):
             return None
-        name = snapshot_name(mark.last_included)
+        name = snapshot_name(snapshot.last_included)
         if name not in self._files:
             return Corrupt(name, 0, "the log names this snapshot, but there is no such file")
         size_bytes = self._files[name]
-        if size_bytes != mark.size_bytes:
-            reason = f"it has {size_bytes} bytes where the log says {mark.size_bytes}"
-            return Corrupt(name, min(size_bytes, mark.size_bytes), reason)
+        if size_bytes != snapshot.size_bytes:
+            reason = f"it has {size_bytes} bytes where the log says {snapshot.size_bytes}"
+            return Corrupt(name, min(size_bytes, snapshot.size_bytes), reason)
         return None
 
-    def _find_leftovers(self, mark: SnapshotMark | None, next_segment: int) -> tuple[str, ...]:
-        named = {segment_name(segment.number) for segment in self._chain.segments}
-        named.add(segment_name(next_segment))
-        if mark is not None:
-            named.add(snapshot_name(mark.last_included))
+    def _find_leftovers(self, snapshot: SnapshotMark | None, next_segment: int) -> tuple[str, ...]:
+        """Return the names of the segment and snapshot files that the log does not use."""
+        in_use = {segment_name(segment.number) for segment in self._chain.segments}
+        in_use.add(segment_name(next_segment))
+        if snapshot is not None:
+            in_use.add(snapshot_name(snapshot.last_included))
         return tuple(
             sorted(
-                name for name in self._files if _is_wal_or_snapshot_file(name) and name not in named
+                name
+                for name in self._files
+                if _is_wal_or_snapshot_file(name) and name not in in_use
             )
         )
 

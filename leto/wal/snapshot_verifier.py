@@ -1,12 +1,10 @@
-"""What is read back of a snapshot to be sent, held against its mark.
+"""Verification of a snapshot's checksum while a leader reads it for a follower.
 
-Responsible for noticing that a running node's snapshot is not what was written: the
-follower would find out, reject all of it, ask again, and be sent the same for ever.
-It reads nothing; it is shown each chunk that was read.
+Without it, a leader with a damaged snapshot file would resend the file forever, and the follower
+would reject it each time.
 
-A follower may hold a part already, and then only the rest is read. If that is damaged,
-the follower finds the checksum wrong and asks for everything from the beginning: so
-whatever is damaged is read in a row, from the beginning to the end, in the end.
+Only a transfer that is read sequentially from the start can be verified. That is enough: if a
+resumed transfer is damaged, the follower rejects it and requests the snapshot from the start.
 """
 
 from typing import Final
@@ -20,48 +18,55 @@ from leto.wal.corruption import Corrupt
 from leto.wal.snapshots import snapshot_name
 
 TRANSFERS_MAX: Final = 64
-"""How many are followed at a time. Those that were given up are forgotten in their order."""
+"""The maximum number of transfers to track. Beyond it, the oldest one is forgotten."""
 
 
 @attrs.define
 class _ReadProgress:
-    """How much of a snapshot has been read in a row, and the checksum of that."""
+    """The size and the CRC-32 of the prefix of a snapshot that a transfer has read."""
 
     size_bytes: int = 0
     checksum: int = 0
 
 
 class SnapshotVerifier:
-    """Follows the transfers. O(bytes) in all."""
+    """A running checksum for each snapshot transfer. The total cost is O(bytes)."""
 
     def __init__(self) -> None:
-        self._reads: dict[int, _ReadProgress] = {}  # by transfer, the oldest first
+        self._reads: dict[int, _ReadProgress] = {}  # by transfer id, oldest first
 
-    def check(self, order: ReadSnapshotChunk, mark: SnapshotMark, data: bytes) -> Corrupt | None:
-        """A chunk of the snapshot of that mark was read; says what is wrong, if anything."""
-        if len(data) < order.size_bytes:
-            return _corruption(order, len(data), "it ends too early")
-        if order.offset == 0:
-            self._start_transfer(order.transfer)
-        read = self._reads.get(order.transfer)
-        if read is None or read.size_bytes != order.offset:
-            return None  # it was asked for from the middle on, or once more
-        read.size_bytes += len(data)
-        read.checksum = crc32(data, read.checksum)
-        if read.size_bytes < mark.size_bytes:
+    def check(
+        self, request: ReadSnapshotChunk, snapshot: SnapshotMark, data: bytes
+    ) -> Corrupt | None:
+        """Add a chunk to its transfer's checksum; return `Corrupt` if the file is damaged.
+
+        A short read is detected immediately, and a wrong checksum with the last chunk.
+        """
+        if len(data) < request.size_bytes:
+            return _corruption(request, len(data), "it ends too early")
+        if request.offset == 0:
+            self._start_transfer(request.transfer)
+        progress = self._reads.get(request.transfer)
+        if progress is None or progress.size_bytes != request.offset:
+            return None  # a resumed transfer, or a repeated chunk
+        progress.size_bytes += len(data)
+        progress.checksum = crc32(data, progress.checksum)
+        if progress.size_bytes < snapshot.size_bytes:
             return None
-        del self._reads[order.transfer]
-        if read.checksum != mark.checksum:
-            return _corruption(order, len(data), "its checksum does not match")
+        del self._reads[request.transfer]
+        if progress.checksum != snapshot.checksum:
+            return _corruption(request, len(data), "its checksum does not match")
         return None
 
-    def _start_transfer(self, transfer: int) -> None:
-        self._reads.pop(transfer, None)
-        self._reads[transfer] = _ReadProgress()
+    def _start_transfer(self, transfer_id: int) -> None:
+        """Start or restart a transfer's checksum, evicting the oldest if there are too many."""
+        self._reads.pop(transfer_id, None)
+        self._reads[transfer_id] = _ReadProgress()
         if len(self._reads) > TRANSFERS_MAX:
             del self._reads[next(iter(self._reads))]
 
 
-def _corruption(order: ReadSnapshotChunk, read_bytes: int, what: str) -> Corrupt:
-    name = snapshot_name(order.last_included)
-    return Corrupt(name, order.offset + read_bytes, f"the snapshot is damaged: {what}")
+def _corruption(request: ReadSnapshotChunk, read_bytes: int, reason: str) -> Corrupt:
+    """Build the report for damage found after reading `read_bytes` of the requested chunk."""
+    name = snapshot_name(request.last_included)
+    return Corrupt(name, request.offset + read_bytes, f"the snapshot is damaged: {reason}")

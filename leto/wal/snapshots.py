@@ -1,19 +1,17 @@
-"""Snapshot files: written aside, synced, renamed, named by a frame, read back in pieces.
+"""Snapshot files: their names, and the disk steps that write, finish, read and delete them.
 
-Responsible for their names, and for the steps that write, finish, read and delete them.
-It does not know what is in a snapshot, nor when one is wanted.
-
-A snapshot that our own state machine writes and one that a leader sends may be of
-the same entry at the same time, so each is written to a file of its own. Which one a
-mark names is told by its size and checksum.
+A snapshot is written to a temporary file, synced and renamed. A WAL record with its metadata
+(`SnapshotMark`) then makes it current. A local snapshot and one from a leader may cover the same
+entry at the same time, so they use different temporary files; the size and checksum in the metadata
+identify the right one.
 
 Invariants:
-    1. A file is renamed to its final name after its content is durable, and the rename is
-       durable before the frame that names it is written.
-    2. A file of a final name is never written to.
-    3. What no mark names may be deleted at boot, whatever its name says. What was being
-       received may stay instead (`leto.wal.partial_snapshot`): it is not a snapshot yet, and the
-       checksum of the whole decides whether it becomes one.
+    1. A file gets its final name only after its content is durable, and the rename is durable
+       before the metadata is written to the WAL.
+    2. A file with a final name is never modified.
+    3. A snapshot file that the WAL does not refer to may be deleted at startup. A partly received
+       one may be kept instead (`leto.wal.partial_snapshot`); its final checksum decides whether it
+       is used.
 """
 
 import re
@@ -30,7 +28,7 @@ from leto.wal.corruption import Corrupt
 from leto.wal.disk_ops import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, WriteAt
 
 SNAPSHOT_READ_BYTES: Final = 256 << 10
-"""How much of a snapshot is read at a time."""
+"""The size of each read when a snapshot is loaded."""
 
 _PREFIX: Final = "snapshot-"
 _FINISHED_SUFFIX: Final = ".snapshot"
@@ -40,34 +38,34 @@ _RECEIVED_NAME: Final = re.compile(r"snapshot-([1-9]\d*)-([1-9]\d*)\.received\.p
 
 
 def snapshot_name(last_included: EntryId) -> str:
-    """The file of a finished snapshot."""
+    """Return the file name of the finished snapshot that ends at `last_included`."""
     return _file_name(last_included, _FINISHED_SUFFIX)
 
 
 def received_name(last_included: EntryId) -> str:
-    """The file of a leader's snapshot that is being received."""
+    """Return the name of the temporary file for a snapshot that is received from a leader."""
     return _file_name(last_included, _RECEIVED_SUFFIX)
 
 
 def parse_received_name(name: str) -> EntryId | None:
-    """The snapshot that was being received in the file; None if that is no such file."""
+    """Return the `last_included` in a name from `received_name`, or None for any other name."""
     match = _RECEIVED_NAME.fullmatch(name)
     return None if match is None else EntryId(term=int(match[2]), index=int(match[1]))
 
 
 def is_snapshot_file(name: str) -> bool:
-    """Whether the file is ours to delete if no mark names it."""
+    """Return whether this is the name of a snapshot file, finished or temporary."""
     return name.startswith(_PREFIX) and name.endswith((_FINISHED_SUFFIX, _PARTIAL_SUFFIX))
 
 
 def is_finished_snapshot(name: str) -> bool:
-    """Whether the file has been a snapshot that counts, or was about to."""
+    """Return whether this is the final name of a snapshot file, not a temporary one."""
     return name.startswith(_PREFIX) and name.endswith(_FINISHED_SUFFIX)
 
 
-def has_file(mark: SnapshotMark) -> bool:
-    """Whether the snapshot has content; a founding one has none, and so no file."""
-    return mark.size_bytes > 0
+def has_file(snapshot: SnapshotMark) -> bool:
+    """Return whether a snapshot has a file. An empty one, such as at bootstrap, has none."""
+    return snapshot.size_bytes > 0
 
 
 def _file_name(last_included: EntryId, suffix: str) -> str:
@@ -75,16 +73,23 @@ def _file_name(last_included: EntryId, suffix: str) -> str:
 
 
 def read_chunk(order: ReadSnapshotChunk) -> ReadAt:
-    """The step that reads what a follower is to be sent."""
+    """Translate a `ReadSnapshotChunk` action into a disk read.
+
+    Args:
+        order: The action.
+
+    Returns:
+        The step whose result is the `data` of the `SnapshotChunkRead` event.
+    """
     return ReadAt(snapshot_name(order.last_included), order.offset, order.size_bytes)
 
 
 class SnapshotWriter:
-    """Writes what the state machine yields, piece by piece, to a file of no name yet.
+    """A writer that stores a local snapshot in a temporary file, chunk by chunk.
 
-    There is no such file: none is taken twice in one life, and boot deletes those of others.
-    Each piece is synced on its own: one sync at the end would hold up the log, which
-    shares the disk lane, for as long as all of it takes.
+    The file is always new: a run never takes the same snapshot twice, and startup deletes old
+    temporary files. Each chunk is synced separately, because one large sync at the end would block
+    the WAL, which shares the disk queue.
     """
 
     def __init__(self, last_included: EntryId) -> None:
@@ -94,7 +99,7 @@ class SnapshotWriter:
         self.file = _file_name(last_included, _PARTIAL_SUFFIX)
 
     def append(self, data: bytes) -> tuple[Step, ...]:
-        """The steps that keep the next piece."""
+        """Add a chunk to the size and checksum, and return the steps that write and sync it."""
         write = WriteAt(self.file, self.size_bytes, data)
         self.size_bytes += len(data)
         self.checksum = crc32(data, self.checksum)
@@ -102,23 +107,23 @@ class SnapshotWriter:
 
     @property
     def taken(self) -> SnapshotTaken:
-        """What to tell the node once the steps of all pieces have been done."""
+        """The event to report to the node once the steps of all chunks are complete."""
         return SnapshotTaken(
             last_included=self.last_included, size_bytes=self.size_bytes, checksum=self.checksum
         )
 
-    def matches(self, mark: SnapshotMark) -> bool:
-        """Whether the mark names what was written here."""
+    def matches(self, snapshot: SnapshotMark) -> bool:
+        """Return whether `snapshot` is the metadata of the content that this writer has written."""
         return (self.last_included, self.size_bytes, self.checksum) == (
-            mark.last_included,
-            mark.size_bytes,
-            mark.checksum,
+            snapshot.last_included,
+            snapshot.size_bytes,
+            snapshot.checksum,
         )
 
 
 @attrs.define
 class SnapshotFiles:
-    """The snapshot files of a node's directory. Written by its own methods only."""
+    """The snapshot files in a node's directory: finished, being written and being received."""
 
     _finished: dict[EntryId, SnapshotMark] = attrs.field(factory=dict[EntryId, SnapshotMark])
     _writer: SnapshotWriter | None = None
@@ -126,76 +131,87 @@ class SnapshotFiles:
 
     @classmethod
     def after_recovery(
-        cls, mark: SnapshotMark | None, part: SnapshotPart | None = None
+        cls, snapshot: SnapshotMark | None, part: SnapshotPart | None = None
     ) -> "SnapshotFiles":
-        """What there is after a boot, which deletes all but the named one and a part."""
-        finished = {mark.last_included: mark} if mark is not None and has_file(mark) else {}
+        """Create the state after startup, when only the current and a partial snapshot remain."""
+        finished = (
+            {snapshot.last_included: snapshot}
+            if snapshot is not None and has_file(snapshot)
+            else {}
+        )
         return cls(finished, None, None if part is None else part.last_included)
 
     @property
     def size_bytes(self) -> int:
-        """How large the latest finished snapshot is."""
+        """The size of the latest finished snapshot, or 0 if there is none."""
         return self._finished[max(self._finished)].size_bytes if self._finished else 0
 
     def mark_of(self, last_included: EntryId) -> SnapshotMark | None:
-        """What the finished snapshot of that entry must be; None if there is none."""
+        """Return the metadata of the finished snapshot at `last_included`, or None."""
         return self._finished.get(last_included)
 
     def take(self, last_included: EntryId) -> SnapshotWriter:
-        """Begin to write a snapshot of our own."""
+        """Start a local snapshot, and return its writer."""
         self._writer = SnapshotWriter(last_included)
         return self._writer
 
     def steps_for_chunk(self, chunk: SnapshotChunk) -> tuple[Step, ...]:
-        """The steps that keep a piece of a snapshot that is being received."""
+        """Return the steps that store a chunk of a snapshot that is being received."""
         file = received_name(chunk.last_included)
-        write = (WriteAt(file, chunk.offset, chunk.data), SyncFile(file))
+        write_steps = (WriteAt(file, chunk.offset, chunk.data), SyncFile(file))
         if chunk.offset > 0:
-            return write
-        # A transfer begins, or begins again. That the file is there is durable from now on.
-        fresh = tuple(Delete(received_name(i)) for i in self._start_receiving(chunk.last_included))
-        return (*fresh, *write, SyncDirectory())
+            return write_steps
+        # A transfer starts or restarts: delete stale files, and make the new file's name durable.
+        deletions = tuple(
+            Delete(received_name(stale_id))
+            for stale_id in self._start_receiving(chunk.last_included)
+        )
+        return (*deletions, *write_steps, SyncDirectory())
 
     def _start_receiving(self, last_included: EntryId) -> tuple[EntryId, ...]:
-        given_up, self._receiving = self._receiving, last_included
-        if given_up is None or given_up == last_included:
+        """Start receiving a snapshot; return the ids whose temporary files must be deleted."""
+        previous, self._receiving = self._receiving, last_included
+        if previous is None or previous == last_included:
             return (last_included,)
-        return (given_up, last_included)
+        return (previous, last_included)
 
-    def finish(self, mark: SnapshotMark) -> tuple[Step, ...]:
-        """The steps before the frame that carries the mark (invariant 1)."""
-        if not has_file(mark) or mark.last_included in self._finished:
+    def finish(self, snapshot: SnapshotMark) -> tuple[Step, ...]:
+        """Return the steps that give a snapshot's file its final name, if it does not have it yet.
+
+        They must come before the WAL record with the metadata (invariant 1).
+        """
+        if not has_file(snapshot) or snapshot.last_included in self._finished:
             return ()
-        self._finished[mark.last_included] = mark
-        source = self._take_source_file(mark)
+        self._finished[snapshot.last_included] = snapshot
+        source = self._take_source_file(snapshot)
         return (
             SyncFile(source),
-            Rename(source, snapshot_name(mark.last_included)),
+            Rename(source, snapshot_name(snapshot.last_included)),
             SyncDirectory(),
         )
 
-    def _take_source_file(self, mark: SnapshotMark) -> str:
+    def _take_source_file(self, snapshot: SnapshotMark) -> str:
+        """Return the name of the temporary file that holds `snapshot`, and stop tracking it."""
         writer = self._writer
-        if writer is not None and writer.matches(mark):
+        if writer is not None and writer.matches(snapshot):
             self._writer = None
             return writer.file
-        assert self._receiving == mark.last_included, (
-            f"snapshot was never written: {mark.last_included}"
+        assert self._receiving == snapshot.last_included, (
+            f"snapshot was never written: {snapshot.last_included}"
         )
         self._receiving = None
-        return received_name(mark.last_included)
+        return received_name(snapshot.last_included)
 
     def delete_older_than(self, last_included: EntryId) -> tuple[Step, ...]:
-        """The steps that delete every finished snapshot that this one replaces.
+        """Return the steps that delete the snapshots that the one at `last_included` supersedes.
 
-        A later one may be there already: the frame that names it is on its way. A part
-        of one that it replaces goes too: no leader sends the rest any more. So does one of
-        our own that it has overtaken: no mark will ever name that.
+        That includes temporary files, local or received, that are not newer: they will never be
+        finished. A newer finished snapshot is kept, because its metadata is about to be written.
         """
-        replaced = [other for other in self._finished if other < last_included]
-        names = [snapshot_name(other) for other in replaced]
-        for other in replaced:
-            del self._finished[other]
+        superseded = [snapshot_id for snapshot_id in self._finished if snapshot_id < last_included]
+        names = [snapshot_name(snapshot_id) for snapshot_id in superseded]
+        for snapshot_id in superseded:
+            del self._finished[snapshot_id]
         if self._receiving is not None and self._receiving <= last_included:
             names.append(received_name(self._receiving))
             self._receiving = None
@@ -206,10 +222,14 @@ class SnapshotFiles:
 
 
 class SnapshotReader:
-    """Reads a named snapshot in pieces, and checks it against its mark.
+    """An incremental reader for a snapshot file, which verifies its size and checksum.
 
-    Perform `step`, `feed` its result, until `step` is None. What was fed may be used
-    at once; but unless the last `feed` returned None, it was not the snapshot.
+    Perform `step` and `feed` its result until `step` is None. The data may be processed as it
+    arrives, but it is valid only if no call to `feed`, including the last, returns `Corrupt`.
+
+    Args:
+        mark: The snapshot's metadata.
+        piece_bytes: The size of each read.
     """
 
     def __init__(self, mark: SnapshotMark, piece_bytes: int = SNAPSHOT_READ_BYTES) -> None:
@@ -221,12 +241,20 @@ class SnapshotReader:
 
     @property
     def step(self) -> ReadAt | None:
-        """The next read; None when all has been read."""
+        """The next disk read, or None when the whole snapshot has been read."""
         size_bytes = min(self._read_bytes, self._mark.size_bytes - self._offset)
         return ReadAt(self.file, self._offset, size_bytes) if size_bytes > 0 else None
 
     def feed(self, data: bytes) -> Corrupt | None:
-        """The result of the last `step`; says what is wrong with the file, if anything."""
+        """Consume the result of the last `step`.
+
+        Args:
+            data: The bytes that were read.
+
+        Returns:
+            `Corrupt` if the file is too short, or is complete with a wrong checksum; otherwise
+            None.
+        """
         self._offset += len(data)
         self._checksum = crc32(data, self._checksum)
         if not data:
@@ -235,5 +263,5 @@ class SnapshotReader:
             return self._corrupt("its checksum does not match")
         return None
 
-    def _corrupt(self, what: str) -> Corrupt:
-        return Corrupt(self.file, self._offset, f"the snapshot is damaged: {what}")
+    def _corrupt(self, reason: str) -> Corrupt:
+        return Corrupt(self.file, self._offset, f"the snapshot is damaged: {reason}")
