@@ -1,11 +1,17 @@
-"""What travels between nodes, as bytes.
+"""The binary protocol between nodes.
 
-Reading order: `values` (the bytes of entries, marks, configurations; the log on disk
-shares them), `frames` (cutting a stream into pieces), `handshake` (which nodes may
-talk), `auth` (of the cluster's secret), `forwarding` (what leaders do for other nodes' clients), `consistency_check` (what all of them hold), `messages` (the table of all that nodes say).
+A connection feeds incoming bytes to its `FrameReader`, calls `decode` on each frame, and transmits
+the bytes that `encode` returns. Each side first sends `Hello`, and checks the peer's with
+`check_hello`.
 
-A link feeds what arrives to its `FrameReader`, `decode`s each frame, and transmits
-what `encode` returns. The first word on each side is `Hello`; `check_hello` decides.
+The modules, in reading order:
+    - `values`: the encoding of entries, configurations and other values, shared with the WAL.
+    - `frames`: the framing of the byte stream.
+    - `handshake`: the messages that open, keep alive and close a connection.
+    - `auth`: authentication with the cluster's secret.
+    - `forwarding`: the requests that followers forward to the leader.
+    - `consistency_check`: the messages for comparing the nodes' data.
+    - `messages`: the table of frame types, and the encoding of Raft's messages.
 """
 
 from leto.wire.auth import NONCE_BYTES, Proof, compute_proof

@@ -1,11 +1,11 @@
-"""How a node proves that it knows the cluster's secret, without sending it.
+"""Challenge-response authentication with the cluster's shared secret.
 
-Responsible for the bytes of a proof: HMAC-SHA256 over which side speaks and what both have said, the
-numbers among it that each has chosen for this connection. So a proof is of no use on another
-connection, nor for the side that has received it.
+A proof is an HMAC-SHA256 over the sender's role in the connection and the handshake data of both
+sides, which includes a nonce from each. So it cannot be replayed on another connection, or
+reflected back to its sender.
 
-It says who was there when the connection began. What follows is as safe as the way it takes: against an
-attacker between two nodes only TLS helps.
+The proof authenticates only the start of a connection. Protection against a man in the middle
+requires TLS.
 """
 
 from hashlib import sha256
@@ -22,22 +22,25 @@ NONCE_BYTES: Final = 16
 
 @attrs.frozen
 class Proof:
-    """A node's answer to the other one's `Hello`."""
+    """The response to a peer's `Hello`, which proves that the sender knows the secret."""
 
     proof: bytes
 
 
-def compute_proof(secret: str, speaker: bytes, *said: bytes) -> bytes:
-    """The proof of one side."""
-    parts = [part for blob in (speaker, *said) for part in blob_parts(blob)]
+def compute_proof(secret: str, role: bytes, *transcript: bytes) -> bytes:
+    """Return the HMAC of the sender's `role` and the handshake `transcript`, keyed by the secret.
+
+    Each input is prefixed with its length, so that the concatenation is unambiguous.
+    """
+    parts = [part for blob in (role, *transcript) for part in blob_parts(blob)]
     return digest(sha256(secret.encode()).digest(), join_parts(parts), "sha256")
 
 
 def put_proof(proof: Proof) -> Parts:
-    """The body of a Proof."""
+    """Encode a `Proof` as a frame body."""
     return blob_parts(proof.proof)
 
 
 def read_proof(reader: Reader) -> Proof:
-    """Undoes `put_proof`."""
+    """Decode a `Proof` from a frame body."""
     return Proof(read_blob(reader))

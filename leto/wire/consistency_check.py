@@ -1,7 +1,6 @@
-"""What nodes say while they compare what they hold.
+"""The message that nodes exchange to compare their data.
 
-Responsible for the one word of all of that. What follows from it is known to
-`leto.server.keys.consistency_check`.
+The protocol is in `leto.server.keys.consistency_check`.
 """
 
 from enum import IntEnum
@@ -12,41 +11,41 @@ import attrs
 
 from leto.wire.values import MalformedError, Parts, Reader, blob_parts, read_blob
 
-_HEAD: Final = Struct(">BQI")  # subject, comparison, place
+_HEAD: Final = Struct(">BQI")  # subject, check id, index
 
 
 class Subject(IntEnum):
-    """What is said, or asked for."""
+    """The type of a `CheckMessage`."""
 
-    DIGESTS = 0  # of the sender's content: to the leader
-    KEYS_REQUEST = 1  # those of one part, with digests
+    DIGESTS = 0  # the digests of the sender's data, sent to the leader
+    KEYS_REQUEST = 1  # requests the keys of one partition, with their digests
     KEYS = 2
-    CONTENT_REQUEST = 3  # one piece of it
-    CONTENT = 4  # which is empty behind the last one
-    RESULT = 5  # of a comparison: from the leader
+    CONTENT_REQUEST = 3  # requests one chunk of the data
+    CONTENT = 4  # one chunk; empty after the last one
+    RESULT = 5  # the result of the check, sent by the leader
 
 
 @attrs.frozen
 class CheckMessage:
-    """Something about a comparison."""
+    """A message in the consistency check `check_id`. The meaning of `data` depends on `subject`."""
 
     subject: Subject
     check_id: int
-    index: int = 0  # the number of the part, or of the piece
+    index: int = 0  # the index of the partition or chunk
     data: bytes = b""
 
 
-def put_check_message(word: CheckMessage) -> Parts:
-    """The body of a ComparisonWord."""
-    return [_HEAD.pack(word.subject, word.check_id, word.index), *blob_parts(word.data)]
+def put_check_message(message: CheckMessage) -> Parts:
+    """Encode a `CheckMessage` as a frame body."""
+    return [_HEAD.pack(message.subject, message.check_id, message.index), *blob_parts(message.data)]
 
 
 def read_check_message(reader: Reader) -> CheckMessage:
-    """Undoes `put_check_message`."""
-    subject, comparison, place = reader.unpack(_HEAD)
+    """Decode a `CheckMessage` from a frame body; an unknown subject is malformed."""
+    subject, check_id, index = reader.unpack(_HEAD)
     if subject not in _SUBJECTS:
         raise MalformedError(f"a comparison has no subject {subject}")
-    return CheckMessage(Subject(subject), comparison, place, read_blob(reader))
+    return CheckMessage(Subject(subject), check_id, index, read_blob(reader))
 
 
 _SUBJECTS: Final = frozenset(int(subject) for subject in Subject)

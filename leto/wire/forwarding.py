@@ -1,8 +1,8 @@
-"""What a node that follows has its leader do for its clients.
+"""The messages with which a follower forwards its clients' requests to the leader.
 
-Responsible for four words: a batch of writes for the log (`ForwardedBatch`), and why one was not
-taken (`BatchRejected`); an operator's order (`ForwardedAdminCommand`), and its answer (`AdminCommandResponse`).
-That a batch was taken needs no word: the log tells.
+Writes travel in a `ForwardedBatch`. The leader responds only if it rejects them (`BatchRejected`);
+the follower sees an accepted batch in the log. A `ForwardedAdminCommand` is answered with an
+`AdminCommandResponse`.
 """
 
 from enum import IntEnum
@@ -23,57 +23,57 @@ from leto.wire.values import (
     validate_counter,
 )
 
-_BATCH: Final = Struct(">QQQQB")  # term, life, number, users, and these:
+_BATCH: Final = Struct(">QQQQB")  # term, incarnation, batch id, ACL fingerprint, flags
 BATCH_DATA_OFFSET: Final = _BATCH.size + U32.size
 _MAY_GROW: Final = 1
 _HAS_SCRIPTS: Final = 2
 _IS_WITHDRAWN: Final = 4
-_REJECTED: Final = Struct(">QH")  # number, reason
+_REJECTED: Final = Struct(">QH")  # batch id, rejection code
 
 
 @attrs.frozen(kw_only=True)
 class ForwardedBatch:
-    """Writes of the sender's clients, to be put into the log in this term or never.
+    """A batch of client writes, which the leader must append in `term` or not at all.
 
-    With `is_withdrawn` there are none: the batch of that number is not to be put there any more, if
-    the leader has not done so. Version 1.1 of the wire did not know this, nor `until_ms`.
+    If `is_withdrawn` is set, the message has no writes. It cancels the batch `batch_id`, unless the
+    leader has already appended it. Protocol version 1.1 had neither this flag nor `until_ms`.
     """
 
     term: Term
-    incarnation: int  # of the sender's process
-    batch_id: int  # of its batches in that life: one that comes again is the same
-    acl_fingerprint: int  # the fingerprint of the users by which the sender has judged its clients
-    may_grow: bool  # the data, by any of the writes
-    has_scripts: bool = False  # which the leader has to run before it proposes them
-    # The ticket and the requests, as the log has them: see `leto.server.log.entries`.
+    incarnation: int  # identifies the run of the sender's process
+    batch_id: int  # unique within the incarnation, so that duplicates can be detected
+    acl_fingerprint: int  # identifies the ACL with which the sender authorized the writes
+    may_grow: bool  # some write may add data
+    has_scripts: bool = False  # the leader must run the scripts before it proposes the batch
+    # The ticket and the requests, in the log's encoding; see `leto.server.log.entries`.
     data: bytes
-    # The batch may be part of an entry whose stamp is not a later; 0: of any.
+    # The latest timestamp that the batch's log entry may have, or 0 for no limit.
     until_ms: int = 0
     is_withdrawn: bool = False
-    # CRC-32 of long data, if it is known.
+    # The CRC-32 of `data`, if it is large and the checksum is already known.
     checksum: int | None = attrs.field(default=None, eq=False)
 
 
 class RejectionCode(IntEnum):
-    """What the sender may do about it."""
+    """The way in which the sender should handle a rejected batch."""
 
-    FINAL = 0  # tell its clients the reason
-    LATER = 1  # send the writes again a little later, as another batch
-    GROWTH = 2  # send those again that make no data larger, and refuse the others
+    FINAL = 0  # return the error to the clients
+    LATER = 1  # retry the writes shortly, in a new batch
+    GROWTH = 2  # retry the writes that add no data, and reject the others
 
 
 @attrs.frozen
 class BatchRejected:
-    """A batch is not in the log, and never will be."""
+    """The leader's response that a forwarded batch is not in the log, and never will be."""
 
     batch_id: int
     code: RejectionCode
-    reason: str  # the error that clients are told
+    reason: str  # the error message for clients
 
 
 @attrs.frozen
 class ForwardedAdminCommand:
-    """An operator's command that only the leader can carry out, in RESP."""
+    """An admin command that only the leader can execute, encoded in RESP."""
 
     request_id: int
     request: bytes
@@ -81,30 +81,30 @@ class ForwardedAdminCommand:
 
 @attrs.frozen
 class AdminCommandResponse:
-    """The reply to an order, in RESP3."""
+    """The reply to a `ForwardedAdminCommand`, encoded in RESP3."""
 
     request_id: int
     reply: bytes
 
 
 def put_batch(batch: ForwardedBatch) -> Parts:
-    """The body of a ForwardedBatch."""
+    """Encode a `ForwardedBatch` as a frame body."""
     flags = _MAY_GROW * batch.may_grow | _HAS_SCRIPTS * batch.has_scripts
     flags |= _IS_WITHDRAWN * batch.is_withdrawn
-    numbers = _BATCH.pack(
+    fixed_fields = _BATCH.pack(
         batch.term, batch.incarnation, batch.batch_id, batch.acl_fingerprint, flags
     )
-    return [numbers, *blob_parts(batch.data, batch.checksum), U64.pack(batch.until_ms)]
+    return [fixed_fields, *blob_parts(batch.data, batch.checksum), U64.pack(batch.until_ms)]
 
 
 def read_batch(reader: Reader) -> ForwardedBatch:
-    """Undoes `put_batch`."""
-    term, life, number, users, flags = reader.unpack(_BATCH)
+    """Decode a `ForwardedBatch` from a frame body."""
+    term, incarnation, batch_id, acl_fingerprint, flags = reader.unpack(_BATCH)
     return ForwardedBatch(
         term=validate_counter(term),
-        incarnation=life,
-        batch_id=number,
-        acl_fingerprint=users,
+        incarnation=incarnation,
+        batch_id=batch_id,
+        acl_fingerprint=acl_fingerprint,
         may_grow=bool(flags & _MAY_GROW),
         has_scripts=bool(flags & _HAS_SCRIPTS),
         is_withdrawn=bool(flags & _IS_WITHDRAWN),
@@ -113,35 +113,35 @@ def read_batch(reader: Reader) -> ForwardedBatch:
     )
 
 
-def put_batch_rejected(refused: BatchRejected) -> Parts:
-    """The body of a BatchRefused."""
-    return [_REJECTED.pack(refused.batch_id, refused.code), *text_parts(refused.reason)]
+def put_batch_rejected(rejection: BatchRejected) -> Parts:
+    """Encode a `BatchRejected` as a frame body."""
+    return [_REJECTED.pack(rejection.batch_id, rejection.code), *text_parts(rejection.reason)]
 
 
 def read_batch_rejected(reader: Reader) -> BatchRejected:
-    """Undoes `put_batch_rejected`; a code that this version does not know is final."""
-    number, code = reader.unpack(_REJECTED)
-    known = RejectionCode(code) if code in _CODES else RejectionCode.FINAL
-    return BatchRejected(number, known, reader.text())
+    """Decode a `BatchRejected` from a frame body. An unknown code is treated as `FINAL`."""
+    batch_id, raw_code = reader.unpack(_REJECTED)
+    code = RejectionCode(raw_code) if raw_code in _CODES else RejectionCode.FINAL
+    return BatchRejected(batch_id, code, reader.text())
 
 
-def put_admin_command(order: ForwardedAdminCommand) -> Parts:
-    """The body of a ForwardedOrder."""
-    return [U64.pack(order.request_id), *blob_parts(order.request)]
+def put_admin_command(command: ForwardedAdminCommand) -> Parts:
+    """Encode a `ForwardedAdminCommand` as a frame body."""
+    return [U64.pack(command.request_id), *blob_parts(command.request)]
 
 
 def read_admin_command(reader: Reader) -> ForwardedAdminCommand:
-    """Undoes `put_admin_command`."""
+    """Decode a `ForwardedAdminCommand` from a frame body."""
     return ForwardedAdminCommand(reader.number(U64), read_blob(reader))
 
 
-def put_admin_response(answer: AdminCommandResponse) -> Parts:
-    """The body of an OrderAnswered."""
-    return [U64.pack(answer.request_id), *blob_parts(answer.reply)]
+def put_admin_response(response: AdminCommandResponse) -> Parts:
+    """Encode an `AdminCommandResponse` as a frame body."""
+    return [U64.pack(response.request_id), *blob_parts(response.reply)]
 
 
 def read_admin_response(reader: Reader) -> AdminCommandResponse:
-    """Undoes `put_admin_response`."""
+    """Decode an `AdminCommandResponse` from a frame body."""
     return AdminCommandResponse(reader.number(U64), read_blob(reader))
 
 

@@ -1,15 +1,15 @@
-"""Frames: how a stream of bytes between two nodes is cut into pieces that can be trusted.
+"""Framing of the byte stream between two nodes.
 
-Responsible for the header (mark, type, length, checksum) and for finding frames in
-bytes that arrive cut anywhere. It does not know what the types mean: that is
-`leto.wire.messages`.
+A frame has a header (magic, type, body size and CRC-32) and a body. `leto.wire.messages` defines
+the types. A body may contain one *long string*, a client's value of a megabyte or more. That string
+is received into its own buffer and checksummed as it arrives, so that it is not copied again.
 
 Invariants:
-    1. A frame is delivered whole and with a matching checksum, or not at all.
-    2. After the first bad byte nothing is delivered any more: `error` says why, and
-       the link must be closed, since it is unknown where the next frame begins.
-    3. No more than one frame and one piece of input are ever held; a header that
-       announces a large frame gets no memory for it before a part of that has come.
+    1. A frame is returned only if it is complete and its checksum matches.
+    2. After the first error no more frames are returned. The connection must be closed, because the
+       start of the next frame is unknown.
+    3. At most one frame and one chunk of input are buffered. Memory for a large frame is allocated
+       only after part of it has arrived.
 """
 
 from collections.abc import Mapping
@@ -23,14 +23,13 @@ from leto.checksums import Checksummed, Part, crc32_of_parts, join_parts, raw_pa
 from leto.ropes import LONG_BYTES, Body, FixedSizeBuffer, Rope
 
 FRAME_BYTES_MAX: Final = 64 << 20
-"""The largest body that is accepted. Larger ones are refused at the header."""
+"""The maximum size of a frame's body. A larger frame is rejected as soon as its header arrives."""
 
-FRAME_MAGIC: Final = b"LR"  # how everything begins that one node says to another
+FRAME_MAGIC: Final = b"LR"  # the first bytes of every frame
 _MAGIC: Final = int.from_bytes(FRAME_MAGIC)
-_CHECKSUMMED_HEADER: Final = Struct(
-    ">HHI"
-)  # magic, type, length of the body: the checksum covers these too
-_HEADER: Final = Struct(">HHII")  # and the checksum
+# Magic, type, body size: the checksum also covers these.
+_CHECKSUMMED_HEADER: Final = Struct(">HHI")
+_HEADER: Final = Struct(">HHII")  # the same fields, followed by the checksum
 _NO_TYPES: Final[Mapping[int, int]] = {}
 _CHECKSUMMED_HEADER_BYTES: Final = _CHECKSUMMED_HEADER.size
 _HEADER_BYTES: Final = _HEADER.size
@@ -38,9 +37,13 @@ _HEADER_BYTES: Final = _HEADER.size
 
 @attrs.define
 class Frame:
-    """A piece of the stream: what sort it is, and its content. Never mutated.
+    """A received frame. Treat it as immutable.
 
-    A long string may be kept apart from the body, in which its place is `long_at`.
+    Attributes:
+        type: The frame type, which identifies the message class.
+        body: The body, without the long string if there is one.
+        long: A long string that was received separately, or None.
+        long_at: The offset in `body` at which the long string belongs.
     """
 
     type: int
@@ -50,21 +53,24 @@ class Frame:
 
 
 def encode_frame(frame_type: int, parts: list[Part]) -> Body:
-    """The bytes of a frame whose body is the parts, joined; in parts if it is long."""
+    """Encode a frame whose body is the concatenated `parts`. A large frame is a `Rope`."""
     size_bytes = sum(map(len, parts))
-    covered = crc32(_CHECKSUMMED_HEADER.pack(_MAGIC, frame_type, size_bytes))
+    header_checksum = crc32(_CHECKSUMMED_HEADER.pack(_MAGIC, frame_type, size_bytes))
     if size_bytes > LONG_BYTES:
-        header = _HEADER.pack(_MAGIC, frame_type, size_bytes, crc32_of_parts(parts, covered))
+        header = _HEADER.pack(
+            _MAGIC, frame_type, size_bytes, crc32_of_parts(parts, header_checksum)
+        )
         return Rope([header, *raw_parts(parts)])
     body = join_parts(parts)
-    return _HEADER.pack(_MAGIC, frame_type, size_bytes, crc32(body, covered)) + body
+    return _HEADER.pack(_MAGIC, frame_type, size_bytes, crc32(body, header_checksum)) + body
 
 
 @attrs.define(kw_only=True, eq=False)
 class _LongFrame:
-    """A frame that has not all come: the long string in it is copied and summed up as it comes.
+    """A partly received frame whose body consists of a head, a long string and a tail.
 
-    Its body is a head, the string and a tail. `checksum` covers the header, and `wanted_checksum` all.
+    The string is copied and checksummed as it arrives. `_checksum` is the CRC-32 of the frame's
+    header, and `_wanted_checksum` is the expected CRC-32 of the whole frame.
     """
 
     type: int
@@ -74,16 +80,16 @@ class _LongFrame:
     _checksum: int
     _wanted_checksum: int
     _tail: bytes = b""
-    _long_checksum: int = 0  # of the part that has come
+    _long_checksum: int = 0  # the CRC-32 of the long string so far
 
     @property
     def is_complete(self) -> bool:
-        """Whether all of it has come."""
+        """True if the whole frame has arrived."""
         return not self._long.missing_bytes and len(self._tail) == self._tail_bytes
 
     @property
     def frame(self) -> Frame | None:
-        """What has come; None if it was damaged on its way."""
+        """The complete frame, or None if its checksum does not match."""
         long = Checksummed(self._long.getvalue(), self._long_checksum)
         if crc32_of_parts((self._head, long, self._tail), self._checksum) != self._wanted_checksum:
             return None
@@ -92,20 +98,25 @@ class _LongFrame:
     def consume(self, data: bytes) -> bytes:
         """Consume the bytes that belong to this frame; return the bytes that follow the frame."""
         rest = self._long.consume(data)
-        piece = data[: len(data) - len(rest)] if rest else data
-        self._long_checksum = crc32(piece, self._long_checksum)
+        chunk = data[: len(data) - len(rest)] if rest else data
+        self._long_checksum = crc32(chunk, self._long_checksum)
         missing_bytes = self._tail_bytes - len(self._tail)
         self._tail += rest[:missing_bytes]
         return rest[missing_bytes:]
 
 
 class FrameReader:
-    """Finds the frames in the bytes of one connection.
+    """An incremental parser for the frames of one connection.
 
     Args:
-        body_bytes_max: of a frame.
-        long_at: where in the body of a frame of some type a long string can stand, behind four bytes
-            that say how long it is. It is not copied again when the body is read.
+        body_bytes_max: The maximum size of a frame's body.
+        long_at: For each frame type that can contain a long string, the string's offset in the
+            body. The four bytes before that offset must be its size. Such a string is returned in
+            `Frame.long`, which avoids a copy.
+
+    Attributes:
+        error: A description of the first protocol error, or None. If it is set, close the
+            connection.
     """
 
     __slots__ = (
@@ -126,11 +137,18 @@ class FrameReader:
         self._long_at = long_at
         self._long_frame: _LongFrame | None = None
         self._buffer = bytearray()
-        self._wanted_bytes = _HEADER_BYTES  # with fewer there is nothing to look at
-        self.error: str | None = None  # written here only, once
+        self._wanted_bytes = _HEADER_BYTES  # the input needed before more can be parsed
+        self.error: str | None = None
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that these bytes complete, in order. O(bytes)."""
+        """Consume bytes from the connection. O(bytes).
+
+        Args:
+            data: The next bytes of the stream, which may be split anywhere.
+
+        Returns:
+            The frames that are now complete, in order. Check `error` afterwards.
+        """
         frames: list[Frame] = []
         if self.error is not None:
             return frames
@@ -144,7 +162,7 @@ class FrameReader:
                 return frames
             self._long_frame = None
             frames.append(frame)
-        if not self._buffer:  # frames that come whole are not copied before they are cut out
+        if not self._buffer:  # fast path: parse complete frames without buffering them
             consumed = self._extract_frames(data, frames)
             if consumed < len(data):
                 self._buffer += data[consumed:]
@@ -157,6 +175,10 @@ class FrameReader:
         return frames
 
     def _extract_frames(self, data: bytes | memoryview, frames: list[Frame]) -> int:
+        """Append the complete frames in `data` to `frames`; return the bytes consumed.
+
+        Stop at an incomplete frame, or at a bad one, which sets `error`.
+        """
         offset = 0
         size = len(data)
         while size - offset >= _HEADER_BYTES:
@@ -181,7 +203,10 @@ class FrameReader:
         return offset
 
     def _start_long_frame(self, data: bytes | memoryview, offset: int, body_bytes: int) -> bool:
-        """Take in what has come of a frame with a long string, if it is one."""
+        """Start a `_LongFrame` for the incomplete frame at `offset`, if it has a long string.
+
+        Return whether it did, in which case the rest of `data` has been consumed.
+        """
         _, frame_type, _, checksum = _HEADER.unpack_from(data, offset)
         start = offset + _HEADER_BYTES
         head_bytes = self._long_at.get(frame_type, 0)
@@ -202,10 +227,11 @@ class FrameReader:
             wanted_checksum=checksum,
         )
         self._long_frame.consume(bytes(data[start + head_bytes :]))
-        self._wanted_bytes = _HEADER_BYTES  # of the next frame
+        self._wanted_bytes = _HEADER_BYTES  # for the next frame
         return True
 
     def _header_error(self, magic: int, body_bytes: int) -> str:
+        """Return the error message for a header with a wrong magic or an oversized body."""
         if magic != _MAGIC:
             return f"this is not a frame of Leto's: it begins with {magic:#06x}"
         return f"a frame of {body_bytes} bytes exceeds the limit of {self._body_bytes_max}"

@@ -1,13 +1,10 @@
-"""What two nodes say to each other before and beside Raft's messages.
+"""The messages that manage a connection between two nodes: `Hello`, `Ping` and `Goodbye`.
 
-Responsible for `Hello` (each side's first frame), for judging a peer's, and for the
-two other words of a link: `Ping` and `Goodbye`. It does not know when to dial,
-to ping or to give up: that is `leto.server.host.links`.
+`leto.server.host.links` decides when to connect, ping and disconnect.
 
-Versions are a pair. A minor version adds fields at the end of a body and types of
-frames, and a node that does not know them ignores them; a major version may change
-anything but the frame's header and the shape of `Hello`, so that two nodes that cannot
-talk can still say why.
+The protocol has a major and a minor version. A minor version may add frame types, and fields at the
+end of a body; older nodes ignore both. A major version may change anything except the frame header
+and the layout of `Hello`, so that incompatible nodes can still report the reason.
 """
 
 from enum import IntEnum
@@ -37,7 +34,7 @@ WIRE_MINOR: Final = 2
 
 NO_NODE: Final = NodeId(0)
 
-SHORT_TEXT_BYTES_MAX: Final = 1024  # far more than a name or an address has
+SHORT_TEXT_BYTES_MAX: Final = 1024  # far more than any name or address needs
 GOODBYE_LENGTH_MAX: Final = 4096
 
 _PING: Final = Struct(">QQQB")
@@ -45,24 +42,40 @@ _PING: Final = Struct(">QQQB")
 
 @attrs.frozen(kw_only=True)
 class Hello:
-    """The node that speaks: each side's first frame on a link.
+    """The first message from each side of a connection, which identifies the sender.
 
-    `blank` is a node whose log holds no configuration: it never campaigns, and learns
-    of its cluster from the member that admits it.
+    Attributes:
+        cluster_id: The sender's cluster, or `NO_CLUSTER` if it has none yet.
+        node_id: The sender's id.
+        name: The sender's name.
+        incarnation: A number of at most 32 bits that identifies this run of the sender.
+        peer_address: The address at which other nodes connect to the sender.
+        client_address: The address at which clients, and nodes acting for them, connect.
+        blank: Whether the sender's log has no configuration. Such a node never campaigns, and
+            learns its cluster from the member that admits it.
+        command_level: The highest command level that the sender supports; see
+            `leto.control_commands`. Version 1.0 did not send it.
+        sought: The member that the connecting side expects to reach, or `NO_NODE`.
+        nonce: The challenge for `leto.wire.auth`, or empty if the sender has no secret.
+        announced: The address to advertise to clients instead of `client_address`, if any.
+        program_version: The version of the application that embeds the node; see
+            `leto.server.program.calls`.
+        major: The sender's major protocol version.
+        minor: The sender's minor protocol version.
     """
 
-    cluster_id: ClusterId  # NO_CLUSTER until the node belongs to one
+    cluster_id: ClusterId
     node_id: NodeId
     name: str
-    incarnation: int  # at most 32 bits
-    peer_address: str  # where its peers dial it
-    client_address: str  # where its clients dial it, and other nodes for them
+    incarnation: int
+    peer_address: str
+    client_address: str
     blank: bool
-    command_level: int = 1  # of `leto.control_commands`; version 1.0 did not say it
-    sought: NodeId = NO_NODE  # the member that the dialler expects at that address
-    nonce: bytes = b""  # for proofs; see `leto.wire.auth`. Empty: the node knows no secret
-    announced: str = ""  # where clients dial it instead, if they are told another address
-    program_version: int = 0  # of the program around the node; see `leto.server.program.calls`
+    command_level: int = 1
+    sought: NodeId = NO_NODE
+    nonce: bytes = b""
+    announced: str = ""
+    program_version: int = 0
     major: int = WIRE_MAJOR
     minor: int = WIRE_MINOR
 
@@ -72,26 +85,31 @@ class Hello:
 
 @attrs.frozen
 class Ping:
-    """A sign of life."""
+    """A keepalive message, which also carries the sender's clocks."""
 
-    unix_ms: int = 0  # what the peer's wall clock shows; version 1.0 did not say it
-    term: Term = 0  # in which the peer leads, and decides the log's time; 1.1 did not say these
-    stamp_us: int = 0  # that time, by its monotonic clock
-    has_readers: bool = False  # that take what the peer holds: it wants to hear of commits at once
+    unix_ms: int = 0  # the sender's wall clock; added in version 1.1
+    term: Term = 0  # the term in which the sender leads; this and later fields: version 1.2
+    stamp_us: int = 0  # the leader's log time, from its monotonic clock
+    has_readers: bool = False  # the sender serves stale reads, and wants commits promptly
 
 
 class GoodbyeCode(IntEnum):
-    """Why a link ends. A code that this version does not know reads as `OTHER`."""
+    """The reason for closing a connection. An unknown code is decoded as `OTHER`."""
 
     OTHER = 0
     REFUSED = 1  # the handshake failed
-    REMOVED = 2  # you are not a member any more
-    STOPPING = 3  # this node's process ends
+    REMOVED = 2  # the receiver is no longer a member
+    STOPPING = 3  # the sender is shutting down
 
 
 @attrs.frozen
 class Goodbye:
-    """The last frame of a link that is closed on purpose."""
+    """The last message on a connection that is closed deliberately.
+
+    Attributes:
+        code: The reason.
+        text: A human-readable explanation.
+    """
 
     code: GoodbyeCode
     text: str
@@ -105,16 +123,19 @@ def check_hello(
     expected_node: NodeId | None = None,
     we_dialled: bool = False,
 ) -> str | None:
-    """Why the link must not be used, naming both sides; None if it may.
+    """Check whether a peer's `Hello` allows the connection to be used.
 
     Args:
-        ours: What we said.
-        theirs: What the peer said.
-        expected_cluster: The cluster whose nodes we talk to. A blank node's is the one
-            that answered its JOIN; while it is NO_CLUSTER every peer is refused.
-        expected_node: The node that should have answered, if we dialled a certain node.
-        we_dialled: Whether we asked for the link. A node of no cluster yet is welcome
-            only then: it cannot introduce itself.
+        ours: The `Hello` that this node sent.
+        theirs: The `Hello` that the peer sent.
+        expected_cluster: This node's cluster; for a blank node, the one that accepted its JOIN. If
+            it is `NO_CLUSTER`, all peers are rejected.
+        expected_node: The node that this node meant to connect to, if any.
+        we_dialled: Whether this node opened the connection. Only then is a peer without a cluster
+            accepted.
+
+    Returns:
+        An error message that names both nodes, or None if the peer is acceptable.
     """
     rejection = _check_node(ours, theirs, expected_node) or _check_cluster(
         theirs, expected_cluster, we_dialled=we_dialled
@@ -123,6 +144,7 @@ def check_hello(
 
 
 def _check_node(ours: Hello, theirs: Hello, expected_node: NodeId | None) -> str | None:
+    """Return an error message if the peer's major version or node id is wrong, or else None."""
     if theirs.major != ours.major:
         return (
             f"it speaks version {theirs.major}.{theirs.minor} of the wire, "
@@ -136,6 +158,7 @@ def _check_node(ours: Hello, theirs: Hello, expected_node: NodeId | None) -> str
 
 
 def _check_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: bool) -> str | None:
+    """Return an error message if the peer's cluster is not acceptable, or else None."""
     if expected == NO_CLUSTER:
         return "we belong to no cluster yet"
     if theirs.cluster_id == NO_CLUSTER:
@@ -146,7 +169,7 @@ def _check_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: bool) -> s
 
 
 def put_hello(hello: Hello) -> Parts:
-    """The body of a Hello. Its shape outlives major versions."""
+    """Encode a `Hello` as a frame body. This layout must stay the same across major versions."""
     return [
         U16.pack(hello.major),
         U16.pack(hello.minor),
@@ -166,7 +189,7 @@ def put_hello(hello: Hello) -> Parts:
 
 
 def read_hello(reader: Reader) -> Hello:
-    """Undoes `put_hello`."""
+    """Decode a `Hello` from a frame body, with defaults for the fields that older versions omit."""
     return Hello(
         major=reader.number(U16),
         minor=reader.number(U16),
@@ -186,7 +209,7 @@ def read_hello(reader: Reader) -> Hello:
 
 
 def _read_short_text(reader: Reader) -> str:
-    """A text that may be repeated in what is said, logged and replicated."""
+    """Read a name or an address. Its size is limited, because it may be logged or replicated."""
     text = reader.text()
     size_bytes = len(text.encode())
     if size_bytes > SHORT_TEXT_BYTES_MAX:
@@ -195,12 +218,12 @@ def _read_short_text(reader: Reader) -> str:
 
 
 def put_ping(ping: Ping) -> Parts:
-    """The body of a Ping."""
+    """Encode a `Ping` as a frame body."""
     return [_PING.pack(ping.unix_ms, ping.term, ping.stamp_us, ping.has_readers)]
 
 
 def read_ping(reader: Reader) -> Ping:
-    """Undoes `put_ping`."""
+    """Decode a `Ping` from a frame body, with defaults for the fields that older versions omit."""
     unix_ms = reader.number(U64) if reader.remaining else 0
     if not reader.remaining:
         return Ping(unix_ms)
@@ -209,14 +232,14 @@ def read_ping(reader: Reader) -> Ping:
 
 
 def put_goodbye(goodbye: Goodbye) -> Parts:
-    """The body of a Goodbye."""
+    """Encode a `Goodbye` as a frame body, truncating a long text."""
     return [U16.pack(goodbye.code), *text_parts(goodbye.text[:GOODBYE_LENGTH_MAX])]
 
 
 def read_goodbye(reader: Reader) -> Goodbye:
-    """Undoes `put_goodbye`."""
-    number = reader.number(U16)
-    code = GoodbyeCode(number) if number in _GOODBYE_CODES else GoodbyeCode.OTHER
+    """Decode a `Goodbye` from a frame body."""
+    raw_code = reader.number(U16)
+    code = GoodbyeCode(raw_code) if raw_code in _GOODBYE_CODES else GoodbyeCode.OTHER
     return Goodbye(code, reader.text())
 
 

@@ -1,13 +1,13 @@
-"""Each thing that nodes say to each other, as the bytes of one frame.
+"""Encoding and decoding of all messages between nodes, one message to a frame.
 
-Responsible for the table of frame types and for the body of each. It does not
-know links (`leto.server.host.links`) nor how a frame is told from the next
-(`leto.wire.frames`).
+Each message class has a frame type, a `put` function that encodes the frame's body, and a `read`
+function that decodes it. `leto.wire.frames` does the framing, and `leto.server.host.links` manages
+the connections.
 
 Invariants:
-    1. `decode` is total: whatever the bytes, it returns a word, `Unreadable`, or None for
-       a type that only a newer minor version knows.
-    2. A body may be longer than what is read of it: the rest is a newer version's.
+    1. `decode` never raises. For any bytes it returns a message, `Unreadable`, or None for a frame
+       type from a newer minor version.
+    2. Extra bytes at the end of a body are ignored, so that newer versions can add fields.
 """
 
 from collections.abc import Callable
@@ -82,65 +82,82 @@ from leto.wire.values import (
 ServerMessage: TypeAlias = (
     ForwardedBatch | BatchRejected | ForwardedAdminCommand | AdminCommandResponse | CheckMessage
 )
-"""What nodes say beside Raft, once they have met: on behalf of their clients, and to compare."""
+"""The messages outside Raft and connection management: forwarding and consistency checks."""
 
 PeerMessage: TypeAlias = Message | Hello | Ping | Goodbye | Proof | ServerMessage
-"""Anything that one node says to another."""
+"""Any message between two nodes."""
 
 
 @attrs.frozen
 class Unreadable:
-    """A frame whose body is not what its type promises: close the link."""
+    """The result of decoding a malformed frame. The caller must close the connection."""
 
     reason: str
 
 
-def encode_as_body(word: PeerMessage) -> Body:
-    """The frame that says this."""
-    return _CODEC_BY_CLASS[type(word)].encode(word)
+def encode_as_body(message: PeerMessage) -> Body:
+    """Encode a message as a frame. A large frame is returned as a `Rope`, to avoid copying it."""
+    return _CODEC_BY_CLASS[type(message)].encode(message)
 
 
 def encode(word: PeerMessage) -> bytes:
-    """Encode a word as a whole frame, ready to transmit."""
+    """Encode a message for transmission.
+
+    Args:
+        word: The message.
+
+    Returns:
+        The bytes of one complete frame.
+    """
     frame = encode_as_body(word)
     return frame.joined() if isinstance(frame, Rope) else frame
 
 
 def decode(frame: Frame) -> PeerMessage | Unreadable | None:
-    """What a frame says; None if only a newer minor version knows its type."""
-    form = _CODEC_BY_FRAME_TYPE.get(frame.type)
-    if form is None:
+    """Decode a received frame.
+
+    Args:
+        frame: A frame from `FrameReader.feed`.
+
+    Returns:
+        The message; `Unreadable` if the body is malformed; or None if the frame type is unknown, in
+        which case the frame should be ignored.
+    """
+    codec = _CODEC_BY_FRAME_TYPE.get(frame.type)
+    if codec is None:
         return None
     try:
-        return form.read(Reader(frame.body, frame.long, frame.long_at))
+        return codec.read(Reader(frame.body, frame.long, frame.long_at))
     except MalformedError as malformed:
-        return Unreadable(f"{form.kind.__name__}: {malformed}")
+        return Unreadable(f"{codec.kind.__name__}: {malformed}")
 
 
 # --- Raft's messages, field by field ------------------------------------------------------
 
 _APPEND: Final = Struct(">QQQQQI")  # term, round, prev, leader commit, lease
 _APPEND_RESPONSE: Final = Struct(">QQQB")  # term, round, match index, whether a conflict follows
-_ROUND: Final = Struct(">QQ")  # term, round (or read)
+_ROUND: Final = Struct(">QQ")  # term, round or read id
 _ROUND_FLAG: Final = Struct(">QQB")
 _TERM_FLAG: Final = Struct(">QB")
 _INSTALL: Final = Struct(">QQQ")  # term, transfer, offset
 _INSTALL_RESPONSE: Final = Struct(">QQQQ")  # term, transfer, next offset, match index
-_READ_INDEX_RESPONSE: Final = Struct(">QQBQ")  # term, read, whether there is an index, the index
+_READ_INDEX_RESPONSE: Final = Struct(">QQBQ")  # term, read id, whether there is an index, index
 
 
 def _put_append(message: AppendEntries) -> Parts:
+    """Encode an `AppendEntries` as a frame body."""
     prev = message.prev
-    numbers = (message.term, message.round, prev.term, prev.index, message.leader_commit)
-    parts: Parts = [_APPEND.pack(*numbers, message.lease_us)]
+    fields = (message.term, message.round, prev.term, prev.index, message.leader_commit)
+    parts: Parts = [_APPEND.pack(*fields, message.lease_us)]
     put_entries(parts, message.entries)
-    parts.append(b"\x01" if message.frees_space else b"\x00")  # older nodes pass over it
+    parts.append(b"\x01" if message.frees_space else b"\x00")  # older nodes ignore this
     return parts
 
 
 def _read_append(reader: Reader) -> AppendEntries:
+    """Decode an `AppendEntries` from a frame body."""
     term, round_, prev_term, prev_index, commit, lease_us = reader.unpack(_APPEND)
-    validate_counter(term | prev_term | prev_index | commit)  # too large if one of them is
+    validate_counter(term | prev_term | prev_index | commit)  # the OR checks all four at once
     return AppendEntries(
         term=term,
         round=round_,
@@ -153,18 +170,20 @@ def _read_append(reader: Reader) -> AppendEntries:
 
 
 def _put_append_response(message: AppendEntriesResponse) -> Parts:
+    """Encode an `AppendEntriesResponse` as a frame body."""
     conflict = message.conflict
-    numbers = (message.term, message.round, message.match_index, conflict is not None)
-    parts: Parts = [_APPEND_RESPONSE.pack(*numbers)]
+    fields = (message.term, message.round, message.match_index, conflict is not None)
+    parts: Parts = [_APPEND_RESPONSE.pack(*fields)]
     if conflict is not None:
         parts += (entry_id_bytes(conflict.rejected), entry_id_bytes(conflict.hint))
-    parts.append(b"\x01" if message.is_lagging else b"\x00")  # older nodes pass over it
+    parts.append(b"\x01" if message.is_lagging else b"\x00")  # older nodes ignore this
     return parts
 
 
 def _read_append_response(reader: Reader) -> AppendEntriesResponse:
+    """Decode an `AppendEntriesResponse` from a frame body."""
     term, round_, match_index, has_conflict = reader.unpack(_APPEND_RESPONSE)
-    validate_counter(term | match_index)  # too large if one of them is
+    validate_counter(term | match_index)  # the OR checks both at once
     return AppendEntriesResponse(
         term=term,
         round=round_,
@@ -179,8 +198,8 @@ def _read_conflict(reader: Reader) -> Conflict:
 
 
 def _put_pre_vote(message: PreVote) -> Parts:
-    numbers = _ROUND.pack(message.term, message.round)
-    return [numbers, entry_id_bytes(message.last), U8.pack(message.needs_space)]
+    term_and_round = _ROUND.pack(message.term, message.round)
+    return [term_and_round, entry_id_bytes(message.last), U8.pack(message.needs_space)]
 
 
 def _read_pre_vote(reader: Reader) -> PreVote:
@@ -213,8 +232,8 @@ def _put_timeout_now(message: TimeoutNow) -> Parts:
 
 
 def _read_timeout_now(reader: Reader) -> TimeoutNow:
-    term, needs_room = reader.unpack(_TERM_FLAG)
-    return TimeoutNow(term=validate_counter(term), needs_space=needs_room != 0)
+    term, needs_space = reader.unpack(_TERM_FLAG)
+    return TimeoutNow(term=validate_counter(term), needs_space=needs_space != 0)
 
 
 def _put_vote_response(message: RequestVoteResponse) -> Parts:
@@ -227,12 +246,14 @@ def _read_vote_response(reader: Reader) -> RequestVoteResponse:
 
 
 def _put_install(message: InstallSnapshot) -> Parts:
+    """Encode an `InstallSnapshot` as a frame body."""
     parts: Parts = [_INSTALL.pack(message.term, message.transfer, message.offset)]
     put_snapshot_mark(parts, message.snapshot)
     return parts + blob_parts(message.data)
 
 
 def _read_install(reader: Reader) -> InstallSnapshot:
+    """Decode an `InstallSnapshot` from a frame body."""
     term, transfer, offset = reader.unpack(_INSTALL)
     return InstallSnapshot(
         term=validate_counter(term),
@@ -244,8 +265,8 @@ def _read_install(reader: Reader) -> InstallSnapshot:
 
 
 def _put_install_response(message: InstallSnapshotResponse) -> Parts:
-    numbers = (message.term, message.transfer, message.next_offset, message.match_index)
-    return [_INSTALL_RESPONSE.pack(*numbers)]
+    fields = (message.term, message.transfer, message.next_offset, message.match_index)
+    return [_INSTALL_RESPONSE.pack(*fields)]
 
 
 def _read_install_response(reader: Reader) -> InstallSnapshotResponse:
@@ -263,8 +284,8 @@ def _put_read_index(message: ReadIndex) -> Parts:
 
 
 def _read_read_index(reader: Reader) -> ReadIndex:
-    term, read = reader.unpack(_ROUND)
-    return ReadIndex(term=validate_counter(term), read_id=read)
+    term, read_id = reader.unpack(_ROUND)
+    return ReadIndex(term=validate_counter(term), read_id=read_id)
 
 
 def _put_read_index_response(message: ReadIndexResponse) -> Parts:
@@ -273,10 +294,10 @@ def _put_read_index_response(message: ReadIndexResponse) -> Parts:
 
 
 def _read_read_index_response(reader: Reader) -> ReadIndexResponse:
-    term, read, has_index, index = reader.unpack(_READ_INDEX_RESPONSE)
+    term, read_id, has_index, index = reader.unpack(_READ_INDEX_RESPONSE)
     return ReadIndexResponse(
         term=validate_counter(term),
-        read_id=read,
+        read_id=read_id,
         index=validate_counter(index) if has_index else None,
     )
 
@@ -288,7 +309,7 @@ _W = TypeVar("_W", bound=PeerMessage)
 
 @attrs.frozen
 class _MessageCodec:
-    """How one kind of word is written."""
+    """The frame type, the encoder and the decoder of one message class."""
 
     frame_type: int
     kind: type[object]
@@ -297,16 +318,21 @@ class _MessageCodec:
 
 
 def _make_codec(
-    number: int, kind: type[_W], put: Callable[[_W], Parts], read: Callable[[Reader], _W]
+    frame_type: int,
+    message_class: type[_W],
+    put: Callable[[_W], Parts],
+    read: Callable[[Reader], _W],
 ) -> _MessageCodec:
-    def encode_word(word: PeerMessage) -> Body:
-        assert isinstance(word, kind), "the table finds a word's own form"
-        return encode_frame(number, put(word))
+    """Build the codec for a message class from the functions that encode and decode its body."""
 
-    return _MessageCodec(number, kind, encode_word, read)
+    def encode_message(message: PeerMessage) -> Body:
+        assert isinstance(message, message_class), "the table finds a word's own form"
+        return encode_frame(frame_type, put(message))
+
+    return _MessageCodec(frame_type, message_class, encode_message, read)
 
 
-# Numbers are for ever; the gap is for words that are not Raft's.
+# Frame types must never change. Those below 16 are reserved for messages outside Raft.
 _CODECS: Final = (
     _make_codec(1, Hello, put_hello, read_hello),
     _make_codec(2, Ping, put_ping, read_ping),
@@ -329,11 +355,11 @@ _CODECS: Final = (
     _make_codec(25, ReadIndexResponse, _put_read_index_response, _read_read_index_response),
     _make_codec(26, TimeoutNow, _put_timeout_now, _read_timeout_now),
 )
-_CODEC_BY_FRAME_TYPE: Final = {form.frame_type: form for form in _CODECS}
-_CODEC_BY_CLASS: Final[dict[type[object], _MessageCodec]] = {form.kind: form for form in _CODECS}
+_CODEC_BY_FRAME_TYPE: Final = {codec.frame_type: codec for codec in _CODECS}
+_CODEC_BY_CLASS: Final[dict[type[object], _MessageCodec]] = {codec.kind: codec for codec in _CODECS}
 
 LONG_STRING_OFFSETS: Final = {
     _CODEC_BY_CLASS[ForwardedBatch].frame_type: BATCH_DATA_OFFSET,
     _CODEC_BY_CLASS[AppendEntries].frame_type: _APPEND.size + FIRST_PAYLOAD_OFFSET,
 }
-"""For `FrameReader`: where in a body what clients write can make a string long."""
+"""The `long_at` argument for `FrameReader`: the offset of client data in each frame type's body."""

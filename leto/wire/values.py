@@ -1,19 +1,16 @@
-"""The bytes of the core's values: one encoding for the wire and for the log on disk.
+"""The binary encoding of Raft's values, shared by the wire protocol and the WAL.
 
-Responsible for turning entries, marks, configurations and hard states into bytes
-and back. It does not know frames, checksums or versions: those belong to
-`leto.wire.frames` and `leto.wal.frames`, which carry these bytes.
+It covers entries, snapshot metadata, configurations and hard states. Framing and checksums are in
+`leto.wire.frames` and `leto.wal.frames`.
 
-Numbers are big-endian and of fixed width; texts and blobs carry their length in
-front. What is encoded is appended to a list of parts, which the framing
-checksums and joins once: a batch of commands is copied once on its way out.
+Integers are big-endian and have a fixed width. Texts and blobs have a length prefix. Encoders
+produce a list of parts, which the framing layer joins once, so commands are copied only once.
 
 Invariants:
-    1. Bytes that encode no value raise `MalformedError`, which `leto.wire` and
-       `leto.wal` catch at their doors: it never reaches their callers.
-    2. Nothing is allocated for a count or a length that the bytes at hand cannot hold.
-    3. Terms and indexes are below 2**63, so that one more than any that was decoded
-       can still be encoded.
+    1. Invalid input raises `MalformedError`. `leto.wire` and `leto.wal` catch it, so it never
+       reaches their callers.
+    2. Nothing is allocated for a count or a length that exceeds the available input.
+    3. Decoded terms and indexes are below 2**63, so they can be incremented and encoded again.
 """
 
 from itertools import pairwise
@@ -27,13 +24,13 @@ from leto.raft.entries import Command, Entry, HardState, Noop, Payload, Snapshot
 from leto.raft.types import EntryId, NodeId
 
 ClusterId = NewType("ClusterId", int)
-"""64 bits, given to a cluster when it is founded."""
+"""A 64-bit id that a cluster gets when it is bootstrapped."""
 
 NO_CLUSTER: Final = ClusterId(0)
-"""The cluster of a node that belongs to none yet."""
+"""The cluster id of a node that has not joined a cluster yet."""
 
 Parts: TypeAlias = list[Part]
-"""What was encoded so far, in order."""
+"""Encoded output, as a list of parts that have not been concatenated yet."""
 
 COUNTER_LIMIT: Final = 1 << 63
 
@@ -42,11 +39,11 @@ U16: Final = Struct(">H")
 U32: Final = Struct(">I")
 U64: Final = Struct(">Q")
 _ENTRY_ID: Final = Struct(">QQ")  # term, index
-_ENTRY: Final = Struct(">QQBI")  # term, index, kind of payload, its size
+_ENTRY: Final = Struct(">QQBI")  # term, index, payload kind, payload size
 FIRST_PAYLOAD_OFFSET: Final = U32.size + _ENTRY.size
-"""Where it begins in the bytes of entries, right behind its length."""
+"""The offset of the first entry's payload in an encoded list of entries."""
 
-_HARD_STATE: Final = Struct(">QBQ")  # term, flags, the vote
+_HARD_STATE: Final = Struct(">QBQ")  # term, flags, voted_for
 _HAS_VOTED: Final = 1
 _WAS_ADMITTED: Final = 2
 _SNAPSHOT_MARK: Final = Struct(">QQQQQI")  # last included, before log, size, checksum
@@ -62,14 +59,15 @@ _ROLE_NUMBERS: Final = {role: number for number, role in enumerate(_ROLES)}
 
 
 class MalformedError(Exception):
-    """The bytes encode no value. Internal to `leto.wire` and `leto.wal`."""
+    """An error for bytes that are not a valid encoding. Internal to `leto.wire` and `leto.wal`."""
 
 
 class Reader:
-    """Takes values off the front of some bytes.
+    """A cursor that decodes values from a byte string.
 
-    Every method raises `MalformedError` where the bytes end too early. A `long` string is handed out
-    as it is when its place in the data is reached, `long_at`.
+    The read methods raise `MalformedError` if the data ends too early. `long` is a large string
+    that was received separately, and belongs at the offset `long_at`; it is returned without a
+    copy.
     """
 
     __slots__ = ("_data", "_long", "_long_at", "_offset")
@@ -82,11 +80,11 @@ class Reader:
 
     @property
     def remaining(self) -> int:
-        """How many bytes have not been taken yet."""
+        """The number of bytes that have not been read yet."""
         return len(self._data) - self._offset
 
     def unpack(self, layout: Struct) -> tuple[int, ...]:
-        """The numbers of a fixed layout."""
+        """Read the integers of a struct layout."""
         offset = self._offset
         try:
             numbers = layout.unpack_from(self._data, offset)
@@ -96,19 +94,19 @@ class Reader:
         return numbers
 
     def number(self, layout: Struct) -> int:
-        """The one number of a layout."""
+        """Read one integer with the given layout, such as `U32`."""
         return self.unpack(layout)[0]
 
     def counter(self) -> int:
-        """A term or an index."""
+        """Read a 64-bit term, index or size, and check its range."""
         return validate_counter(self.number(U64))
 
     def flag(self) -> bool:
-        """A truth value."""
+        """Read a one-byte boolean."""
         return self.number(U8) != 0
 
     def optional_flag(self) -> bool:
-        """The truth value that comes last; False if it is missing, as in words of older nodes."""
+        """Return a trailing boolean without consuming it; False if an older node has omitted it."""
         return self._offset < len(self._data) and self._data[self._offset] != 0
 
     def blob(self, size_bytes: int) -> bytes:
@@ -123,7 +121,7 @@ class Reader:
         return self._data[start : self._offset]
 
     def part(self, size_bytes: int) -> Part:
-        """Read `size_bytes` bytes, with their checksum if it is known."""
+        """Read `size_bytes` bytes; if they are the long string, return it with its checksum."""
         long, self._long = self._long, None
         if long is not None and self._offset == self._long_at and size_bytes == len(long):
             return long
@@ -132,14 +130,14 @@ class Reader:
         return data
 
     def text(self) -> str:
-        """A text with its length in front."""
+        """Read a UTF-8 string with a 16-bit length prefix."""
         try:
             return self.blob(self.number(U16)).decode()
         except UnicodeDecodeError:
             raise MalformedError("a text is not UTF-8") from None
 
     def count(self, layout: Struct, item_bytes: int) -> int:
-        """How many items follow, each of at least `item_bytes`."""
+        """Read an item count, and check that so many items of at least `item_bytes` can follow."""
         count = self.number(layout)
         if count * item_bytes > self.remaining:
             raise MalformedError(f"{count} items announced, {self.remaining} bytes left")
@@ -147,49 +145,49 @@ class Reader:
 
 
 def validate_counter(counter: int) -> int:
-    """The counter itself, if one more than it can still be encoded (invariant 3)."""
+    """Return a term or index unchanged; raise `MalformedError` if it is too large."""
     if counter >= COUNTER_LIMIT:
         raise MalformedError(f"no term or index is as large as {counter}")
     return counter
 
 
 def text_parts(text: str) -> Parts:
-    """A text of at most 65535 bytes of UTF-8."""
+    """Encode a string as UTF-8 with a 16-bit length prefix, so at most 65535 bytes."""
     data = text.encode()
     return [U16.pack(len(data)), data]
 
 
 def blob_parts(data: bytes, checksum: int | None = None) -> Parts:
-    """Bytes with their length in front."""
+    """Encode bytes with a 32-bit length prefix. `checksum` is their CRC-32, if it is known."""
     return [U32.pack(len(data)), data if checksum is None else Checksummed(data, checksum)]
 
 
 def read_blob(reader: Reader) -> bytes:
-    """Undoes `blob_parts`."""
+    """Decode bytes with a 32-bit length prefix."""
     return reader.blob(reader.number(U32))
 
 
 def entry_id_bytes(entry_id: EntryId) -> bytes:
-    """The position of an entry."""
+    """Encode an entry id as its term and index."""
     return _ENTRY_ID.pack(entry_id.term, entry_id.index)
 
 
 def read_entry_id(reader: Reader) -> EntryId:
-    """Undoes `entry_id_bytes`."""
+    """Decode an entry id."""
     term, index = reader.unpack(_ENTRY_ID)
-    validate_counter(term | index)  # too large if one of them is
+    validate_counter(term | index)  # the OR checks both at once
     return EntryId(term, index)
 
 
 def put_hard_state(parts: Parts, hard_state: HardState) -> None:
-    """Term, vote (§3.8), and whether the node was admitted."""
+    """Append the encoding of a hard state to `parts`: the term, flags and the vote (§3.8)."""
     vote = hard_state.voted_for
     flags = _HAS_VOTED * (vote is not None) | _WAS_ADMITTED * hard_state.was_admitted
     parts.append(_HARD_STATE.pack(hard_state.current_term, flags, vote or 0))
 
 
 def read_hard_state(reader: Reader) -> HardState:
-    """Undoes `put_hard_state`."""
+    """Decode a hard state. Unknown flags are malformed."""
     term, flags, vote = reader.unpack(_HARD_STATE)
     if flags & ~(_HAS_VOTED | _WAS_ADMITTED):
         raise MalformedError(f"a hard state has the flags {flags:#x}")
@@ -198,7 +196,7 @@ def read_hard_state(reader: Reader) -> HardState:
 
 
 def put_entries(parts: Parts, entries: tuple[Entry, ...]) -> None:
-    """Entries with their count in front."""
+    """Append the encoding of `entries` to `parts`: their count, and then each entry."""
     parts.append(U32.pack(len(entries)))
     for entry in entries:
         kind, payload = _encode_payload(entry.payload)
@@ -206,14 +204,15 @@ def put_entries(parts: Parts, entries: tuple[Entry, ...]) -> None:
 
 
 def read_entries(reader: Reader) -> tuple[Entry, ...]:
-    """Undoes `put_entries`."""
+    """Decode a count and that many entries."""
     count = reader.count(U32, _ENTRY.size)
     if count == 0:
-        return ()  # as most often: a heartbeat
+        return ()  # the common case: a heartbeat
     return tuple([_read_entry(reader) for _ in range(count)])
 
 
 def _encode_payload(payload: Payload) -> tuple[int, Part]:
+    """Return the kind code and the encoded bytes of an entry's payload."""
     if type(payload) is Command:
         data, checksum = payload.data, payload.checksum
         return _COMMAND, data if checksum is None else Checksummed(data, checksum)
@@ -227,11 +226,12 @@ def _encode_payload(payload: Payload) -> tuple[int, Part]:
 def _read_entry(reader: Reader) -> Entry:
     term, index, kind, size_bytes = reader.unpack(_ENTRY)
     data = reader.part(size_bytes)
-    validate_counter(term | index)  # too large if one of them is
+    validate_counter(term | index)  # the OR checks both at once
     return Entry(EntryId(term, index), _decode_payload(kind, data))
 
 
 def _decode_payload(kind: int, data: Part) -> Payload:
+    """Decode an entry's payload of the given kind, keeping a command's checksum if it is known."""
     if isinstance(data, Checksummed):
         if kind == _COMMAND:
             return Command(data.data, data.checksum)
@@ -246,13 +246,17 @@ def _decode_payload(kind: int, data: Part) -> Payload:
 
 
 def put_configuration(parts: Parts, configuration: Configuration) -> None:
-    """Lease and mark of an operator's hand, members by id, then the voters it leaves (§4.3)."""
+    """Append the encoding of a configuration to `parts`.
+
+    The order is the lease duration, the forced flag, the members and the outgoing voters (§4.3).
+    """
     parts.append(_CONFIGURATION_HEAD.pack(configuration.lease_us, configuration.is_forced))
     _put_members(parts, configuration.members)
     _put_members(parts, configuration.outgoing)
 
 
 def _put_members(parts: Parts, members: tuple[Member, ...]) -> None:
+    """Append the encoding of `members` to `parts`: their count, and then each member."""
     parts.append(U16.pack(len(members)))
     for member in members:
         role = _ROLE_NUMBERS[member.role]
@@ -261,13 +265,14 @@ def _put_members(parts: Parts, members: tuple[Member, ...]) -> None:
 
 
 def read_configuration(reader: Reader) -> Configuration:
-    """Undoes `put_configuration`. Ids that do not ascend are malformed: they are never encoded."""
+    """Decode a configuration. Members that are not sorted by id are malformed."""
     lease_us, is_forced = reader.unpack(_CONFIGURATION_HEAD)
     members, outgoing = _read_members(reader), _read_members(reader)
     return Configuration(members, outgoing, lease_us, is_forced != 0)
 
 
 def _read_members(reader: Reader) -> tuple[Member, ...]:
+    """Decode a count and that many members, whose ids must be strictly increasing."""
     count = reader.count(U16, _MEMBER.size + 2 * U16.size)
     members = tuple([_read_member(reader) for _ in range(count)])
     if any(a.node_id >= b.node_id for a, b in pairwise(members)):
@@ -289,21 +294,28 @@ def _read_member(reader: Reader) -> Member:
     )
 
 
-def put_snapshot_mark(parts: Parts, mark: SnapshotMark) -> None:
-    """All that names a snapshot (§5.1)."""
-    last, before = mark.last_included, mark.before_log
-    numbers = (last.term, last.index, before.term, before.index, mark.size_bytes, mark.checksum)
-    parts.append(_SNAPSHOT_MARK.pack(*numbers))
-    put_configuration(parts, mark.configuration)
+def put_snapshot_mark(parts: Parts, snapshot: SnapshotMark) -> None:
+    """Append the encoding of a snapshot's metadata to `parts` (§5.1)."""
+    last, before = snapshot.last_included, snapshot.before_log
+    fields = (
+        last.term,
+        last.index,
+        before.term,
+        before.index,
+        snapshot.size_bytes,
+        snapshot.checksum,
+    )
+    parts.append(_SNAPSHOT_MARK.pack(*fields))
+    put_configuration(parts, snapshot.configuration)
 
 
 def read_snapshot_mark(reader: Reader) -> SnapshotMark:
-    """Undoes `put_snapshot_mark`."""
-    last, before = read_entry_id(reader), read_entry_id(reader)
+    """Decode a snapshot's metadata."""
+    last_included, before_log = read_entry_id(reader), read_entry_id(reader)
     size_bytes, checksum = reader.counter(), reader.number(U32)
     return SnapshotMark(
-        last_included=last,
-        before_log=before,
+        last_included=last_included,
+        before_log=before_log,
         size_bytes=size_bytes,
         checksum=checksum,
         configuration=read_configuration(reader),
