@@ -1,8 +1,11 @@
-"""Exactly-once client sessions (§6.3): a command that comes again is performed once.
+"""Client sessions (§6.3): a command that is retried is executed only once.
 
-Reading order: `table` (the sessions, and what they were answered), `machine` (a state
-machine around a state machine), `client` (the commands that it takes, and their numbers),
-`snapshot` (the table's bytes); `idempotency_keys` (calls that are known by a name, and not by a session).
+The modules, in reading order:
+    - `table`: the sessions and their cached results.
+    - `machine`: a wrapper that adds sessions to any state machine.
+    - `client`: the encoding of session commands, and their sequence numbers.
+    - `snapshot`: the serialization of the table.
+    - `idempotency_keys`: deduplication by a key that the caller chooses, without a session.
 """
 
 from leto.sessions.client import Session, close, perform, register, registered, reply_of

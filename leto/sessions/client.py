@@ -1,10 +1,8 @@
-"""The client's side of a session: its commands' bytes and their numbers.
+"""The client's side of sessions: encoding commands for `Sessions`, and decoding its replies.
 
-Responsible for what `Sessions` takes and returns, and for a client that counts.
-
-    command   kind (1 byte) | stamp, milliseconds (8) | session (8) | number (8)
-              | lowest number waited for (8) | the wrapped machine's command
-    reply     verdict (1 byte) | the wrapped machine's result, or the new session (8)
+command   kind (1 byte) | timestamp in ms (8) | session id (8) | sequence number (8)
+          | lowest unanswered sequence number (8) | the wrapped machine's command
+reply     verdict (1 byte) | the wrapped machine's result, or the new session id (8)
 """
 
 from enum import IntEnum
@@ -21,7 +19,7 @@ _VERDICT: Final = Struct(">B")
 
 
 class Kind(IntEnum):
-    """What a command asks for."""
+    """The type of a session command."""
 
     REGISTER = 1
     PERFORM = 2
@@ -29,40 +27,64 @@ class Kind(IntEnum):
 
 
 def register(stamp_ms: int) -> bytes:
-    """The command that opens a session; `registered` reads its reply."""
+    """Encode a command that opens a session. Use `registered` to get the id from its reply.
+
+    Args:
+        stamp_ms: The current time, which is used to expire sessions.
+
+    Returns:
+        The command to propose.
+    """
     return COMMAND.pack(Kind.REGISTER, stamp_ms, 0, 0, 0)
 
 
 def perform(
     session_id: int, number: int, waiting_from: int, body: bytes, *, stamp_ms: int
 ) -> bytes:
-    """The command that has the wrapped machine perform `body`, once.
+    """Encode a command that executes `body` at most once, however often it is proposed.
 
     Args:
-        session_id: whose command it is.
-        number: which of its commands; another one has another number.
-        waiting_from: the lowest number whose reply is still waited for.
-        body: the wrapped machine's command.
-        stamp_ms: the time, for the sessions' expiry.
+        session_id: The session that the command belongs to.
+        number: The command's sequence number, which must be unique within the session.
+        waiting_from: The lowest sequence number whose reply the client still needs.
+        body: The command for the wrapped state machine.
+        stamp_ms: The current time, which is used to expire sessions.
+
+    Returns:
+        The command to propose.
     """
     return COMMAND.pack(Kind.PERFORM, stamp_ms, session_id, number, waiting_from) + body
 
 
 def close(session_id: int, stamp_ms: int) -> bytes:
-    """The command that ends a session."""
+    """Encode a command that closes a session.
+
+    Args:
+        session_id: The session to close.
+        stamp_ms: The current time, which is used to expire sessions.
+
+    Returns:
+        The command to propose.
+    """
     return COMMAND.pack(Kind.CLOSE, stamp_ms, session_id, 0, 0)
 
 
 def encode_reply(reply: Reply) -> bytes:
-    """What `Sessions` returns; `reply_of` reads it."""
+    """Encode a reply as the result of `Sessions.apply`. `reply_of` decodes it."""
     return _VERDICT.pack(reply.verdict) + reply.result
 
 
 def reply_of(encoded: bytes) -> Reply:
-    """What `Sessions.apply` returned.
+    """Decode the result of `Sessions.apply`.
+
+    Args:
+        encoded: The bytes that it returned.
+
+    Returns:
+        The verdict, and the wrapped machine's result.
 
     Raises:
-        ValueError: it never returned that.
+        ValueError: `encoded` is not a valid reply.
     """
     if not encoded:
         raise ValueError("an empty reply")
@@ -70,10 +92,16 @@ def reply_of(encoded: bytes) -> Reply:
 
 
 def registered(reply: Reply) -> int:
-    """The session that a `register` opened.
+    """Extract the id of a new session from the reply to `register`.
+
+    Args:
+        reply: The reply, as decoded by `reply_of`.
+
+    Returns:
+        The session id.
 
     Raises:
-        ValueError: it was not the reply to a `register`.
+        ValueError: `reply` is not a successful reply to `register`.
     """
     if reply.verdict is not Verdict.DONE or len(reply.result) != SESSION.size:
         raise ValueError(f"no session was registered: {reply}")
@@ -83,23 +111,39 @@ def registered(reply: Reply) -> int:
 
 @attrs.define
 class Session:
-    """A client's side of a session: numbers commands, and remembers what is unanswered.
+    """A client's session, which assigns sequence numbers and tracks the unanswered commands.
 
-    What `command` returns is sent, and sent again as it is, until there is a reply.
+    Propose the bytes that `command` returns, and retry with the same bytes until there is a reply.
+    Then call `answered`.
+
+    Attributes:
+        session_id: The id that `registered` returned.
     """
 
     session_id: int
     _next_number: int = 1
-    _unanswered: dict[int, None] = attrs.field(factory=dict[int, None])  # ascending
+    _unanswered: dict[int, None] = attrs.field(factory=dict[int, None])  # used as an ordered set
 
     def command(self, body: bytes, stamp_ms: int) -> tuple[int, bytes]:
-        """A number for `answered`, and the bytes to replicate."""
+        """Give a command the next sequence number, and encode it.
+
+        Args:
+            body: The command for the wrapped state machine.
+            stamp_ms: The current time, which is used to expire sessions.
+
+        Returns:
+            The sequence number to pass to `answered`, and the bytes to propose.
+        """
         number = self._next_number
         self._next_number += 1
         self._unanswered[number] = None
-        lowest = next(iter(self._unanswered))
-        return number, perform(self.session_id, number, lowest, body, stamp_ms=stamp_ms)
+        waiting_from = next(iter(self._unanswered))
+        return number, perform(self.session_id, number, waiting_from, body, stamp_ms=stamp_ms)
 
     def answered(self, number: int) -> None:
-        """The reply has come: it will not be asked for again."""
+        """Record that a command's reply has arrived, so that its cached result can be discarded.
+
+        Args:
+            number: The sequence number that `command` returned.
+        """
         self._unanswered.pop(number, None)

@@ -1,10 +1,12 @@
-"""Answers that are remembered by a name which the caller has chosen.
+"""Deduplication of calls by an idempotency key, which the caller chooses.
 
-Responsible for one rule: what was called by a name is done once, or never. A session ends with its client;
-a name is known for a week, and to the client's next life. `tests/leto/server/program/test_calls.py` tests it.
+A call with a given key (`name`) is executed at most once. Unlike a session, a key outlives a
+restart of the client: it is kept for a week, or until `NAMES_MAX` newer keys evict it. The tests
+are in `tests/leto/server/program/test_calls.py`.
+
 Invariants:
-    1. Names are in the order in which they came, and their stamps never fall.
-    2. A name that was given up is never done.
+    1. Keys are stored in insertion order, and their timestamps never decrease.
+    2. A call that was cancelled with `settle` is not executed while its key is kept.
 """
 
 from collections import OrderedDict
@@ -13,55 +15,79 @@ from typing import Final
 
 NAMES_MAX: Final = 100_000
 NAME_TTL_MS: Final = 7 * 86_400_000
-_SWEPT_PER_CALL: Final = 2  # by each call, so that what is due goes as fast as it came
+_SWEPT_PER_CALL: Final = 2  # more than one, so that keys expire faster than they are added
 
 
 class NamedAnswers:
-    """What was answered to calls with a name."""
+    """A cache of the results of calls, by idempotency key."""
 
     def __init__(self) -> None:
-        # A plain dict would take long to find its first element behind many that are gone.
-        self._results: OrderedDict[str, tuple[int, bytes | None]] = OrderedDict()  # None: given up
+        # A plain dict is slow to find its first item after many deletions at the front.
+        self._results: OrderedDict[str, tuple[int, bytes | None]] = OrderedDict()  # None: cancelled
 
     def perform(self, name: str, stamp_ms: int, do: Callable[[], bytes | None]) -> bytes | None:
-        """The first answer to the call of that name; None if it was given up."""
+        """Execute a call unless its key is already known.
+
+        Args:
+            name: The idempotency key.
+            stamp_ms: The current log time.
+            do: A function that executes the call and returns its result.
+
+        Returns:
+            The result of the first call with this key, or None if it was cancelled.
+        """
         if name not in self._results:
             self._remember(name, stamp_ms, do())
         return self._results[name][1]
 
     def settle(self, name: str, stamp_ms: int) -> bytes | None:
-        """Return the answer to the call of this name; without an answer yet, give the call up."""
+        """Return the result of a call, or cancel the call if it has not been executed yet.
+
+        Args:
+            name: The idempotency key.
+            stamp_ms: The current log time.
+
+        Returns:
+            The result, or None if the call is cancelled.
+        """
         return self.perform(name, stamp_ms, lambda: None)
 
     def answer_to(self, name: str) -> bytes | None:
-        """What `perform` or `settle` returned for that name before.
+        """Return what `perform` or `settle` returned for the key `name`.
 
         Raises:
-            KeyError: neither was called.
+            KeyError: The key was never used, or has been evicted.
         """
         return self._results[name][1]
 
-    def _remember(self, name: str, stamp_ms: int, answer: bytes | None) -> None:
+    def _remember(self, name: str, stamp_ms: int, result: bytes | None) -> None:
+        """Store a result, after evicting a few old keys that are expired or over the limit."""
         for _ in range(_SWEPT_PER_CALL):
             oldest = next(iter(self._results), None)
             if oldest is None:
                 break
-            is_due = self._results[oldest][0] < stamp_ms - NAME_TTL_MS
-            if not is_due and len(self._results) < NAMES_MAX:
+            is_expired = self._results[oldest][0] < stamp_ms - NAME_TTL_MS
+            if not is_expired and len(self._results) < NAMES_MAX:
                 break
             del self._results[oldest]
-        self._results[name] = stamp_ms, answer
+        self._results[name] = stamp_ms, result
 
     # --- snapshots -----------------------------------------------------------------------
 
     def freeze(self) -> Sequence[tuple[str, tuple[int, bytes | None]]]:
-        """All of them as they are now."""
+        """Return a copy of the cache for a snapshot: `(key, (timestamp, result))`, oldest first."""
         return list(self._results.items())
 
     def clear(self) -> None:
-        """Be as new."""
+        """Remove all keys."""
         self._results = OrderedDict()
 
     def restore(self, name: str, stamp_ms: int, answer: bytes | None) -> None:
-        """Take in the next one of a snapshot."""
+        """Add one key from a snapshot. Keys must be restored in the order that `freeze` returned.
+
+        Args:
+            name: The idempotency key.
+            stamp_ms: The log time of the call.
+            answer: The result, or None if the call was cancelled.
+        """
         self._results[name] = stamp_ms, answer

@@ -1,10 +1,8 @@
-"""Exactly-once sessions as a state machine around a state machine (§6.3).
+"""A state machine wrapper that executes each client command exactly once (§6.3).
 
-Responsible for performing each command of a client once, however often it is
-replicated: a client that hears nothing sends the same command again, and gets the
-result of the first time. It knows neither the log nor the clients' connections;
-the wrapped machine does not know it. The rules are those of `table`, the bytes of
-commands and replies those of `client`.
+A client that gets no reply sends the same command again, so the log may contain duplicates. The
+wrapper executes the first copy, and returns its cached result for the others. The wrapped machine
+needs no changes. The rules are in `table`, and the encoding is in `client`.
 """
 
 from struct import error as StructError  # noqa: N812 - an exception, named like one
@@ -16,12 +14,13 @@ from leto.sessions.table import SESSION_TTL_MS, SESSIONS_MAX, Reply, SessionTabl
 
 
 class Sessions:
-    """A `StateMachine` that makes another one exactly-once.
+    """A `StateMachine` that adds exactly-once sessions to another state machine.
 
     Args:
-        machine: the one to wrap.
-        ttl_ms: a session ends when it was idle for so much of the log's time.
-        sessions_max: the one idle longest ends when there would be more.
+        machine: The state machine to wrap.
+        ttl_ms: The idle time after which a session expires, measured by the commands' timestamps.
+        sessions_max: The maximum number of sessions. Beyond it, the least recently used one is
+            evicted.
     """
 
     def __init__(
@@ -36,27 +35,39 @@ class Sessions:
 
     @property
     def count(self) -> int:
-        """How many sessions live."""
+        """The number of live sessions."""
         return self._table.count
 
     def apply(self, command: bytes) -> bytes:
-        """Perform a command of `register`, `perform` or `close`; return its reply."""
+        """Execute a session command.
+
+        Args:
+            command: Bytes from `register`, `perform` or `close`.
+
+        Returns:
+            An encoded `Reply`, which `reply_of` decodes.
+        """
         return encode_reply(self._execute(command))
 
     def snapshot(self) -> bytes:
-        """The sessions with what they remember, and the wrapped machine."""
+        """Serialize the sessions and their cached results, followed by the wrapped machine."""
         return b"".join((*write_sessions(self._table.freeze()), self._machine.snapshot()))
 
     def restore(self, content: bytes) -> None:
-        """Replace everything by what a snapshot holds."""
+        """Replace the sessions and the wrapped machine's state with those in a snapshot.
+
+        Args:
+            content: Bytes that `snapshot` returned.
+        """
         reader = SessionsReader(self._table)
-        at = reader.read(content, 0)
+        machine_offset = reader.read(content, 0)
         assert reader.is_done, "a snapshot of sessions has all of them"
-        self._machine.restore(content[at:])
+        self._machine.restore(content[machine_offset:])
 
     def _execute(self, command: bytes) -> Reply:
+        """Decode a session command, advance the time to its timestamp, and run it on the table."""
         try:
-            kind, stamp_ms, session_id, number, waiting_from = COMMAND.unpack_from(command)
+            kind, stamp_ms, session_id, sequence_number, waiting_from = COMMAND.unpack_from(command)
         except StructError:
             return Reply(Verdict.MALFORMED)
         self._table.advance_time(stamp_ms)
@@ -66,7 +77,7 @@ class Sessions:
             case Kind.PERFORM:
                 body = command[COMMAND.size :]
                 return self._table.perform(
-                    session_id, number, waiting_from, lambda: self._machine.apply(body)
+                    session_id, sequence_number, waiting_from, lambda: self._machine.apply(body)
                 )
             case Kind.CLOSE:
                 return Reply(self._table.close(session_id))

@@ -1,20 +1,20 @@
-"""The table of sessions, and what they were answered (§6.3).
+"""The table of client sessions and their cached results (§6.3).
 
-Responsible for the rules: a command of a session is performed when it comes first, its
-result is kept until the client says that it has it, and sessions end when they are closed,
-when the log's time has left them behind, or when there are too many. What a command
-is, how it comes and what performs it is known to its users: `machine` here, and `leto.kv`.
+A command is identified by its session and sequence number. It is executed when it first arrives,
+and its result is cached until the client acknowledges it. A session ends when it is closed, expires
+or is evicted. Only commands and their timestamps change the table, so it is identical on all nodes
+at the same log index. `machine` and `leto.kv` use it.
 
-Every node has the same table at the same place of the log, since nothing but commands and
-their stamps changes it.
+Snapshots use copy-on-write: `freeze` starts a new generation, and a session from an older
+generation is copied before it is modified.
 
 Invariants:
-    1. A command of a session is performed at most once.
-    2. Sessions are in the order in which they were last active, and their stamps
-       never fall: so those that are due stand in front.
-    3. A session that is due is never seen again, however far the sweep has come.
-    4. A frozen table never changes: a session that it shows is copied before it does.
-    5. A session that has an owner does not exist for other users: they neither see nor change it.
+    1. A command of a session is executed at most once.
+    2. Sessions are ordered by their last activity, and time never goes back, so the expired ones
+       come first.
+    3. An expired session is invisible, even if it has not been removed yet.
+    4. A frozen table never changes.
+    5. A session with an owner does not exist for other users: they can neither see nor change it.
 """
 
 from bisect import bisect_left
@@ -26,34 +26,49 @@ from typing import Final
 
 import attrs
 
-SESSION_TTL_MS: Final = 3_600_000  # §6.3 has sessions expire after an hour or so
+SESSION_TTL_MS: Final = 3_600_000  # §6.3 suggests about an hour
 SESSIONS_MAX: Final = 100_000
-COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # results kept for one session
+COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # the maximum number of cached results for one session
 
-# Measured: what a session and a result cost beside the result's own bytes.
+# The measured memory use of a session, and of a result apart from its bytes.
 SESSION_OVERHEAD_BYTES: Final = 450
 RESULT_OVERHEAD_BYTES: Final = 110
 
-_FORK_GENERATION: Final = -1  # the generation of forks: they copy each session that they change
+_FORK_GENERATION: Final = -1  # matches no session, so a fork copies each one that it changes
 
 _active_ms = attrgetter("active_ms")
 
-_SWEPT_SESSIONS_MAX: Final = 256  # well below 1 ms
+_SWEPT_SESSIONS_MAX: Final = 256  # for each command; takes well under 1 ms
 
 
 class Verdict(IntEnum):
-    """What became of a command."""
+    """The status of a session command.
 
-    DONE = 0  # performed, now or when it came first
-    NO_SESSION = 1  # the session has ended: whether it was performed is not known any more
-    FORGOTTEN = 2  # below what the client said it still waited for
-    TOO_MANY = 3  # more commands are unanswered than are remembered: not performed
-    MALFORMED = 4  # not a command of a session
+    Attributes:
+        DONE: The command was executed, now or when it first arrived.
+        NO_SESSION: The session does not exist or has ended. An earlier copy of the command may or
+            may not have been executed.
+        FORGOTTEN: The client has already acknowledged this sequence number, so no result is cached.
+        TOO_MANY: The command was not executed, because the session has `COMMANDS_IN_FLIGHT_MAX`
+            unacknowledged results.
+        MALFORMED: The bytes are not a session command.
+    """
+
+    DONE = 0
+    NO_SESSION = 1
+    FORGOTTEN = 2
+    TOO_MANY = 3
+    MALFORMED = 4
 
 
 @attrs.frozen
 class Reply:
-    """A verdict, and with DONE the result."""
+    """The reply to a session command.
+
+    Attributes:
+        verdict: The status.
+        result: The command's result if the verdict is `DONE`; otherwise empty.
+    """
 
     verdict: Verdict
     result: bytes = b""
@@ -61,13 +76,13 @@ class Reply:
 
 @attrs.define
 class LiveSession:
-    """What is known of one session; written by `SessionTable`, and when it is restored."""
+    """The state of one session. Only `SessionTable` modifies it."""
 
     session_id: int
     active_ms: int
     generation: int
     waiting_from: int = 1
-    results: dict[int, bytes] = attrs.field(factory=dict[int, bytes])  # by number
+    results: dict[int, bytes] = attrs.field(factory=dict[int, bytes])  # by sequence number
     owner: bytes | None = None  # None: every user may use the session
 
     def admits(self, user: bytes | None) -> bool:
@@ -75,25 +90,26 @@ class LiveSession:
         return self.owner is None or self.owner == user
 
     def copy(self, generation: int) -> "LiveSession":
-        """Return a copy that may be changed while a frozen table shows this session."""
+        """Return a copy in a new generation, which can be modified without affecting snapshots."""
         return attrs.evolve(self, generation=generation, results=self.results.copy())
 
 
 @attrs.frozen(kw_only=True)
 class FrozenSessions:
-    """A table as it was."""
+    """An immutable, point-in-time view of a session table."""
 
     stamp_ms: int
-    registered: int  # ever
-    sessions: Sequence[LiveSession]  # not to be changed
+    registered: int  # the number of sessions ever registered
+    sessions: Sequence[LiveSession]  # shared with the table; do not modify
 
 
 class SessionTable:
-    """The sessions of one machine.
+    """The sessions of one state machine, with the cached results of their commands.
 
     Args:
-        ttl_ms: a session ends when it was idle for so much of the log's time.
-        sessions_max: the one idle longest ends when there would be more.
+        ttl_ms: The idle time after which a session expires, in log time.
+        sessions_max: The maximum number of sessions. Beyond it, the least recently used one is
+            evicted.
     """
 
     def __init__(self, *, ttl_ms: int = SESSION_TTL_MS, sessions_max: int = SESSIONS_MAX) -> None:
@@ -103,25 +119,26 @@ class SessionTable:
         self._registered = 0
         self._generation = 0
         self._sessions: OrderedDict[int, LiveSession] = OrderedDict()  # invariant 2
-        self._pending_free: list[OrderedDict[int, LiveSession]] = []  # seen no more, not freed yet
+        # Tables that `restore` has replaced, which are freed gradually.
+        self._pending_free: list[OrderedDict[int, LiveSession]] = []
         self._result_count = 0
         self._result_bytes = 0
         self._owner_bytes = 0
 
     @property
     def stamp_ms(self) -> int:
-        """What time it is here."""
+        """The table's current time: the latest timestamp passed to `advance_time`."""
         return self._stamp_ms
 
     @property
     def count(self) -> int:
-        """How many sessions live. O(sessions), though quick."""
+        """The number of sessions that have not expired. O(sessions), with a small constant."""
         sessions = list(self._sessions.values())
         return len(sessions) - self._expired_count(sessions)
 
     @property
     def memory_bytes(self) -> int:
-        """An estimate of what sessions and results occupy."""
+        """The estimated memory use of the sessions and their results."""
         return (
             (len(self._sessions) + sum(map(len, self._pending_free))) * SESSION_OVERHEAD_BYTES
             + self._result_count * RESULT_OVERHEAD_BYTES
@@ -130,7 +147,11 @@ class SessionTable:
         )
 
     def advance_time(self, stamp_ms: int) -> None:
-        """Let time pass, and with it the sessions that were idle too long; never back."""
+        """Advance the table's time, and remove a limited number of expired sessions.
+
+        Args:
+            stamp_ms: The timestamp of the current command. It is ignored if it is in the past.
+        """
         self._stamp_ms = max(self._stamp_ms, stamp_ms)  # a new leader's clock may be behind
         if self._pending_free:
             for _ in range(_SWEPT_SESSIONS_MAX):
@@ -141,10 +162,13 @@ class SessionTable:
             self._drop_oldest()
 
     def register(self, *, owner: bytes | None = None) -> int:
-        """Open a session, and return an id that no other session has ever had.
+        """Open a session, evicting the least recently used one if the table is full.
 
         Args:
-            owner: the only user who may use the session. Without an owner, everyone may.
+            owner: The only user who may use the session, or None to allow all users.
+
+        Returns:
+            An id that no other session has ever had.
         """
         if len(self._sessions) >= self._sessions_max:
             self._drop_oldest()
@@ -154,11 +178,19 @@ class SessionTable:
         return session_id
 
     def number_from(self, first_id: int) -> None:
-        """Give later sessions ids from `first_id` on: another table goes on with the lower ones."""
+        """Give future sessions ids of at least `first_id`, leaving lower ids to another table."""
         self._registered = max(self._registered, first_id - 1)
 
     def close(self, session_id: int, *, user: bytes | None = None) -> Verdict:
-        """End a session, unless it has an owner other than `user`."""
+        """Close a session, and discard its cached results.
+
+        Args:
+            session_id: The session to close.
+            user: The user who sent the command.
+
+        Returns:
+            `DONE`, or `NO_SESSION` if the session is unknown, has expired or has another owner.
+        """
         session = self._sessions.get(session_id)
         if session is None or not session.admits(user):
             return Verdict.NO_SESSION
@@ -175,15 +207,19 @@ class SessionTable:
         *,
         user: bytes | None = None,
     ) -> Reply:
-        """Call `do` if this command of the session comes for the first time.
+        """Execute a command unless it is a duplicate, and cache its result.
 
         Args:
-            session_id: whose command it is.
-            number: which of its commands.
-            waiting_from: the lowest number whose result is still waited for.
-            do: performs it; returns the result that is to be remembered.
-            user: who sent the command. If the session has another owner, the verdict is
+            session_id: The session that the command belongs to.
+            number: The command's sequence number.
+            waiting_from: The lowest sequence number whose result the client still needs. The
+                results before it are discarded.
+            do: A function that executes the command and returns its result.
+            user: The user who sent the command. If the session has another owner, the verdict is
                 `NO_SESSION`.
+
+        Returns:
+            `DONE` with the new or cached result, or a verdict that says why there is none.
         """
         session = self._sessions.get(session_id)
         if session is None or self._is_expired(session) or not session.admits(user):
@@ -202,17 +238,17 @@ class SessionTable:
         return Reply(Verdict.DONE, result)
 
     def result_of(self, session_id: int, number: int) -> bytes:
-        """The result of a command that was performed before.
+        """Return the cached result of the command with sequence number `number` in a session.
 
         Raises:
-            KeyError: it was not, or its result is not remembered any more.
+            KeyError: The command was not executed, or its result has been discarded.
         """
         return self._sessions[session_id].results[number]
 
     # --- snapshots -----------------------------------------------------------------------
 
     def fork(self) -> "SessionTable":
-        """The table as it is now, to be changed and thrown away before this one changes again."""
+        """Return a temporary copy-on-write copy. Discard it before this table changes again."""
         fork = SessionTable(ttl_ms=self._ttl_ms, sessions_max=self._sessions_max)
         fork._stamp_ms, fork._registered = self._stamp_ms, self._registered
         fork._generation = _FORK_GENERATION
@@ -220,7 +256,7 @@ class SessionTable:
         return fork
 
     def freeze(self) -> FrozenSessions:
-        """Take a view that later commands do not change."""
+        """Return a point-in-time view of the live sessions, which later commands do not affect."""
         self._generation += 1
         sessions = list(self._sessions.values())
         del sessions[: self._expired_count(sessions)]
@@ -229,11 +265,16 @@ class SessionTable:
         )
 
     def clear(self) -> None:
-        """Be as new."""
+        """Reset the table to its initial, empty state."""
         self.restore(0, 0)
 
     def restore(self, stamp_ms: int, registered: int) -> None:
-        """Be a table without sessions; those of a snapshot follow, in its order."""
+        """Empty the table, in preparation for `restore_session` and `restore_result`.
+
+        Args:
+            stamp_ms: The table's time in the snapshot.
+            registered: The number of sessions that were ever registered.
+        """
         self._pending_free.append(self._sessions)
         self._sessions = OrderedDict()
         self._result_count = self._result_bytes = self._owner_bytes = 0
@@ -243,17 +284,30 @@ class SessionTable:
     def restore_session(
         self, session_id: int, active_ms: int, waiting_from: int, *, owner: bytes | None = None
     ) -> None:
-        """Take in the next session of a snapshot."""
+        """Add a session from a snapshot. Sessions must be restored in the snapshot's order.
+
+        Args:
+            session_id: The session's id.
+            active_ms: The time of its last activity.
+            waiting_from: The lowest sequence number whose result the client still needs.
+            owner: The only user who may use the session, or None to allow all users.
+        """
         self._free_one()
         self._add(LiveSession(session_id, active_ms, self._generation, waiting_from, owner=owner))
 
     def restore_result(self, session_id: int, number: int, result: bytes) -> None:
-        """Take in the next result of a session."""
+        """Add a cached result from a snapshot.
+
+        Args:
+            session_id: A session that has already been restored.
+            number: The command's sequence number.
+            result: The command's result.
+        """
         self._sessions[session_id].results[number] = result
         self._result_count += 1
         self._result_bytes += len(result)
 
-    # --- inside --------------------------------------------------------------------------
+    # --- internals -----------------------------------------------------------------------
 
     def _add(self, session: LiveSession) -> None:
         self._sessions[session.session_id] = session
@@ -263,11 +317,11 @@ class SessionTable:
         return session.active_ms < self._stamp_ms - self._ttl_ms
 
     def _expired_count(self, sessions: Sequence[LiveSession]) -> int:
-        """How many of them all are due: they stand in front (invariant 2)."""
+        """Return how many of `sessions` have expired. These come first (invariant 2)."""
         return bisect_left(sessions, self._stamp_ms - self._ttl_ms, key=_active_ms)
 
     def _mark_active(self, session: LiveSession) -> LiveSession:
-        """The session as it may be changed, last now: invariants 2 and 4."""
+        """Mark a session as the most recently used and return it, copying it if shared."""
         if session.generation != self._generation:
             session = self._sessions[session.session_id] = session.copy(self._generation)
         session.active_ms = self._stamp_ms
@@ -275,15 +329,18 @@ class SessionTable:
         return session
 
     def _drop_acknowledged_results(self, session: LiveSession, waiting_from: int) -> None:
+        """Discard the session's cached results with sequence numbers below `waiting_from`."""
         if waiting_from <= session.waiting_from:
             return
         session.waiting_from = waiting_from
-        for number in [number for number in session.results if number < waiting_from]:
+        for sequence_number in [
+            sequence_number for sequence_number in session.results if sequence_number < waiting_from
+        ]:
             self._result_count -= 1
-            self._result_bytes -= len(session.results.pop(number))
+            self._result_bytes -= len(session.results.pop(sequence_number))
 
     def _free_one(self) -> None:
-        """Free one of the sessions that a restore has left behind: all at once would take long."""
+        """Free one session that `restore` discarded; freeing all at once would be slow."""
         if self._pending_free:
             sessions = self._pending_free[-1]
             if sessions:
@@ -292,10 +349,12 @@ class SessionTable:
                 self._pending_free.pop()
 
     def _drop_oldest(self) -> None:
+        """Remove the least recently used session."""
         _, session = self._sessions.popitem(last=False)
         self._subtract_result_sizes(session)
 
     def _subtract_result_sizes(self, session: LiveSession) -> None:
+        """Subtract a removed session's results and owner from the memory counters."""
         self._owner_bytes -= len(session.owner or b"")
         self._result_count -= len(session.results)
         self._result_bytes -= sum(map(len, session.results.values()))
