@@ -1,11 +1,19 @@
-"""Raft as a state machine: events in, actions out, no I/O (sans-IO).
+"""The Raft core: a sans-IO state machine that takes events and returns actions.
 
-Reading order: `types`, `entries`, `configuration`, `messages`, `events`, `traces`,
-`actions`, `config`, `errors` say what there is; `log`, `write_queue`, `progress`, `read_queue`,
-`snapshot_state`, `roles`, `state` hold it; `dispatch`, `role_changes`, `log_updates`,
-`election`, `replication`, `commitment`, `snapshots`, `snapshot_sending`,
-`snapshot_receiving`, `membership`, `transfer`, `reads`, `leases`, `forced_recovery`, `split`,
-`fail_stop` are the rules; `boot` is the beginning, `node` the door, `status` the window.
+A *driver* owns the clock, the network, the disk and the application's state machine. It passes each
+event to `Node.handle`, and performs the actions that it gets back. References such as §3.4 are to
+Ongaro's dissertation, "Consensus: Bridging Theory and Practice".
+
+The modules, in reading order:
+    - Value types: `types`, `entries`, `configuration`, `messages`, `events`, `traces`, `actions`,
+      `config`, `errors`.
+    - Mutable state: `log`, `write_queue`, `progress`, `read_queue`, `snapshot_state`, `roles`,
+      `state`.
+    - Protocol rules: `dispatch`, `role_changes`, `log_updates`, `election`, `replication`,
+      `commitment`, `snapshots`, `snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`,
+      `reads`, `leases`, `forced_recovery`, `split`, `fail_stop`.
+    - Interface: `boot` builds the initial state, `node` is the entry point, and `status` is a
+      read-only view.
 """
 
 from leto.raft.config import Config

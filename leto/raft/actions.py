@@ -1,11 +1,11 @@
-"""Orders that a `Node` gives its driver.
+"""The actions that `Node.handle` returns for the driver to perform.
 
-*Every action may be performed the moment it is emitted.* What must wait for a
-write, an application or an answer is not emitted before that has come back as
-an event, so there is no order to get wrong but one: `Write`s are performed in
-the order of their `seq`.
+Every action can be started as soon as it is returned. If an action depends on a disk write, on the
+state machine or on a peer's response, the node holds it back until the corresponding event arrives.
+The driver must perform `Write` actions in the order of their `seq`.
 
-Never mutated; `define` rather than `frozen` on the hot ones.
+Treat actions as immutable. They use `attrs.define` only because frozen classes are slower to
+construct.
 """
 
 from enum import Enum
@@ -22,14 +22,25 @@ from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Seq, Term
 
 @attrs.define(kw_only=True)
 class Write:
-    """Make this durable, all or nothing, after every earlier `Write`.
+    """An update to stable storage.
 
-    In this order: `hard_state` replaces the old one; log entries from
-    `truncate_from` on are dropped; `entries` are appended; `chunk` is kept
-    beside the log; `snapshot` is named, whose content is durable from then on.
-    A snapshot that the log does not reach, or contradicts, comes with a
-    `truncate_from` of the log's first entry: nothing of the log remains.
-    `cluster_id` is set only after `SplitApplied`: the log belongs to that cluster from this write on.
+    The driver must make the update durable atomically, after all earlier writes, and then report
+    `Written(seq)`. On an I/O error it must report `WriteFailed` instead. The parts take effect in
+    the order in which they are listed below.
+
+    If a leader's snapshot is ahead of the log or conflicts with it, `truncate_from` is the log's
+    first index, so the whole log is discarded.
+
+    Attributes:
+        seq: The sequence number of this write. Consecutive writes have consecutive numbers.
+        hard_state: The term and vote that replace the stored ones, or None if they are unchanged.
+        truncate_from: The first log index to delete, along with all later ones, or None.
+        entries: The entries to append to the log.
+        chunk: A chunk of a leader's snapshot to store outside the log, or None.
+        snapshot: The metadata of the snapshot that becomes the current one, or None. The snapshot's
+            content must be durable no later than this write.
+        cluster_id: The id of the cluster that the log belongs to from this write on. It is None
+            except in the write that follows `SplitApplied`.
     """
 
     seq: Seq
@@ -43,7 +54,15 @@ class Write:
 
 @attrs.define
 class Send:
-    """Send this to a peer. It may be lost, and may arrive late or twice."""
+    """A message to send to a peer.
+
+    The driver delivers it to the peer's node as `MessageReceived`, and reports nothing to the
+    sender. Best effort is enough: the message may be lost, delayed, reordered or duplicated.
+
+    Attributes:
+        to: The id of the receiving node.
+        message: The message.
+    """
 
     to: NodeId
     message: Message
@@ -51,9 +70,15 @@ class Send:
 
 @attrs.define
 class Apply:
-    """Apply these entries, in order; then say `Applied` of the last one's index.
+    """A batch of committed entries to apply to the state machine.
 
-    They are committed, and durable here.
+    The driver must apply the entries in order, and then report `Applied(entries[-1].id.index)`.
+    Until it does, the node returns no further `Apply` and does not answer the requests that
+    proposed these entries.
+
+    Attributes:
+        entries: One or more consecutive entries, committed and durable on this node. Only those
+            with a `Command` payload are meant for the state machine; skip the others.
     """
 
     entries: tuple[Entry, ...]
@@ -61,8 +86,14 @@ class Apply:
 
 @attrs.define
 class TakeSnapshot:
-    """Freeze the state machine as it is now, which is as of `last_included`, and
-    write it beside the log at leisure; then say `SnapshotTaken`.
+    """A request to take a snapshot of the state machine.
+
+    The driver must capture the state before it performs any later `Apply`. It may then write the
+    snapshot in the background, and must report `SnapshotTaken` once the content is durable.
+
+    Attributes:
+        last_included: The last entry that the state machine has applied. It identifies the
+            snapshot.
     """
 
     last_included: EntryId
@@ -70,14 +101,30 @@ class TakeSnapshot:
 
 @attrs.define
 class RestoreSnapshot:
-    """Replace the state machine's content by this snapshot's; then say `SnapshotRestored`."""
+    """A request to load a stored snapshot into the state machine.
+
+    The driver must replace the machine's state with the snapshot's content, and then report
+    `SnapshotRestored`. The node returns no `Apply` in the meantime.
+
+    Attributes:
+        snapshot: The metadata of the snapshot to load.
+    """
 
     snapshot: SnapshotMark
 
 
 @attrs.define(kw_only=True)
 class ReadSnapshotChunk:
-    """Read a piece of a snapshot for a follower; then say `SnapshotChunkRead`."""
+    """A request to read part of a stored snapshot, which the leader will send to a follower.
+
+    The driver must read the bytes, and then report `SnapshotChunkRead`.
+
+    Attributes:
+        transfer: The id of the snapshot transfer. Copy it into the event.
+        last_included: The last entry that the snapshot covers. It identifies the snapshot.
+        offset: The position of the first byte in the snapshot's content.
+        size_bytes: The number of bytes to read.
+    """
 
     transfer: int
     last_included: EntryId
@@ -87,23 +134,34 @@ class ReadSnapshotChunk:
 
 @attrs.define(kw_only=True)
 class ReadEntries:
-    """Read entries from the log on the disk, for a follower; then say `EntriesRead`.
+    """A request to read log entries from disk, which the leader will send to a follower.
 
-    The entries from `first` to `last_index` are durable, and have the term of `first`. The driver may
-    read only some of them: the first one, and those that follow it without a gap.
+    The driver must read the entries, and then report `EntriesRead`. It may return only a prefix of
+    the range, but at least one entry. All entries in the range are durable and have the same term.
 
-    Only nodes with `Config.log_memory_bytes` give this order.
+    This action occurs only if `Config.log_memory_bytes` is set.
+
+    Attributes:
+        read: The id of this request. Copy it into the event.
+        first: The id of the first entry to read.
+        last_index: The index of the last entry to read.
     """
 
-    read: int  # names this order in `EntriesRead`
+    read: int
     first: EntryId
     last_index: Index
 
 
 @attrs.define
 class Compact:
-    """Log entries up to `before_log`, and every snapshot but `last_included` and
-    what is being received, are needed no more.
+    """Permission to delete the log entries and snapshots that the current snapshot supersedes.
+
+    The driver reports nothing back. It must keep a snapshot that is still being received.
+
+    Attributes:
+        before_log: The last log entry that may be deleted, along with all earlier ones.
+        last_included: The last entry that the current snapshot covers. Keep that snapshot; older
+            ones may be deleted.
     """
 
     before_log: EntryId
@@ -111,7 +169,7 @@ class Compact:
 
 
 class Refusal(Enum):
-    """Why a request was refused: it was certainly not carried out, nor will be."""
+    """The reason why a request was rejected. A rejected request has no effect, now or later."""
 
     NOT_LEADER = "not leader"
     LEADER_NOT_READY = "the leader has not committed an entry of its term yet"
@@ -141,18 +199,28 @@ class Refusal(Enum):
 
 @attrs.define
 class Committed:
-    """The entry is committed, and an `Apply` that held it has been performed here."""
+    """The outcome of a request whose log entry is committed and has been applied on this node.
+
+    Attributes:
+        id: The id of the entry. The driver has already performed the `Apply` that contained it, and
+            can use the id to look up the command's result.
+    """
 
     id: EntryId
 
 
 @attrs.define
 class Readable:
-    """The state machine here may answer the read now: it is at `index` or later.
+    """The outcome of a read request that the driver may now serve from the local state machine.
 
-    Unless `policy` is STALE, nothing that was acknowledged before the request lies
-    beyond. A LEASE holds until `valid_until` only: the driver reads its clock again
-    before the answer leaves, and asks again if that has passed.
+    Attributes:
+        index: A log index that the state machine has reached. Unless `policy` is `STALE`, it covers
+            every write that was acknowledged before the read was requested.
+        policy: The policy that was actually used. `LEASE` falls back to `INDEX` if the lease cannot
+            be used.
+        valid_until: The time at which the lease expires, or None if `policy` is not `LEASE`. The
+            driver must check its clock again before it replies, and request the read again if this
+            time has passed.
     """
 
     index: Index
@@ -162,21 +230,34 @@ class Readable:
 
 @attrs.define
 class SnapshotDone:
-    """A snapshot as of `last_included` is durable and named."""
+    """The outcome of a snapshot request: the snapshot is durable and is the current one.
+
+    Attributes:
+        last_included: The last entry that the snapshot covers.
+    """
 
     last_included: EntryId
 
 
 @attrs.define
 class Transferred:
-    """This node has asked `to` to take over, and leads no more."""
+    """The outcome of a leadership transfer after which this node is no longer the leader.
+
+    Attributes:
+        to: The node that was sent `TimeoutNow`. It is not guaranteed to have won the election.
+    """
 
     to: NodeId
 
 
 @attrs.define
 class Refused:
-    """Certainly not carried out. `leader` is where to ask, as far as known."""
+    """The outcome of a request that had no effect, and can safely be retried.
+
+    Attributes:
+        refusal: The reason for the rejection.
+        leader: The current leader, if this node knows it.
+    """
 
     refusal: Refusal
     leader: NodeId | None = None
@@ -184,7 +265,13 @@ class Refused:
 
 @attrs.define
 class Unknown:
-    """The request may have been carried out, or may be yet, or never."""
+    """The outcome of a request that may or may not take effect, now or later.
+
+    Retrying a command may execute it twice, unless duplicates are detected (see `leto.sessions`).
+
+    Attributes:
+        leader: The current leader, if this node knows it.
+    """
 
     leader: NodeId | None = None
 
@@ -194,14 +281,21 @@ Outcome: TypeAlias = Committed | Readable | SnapshotDone | Transferred | Refused
 
 @attrs.define
 class Answer:
-    """The one answer to a request."""
+    """The result of a request, for the driver to pass on to its client.
+
+    Each request gets exactly one answer. The driver reports nothing back.
+
+    Attributes:
+        request_id: The id that the driver gave the request.
+        outcome: The result.
+    """
 
     request_id: RequestId
     outcome: Outcome
 
 
 class RoleName(Enum):
-    """The roles of figure 3.3, and that of §9.6."""
+    """The role of a node: the three roles of figure 3.3, and the pre-candidate of §9.6."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -211,7 +305,15 @@ class RoleName(Enum):
 
 @attrs.define
 class AnnounceRole:
-    """The node's role, term or known leader is now this."""
+    """A notification that the node's role, term or known leader has changed.
+
+    The driver need not do anything. It can use this to log the change or to redirect clients.
+
+    Attributes:
+        role: The node's role.
+        term: The node's current term.
+        leader: The leader of that term, or None if it is unknown.
+    """
 
     role: RoleName
     term: Term
@@ -220,16 +322,27 @@ class AnnounceRole:
 
 @attrs.define
 class FailStop:
-    """The node takes no further part: its disk can no longer be trusted."""
+    """A notification that the node has stopped permanently after `WriteFailed`.
+
+    From now on the node rejects all requests and ignores all other events. The driver should shut
+    it down.
+
+    Attributes:
+        reason: The description of the error, from `WriteFailed`.
+    """
 
     reason: str
 
 
 @attrs.define
 class Trace:
-    """The node has done this step of the protocol, in `term`. There is nothing to perform.
+    """A report of one protocol step, for logging and debugging.
 
-    Only a node that was made `traced` says so.
+    The driver need not do anything. Only a node created with `traced=True` returns this action.
+
+    Attributes:
+        term: The node's term at the time of the step.
+        record: The step and its details; see `leto.raft.traces`.
     """
 
     term: Term

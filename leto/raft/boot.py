@@ -1,8 +1,7 @@
-"""From what the disk held to a node's first state (§3.8).
+"""Construction of a node's initial state from what was stored on disk (§3.8).
 
-Responsible for judging whether the disk can have been a node's, and for where
-the node begins: what a snapshot covers is committed, the rest of the log is to
-be committed again.
+The stored data is validated first. Entries that the snapshot covers are known to be committed. The
+commit index is not stored, so the node has to learn again which later entries are committed.
 """
 
 from leto.raft.config import Config
@@ -19,10 +18,10 @@ from leto.raft.write_queue import WriteQueue
 
 
 def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
-    """The state that a node starts with; its clock starts with its first event."""
+    """Build the state of a starting node. Its clock and timers are set by the first event."""
     snapshot = restored.snapshot
     log = _restore_log(restored)
-    restores = snapshot is not None and snapshot.last_included.index > 0
+    needs_restore = snapshot is not None and snapshot.last_included.index > 0
     return State(
         config=config,
         node_id=restored.node_id,
@@ -37,18 +36,21 @@ def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
         role=Follower(leader=None, deadline=0),
         commit_index=snapshot.last_included.index if snapshot is not None else 0,
         last_applied=0,
-        snapshots=SnapshotState(to_restore=snapshot if restores else None, partial=restored.part),
+        snapshots=SnapshotState(
+            to_restore=snapshot if needs_restore else None, partial=restored.part
+        ),
     )
 
 
 def _restore_log(restored: Restored) -> Log:
+    """Build the in-memory log, and check that it is consistent with the snapshot and the term."""
     snapshot = restored.snapshot
     log = Log(snapshot.before_log if snapshot is not None else BEFORE_LOG)
-    before = log.before_log
+    previous_id = log.before_log
     for entry in restored.entries:
-        if entry.id.index != before.index + 1 or entry.id.term < before.term:
-            raise InvalidRestored(f"the log has {entry.id} after {before}")
-        before = entry.id
+        if entry.id.index != previous_id.index + 1 or entry.id.term < previous_id.term:
+            raise InvalidRestored(f"the log has {entry.id} after {previous_id}")
+        previous_id = entry.id
     log.append(restored.entries)
     if snapshot is not None and not log.contains(snapshot.last_included):
         raise InvalidRestored(
@@ -64,6 +66,7 @@ def _restore_log(restored: Restored) -> Log:
 
 
 def _restore_configurations(restored: Restored) -> ConfigurationHistory:
+    """Build the configuration history from the snapshot and the configuration entries after it."""
     snapshot = restored.snapshot
     if snapshot is None:
         history = ConfigurationHistory([(0, EMPTY_CONFIGURATION)])
@@ -73,7 +76,7 @@ def _restore_configurations(restored: Restored) -> ConfigurationHistory:
         if isinstance(entry.payload, Configuration) and entry.id.index > history.effective_index:
             history.append(entry.id.index, entry.payload)
     if history.longest_lease_us > LEASE_MAX_US:
-        # Voters promise no more, so a leader must not count on more (§6.4.1).
+        # Voters cap their promises at LEASE_MAX_US, so a longer lease would be unsafe (§6.4.1).
         raise InvalidRestored(
             f"a configuration has leases of {history.longest_lease_us} us,"
             f" more than the {LEASE_MAX_US} us that a voter promises"

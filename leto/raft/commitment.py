@@ -1,13 +1,13 @@
-"""From replicated to applied: what is committed, and which requests are answered (§3.5, §3.6.2).
+"""Committing entries, and passing them to the state machine (§3.5, §3.6.2).
 
-Responsible for the commit rule, for handing committed entries to the state
-machine a piece at a time, and for answering proposals. It does not apply.
+This module advances the leader's commit index, emits committed entries in `Apply` actions, one
+batch at a time, and answers proposals once their entries are applied.
 
 Invariants:
-    1. Commit and applied indexes never fall, and `last_applied <= commit_index`.
-    2. A leader commits by counting only entries of its own term (§3.6.2).
-    3. An entry is applied when it is committed *and* durable here, so that a
-       snapshot never outruns its log.
+    1. The commit and applied indexes never decrease, and `last_applied <= commit_index`.
+    2. A leader counts replicas only for entries of its own term (§3.6.2).
+    3. An entry is applied only when it is both committed and durable on this node, so a snapshot is
+       never ahead of the stored log.
 """
 
 from leto.raft.actions import Answer, Apply, Committed
@@ -19,23 +19,23 @@ from leto.raft.types import Index
 
 
 def advance_commit_index(state: State, leader: Leader) -> None:
-    """Commit what a quorum stores durably. Asked when `leader.may_commit`."""
+    """Advance the commit index to the last entry of this term that is durable on a quorum."""
     leader.may_commit = False
     if state.commit_index == state.log.last.index:
         return
 
     match_index = {node_id: progress.match_index for node_id, progress in leader.progress.items()}
-    # The leader counts like any other: once its own write is durable (§10.2.1).
+    # The leader counts as a replica only once its own write is durable (§10.2.1).
     match_index[state.node_id] = state.write_queue.durable_index
     index = state.configurations.effective.quorum_value(match_index.__getitem__)
-    # §3.6.2: only entries of our own term are committed by counting; those of
-    # earlier terms are committed with them (figure 3.7 shows what else happens).
+    # §3.6.2: count replicas only for entries of the current term. Earlier entries are committed
+    # indirectly; figure 3.7 shows why counting them would be unsafe.
     if index > state.commit_index and state.log.term_at(index) == state.hard_state.current_term:
         state.commit_index = index
 
 
 def apply_committed(state: State) -> None:
-    """Order the next piece to be applied, if none is being applied."""
+    """Emit `Apply` for the next batch of committed entries, unless the state machine is busy."""
     until = min(state.commit_index, state.write_queue.durable_index)
     if state.applying_index or state.snapshots.needs_restore or until <= state.last_applied:
         return
@@ -48,10 +48,10 @@ def apply_committed(state: State) -> None:
 
 
 def on_applied(state: State, index: Index) -> None:
-    """The state machine has caught up to `index`; answer what that settles.
+    """Record that the pending `Apply` is complete, and answer the proposals up to `index`.
 
     Raises:
-        EventOutOfOrder: it is not what was ordered.
+        EventOutOfOrder: `index` is not the last index of the pending `Apply`.
     """
     if index != state.applying_index or not index:
         raise EventOutOfOrder(

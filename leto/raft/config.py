@@ -1,6 +1,6 @@
-"""The settings of a node: defaults that are safe, each with its reason.
+"""The tuning parameters of a Raft node.
 
-Every node of a cluster should have the same ones, but no safety rests on it.
+All nodes of a cluster should use the same values, but safety does not depend on that.
 """
 
 from collections.abc import Iterator
@@ -16,53 +16,75 @@ _MAY_BE_ZERO_PREFIXES = (
     "trailing",
     "commit_delay",
     "log_memory",
-)  # how these settings' names begin
+)  # prefixes of the names of settings for which 0 is valid
 
 
 @attrs.frozen(kw_only=True)
 class Config:
-    """How long to wait and how much to hold.
+    """The timeouts and size limits of a node.
+
+    Attributes:
+        election_timeout_min_us: The lower bound of the randomized election timeout. It must be at
+            least twice the heartbeat interval.
+        election_timeout_max_us: The upper bound. It must be greater than the lower bound.
+        heartbeat_interval_us: The time between a leader's heartbeats.
+        commit_delay_us: How long a leader waits for new entries to carry an updated commit index,
+            before it sends the index in a separate message. Follower reads are not delayed, because
+            the round that confirms them carries the index (§6.4). This is also how long a leader
+            waits for its fastest followers to confirm reads before it contacts all of them. 0
+            disables both delays.
+        append_bytes_max: The maximum size of the entries in one `AppendEntries`. A single larger
+            entry is still sent.
+        appends_in_flight_max: The maximum number of unacknowledged `AppendEntries` messages for
+            each follower (§10.2.2).
+        bytes_in_flight_max: The limit on the total size of the entries in those messages.
+        uncommitted_bytes_max: The size of uncommitted entries above which proposals are rejected.
+        apply_bytes_max: The maximum size of the entries in one `Apply`. A single larger entry is
+            still applied.
+        log_memory_bytes: How many bytes of applied entries stay in memory. Older entries are
+            fetched with `ReadEntries` when a follower needs them. With 0 the whole log stays in
+            memory, and the driver need not implement that action.
+        snapshot_chunk_bytes: The size of the chunks in which a snapshot is sent.
+        snapshot_bytes_in_flight_max: The limit on snapshot chunks that are being read or are
+            unacknowledged, for all followers together. It leaves network and disk bandwidth for
+            heartbeats and entries.
+        snapshot_after_entries: The number of applied entries that triggers a snapshot (§5.1.2).
+        snapshot_after_bytes: The size of applied entries that triggers a snapshot, provided that it
+            has also reached the size of the previous snapshot.
+        trailing_entries: The maximum number of entries to keep in the log although a snapshot
+            covers them, so that a follower that was briefly offline needs no snapshot.
+        trailing_bytes: The maximum total size of those entries.
 
     Raises:
-        InvalidConfig: settings that make no sense, or contradict each other; all of them
-            are named, with their values.
+        InvalidConfig: A value is invalid, or two values conflict. The message lists the problems,
+            with their values.
     """
 
-    # §3.4 needs broadcast time << election timeout. 1 to 2 s instead of the
-    # dissertation's 150 to 300 ms: three nodes and their clients on two busy cores
-    # were seen to lose the processor for hundreds of milliseconds.
+    # §3.4 requires broadcast time << election timeout. The default is 1 to 2 s, not the
+    # dissertation's 150 to 300 ms: with three nodes and their clients on two busy cores, processes
+    # were descheduled for hundreds of milliseconds.
     election_timeout_min_us: int = 1_000_000
     election_timeout_max_us: int = 2_000_000
-    heartbeat_interval_us: int = 100_000  # ten chances before a follower loses patience
+    heartbeat_interval_us: int = 100_000  # ten heartbeats per minimum election timeout
 
-    # How long a leader waits for entries that take the commit index along before it tells
-    # followers of it in a message of its own; 0: not at all. Reads of a follower do not wait
-    # for it (§6.4): the round that confirms them tells it. So long, too, it waits for those that
-    # it has asked to confirm reads before it asks all; 0: it asks all at once.
     commit_delay_us: int = 0
 
-    append_bytes_max: int = 1 * MIB  # entries in one AppendEntries; one entry always goes
-    appends_in_flight_max: int = 64  # unacknowledged AppendEntries to one follower (§10.2.2)
-    bytes_in_flight_max: int = 8 * MIB  # and their bytes
-    uncommitted_bytes_max: int = 64 * MIB  # beyond it proposals are refused
-    apply_bytes_max: int = 64 * KIB  # in one Apply: a few milliseconds of state machine
+    append_bytes_max: int = 1 * MIB
+    appends_in_flight_max: int = 64
+    bytes_in_flight_max: int = 8 * MIB
+    uncommitted_bytes_max: int = 64 * MIB
+    apply_bytes_max: int = 64 * KIB  # a few milliseconds of work for the state machine
 
-    # How many bytes of applied entries stay in memory. When a follower needs older ones, the node orders
-    # `ReadEntries`. 0: the whole log stays in memory, and drivers need not know this action.
     log_memory_bytes: int = 0
 
-    # A follower asks for a chunk when the one before it is on its disk: large ones wait seldom.
+    # A follower requests the next chunk only when the previous one is on disk, so large chunks mean
+    # fewer waits.
     snapshot_chunk_bytes: int = 1 * MIB
-    # Of chunks that are read or unanswered, to all followers together: so much of the
-    # links and of the disk a snapshot may take from heartbeats and entries.
     snapshot_bytes_in_flight_max: int = 2 * MIB
-    # A snapshot is taken when the log since the last one outgrows either (§5.1.2). The bytes
-    # have to outgrow the last snapshot, too, so that writing snapshots costs no more than
-    # writing the log; the entries have not, since they cost a restart more than their bytes.
+    # The byte threshold grows with the snapshot, so that snapshots cost no more I/O than the log.
+    # The entry threshold does not, because replaying many small entries slows down a restart.
     snapshot_after_entries: int = 100_000
     snapshot_after_bytes: int = 64 * MIB
-    # What of the log is kept behind a snapshot, so that a follower that was away
-    # for a moment needs no snapshot.
     trailing_entries: int = 10_000
     trailing_bytes: int = 16 * MIB
 
@@ -72,7 +94,7 @@ class Config:
             raise InvalidConfig("; ".join(problems))
 
     def _check_values(self) -> Iterator[str]:
-        """What is wrong with single settings."""
+        """Yield an error message for each setting that is not an int or is below its minimum."""
         for field in attrs.fields(Config):
             value: object = getattr(self, field.name)
             minimum = 0 if field.name.startswith(_MAY_BE_ZERO_PREFIXES) else 1
@@ -82,7 +104,7 @@ class Config:
                 yield f"{field.name} must be at least {minimum}: {value}"
 
     def _check_relations(self) -> Iterator[str]:
-        """Which relations do not hold: each is of numbers by now."""
+        """Yield an error message for each pair of timeouts that conflict."""
         if not self.heartbeat_interval_us * 2 <= self.election_timeout_min_us:
             yield (
                 f"election_timeout_min_us ({self.election_timeout_min_us}) must be at least"

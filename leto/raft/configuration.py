@@ -1,16 +1,13 @@
-"""The members of the cluster, and how many of them make a quorum (chapter 4).
+"""Cluster configurations: members, their roles, and quorums (chapter 4).
 
-Responsible for the arithmetic of configurations: members and their roles,
-quorums, and the configuration that follows from a set of changes. It does not
-know when a change may be proposed or becomes effective: that is
-`leto.raft.membership`.
+This module computes quorums, and the configuration that results from a list of changes.
+`leto.raft.membership` decides when a change may be proposed.
 
 Invariants:
-    1. Members are sorted by id, and ids, names and addresses are unique.
-    2. Any quorum of a configuration and any quorum of the one that `changed` or
-       `left` makes of it share a node: where more than one voter changes, the
-       next configuration is joint (§4.3), else the two overlap by themselves
-       (§4.1, figure 4.3).
+    1. Members are sorted by id. Their ids, names and addresses are unique.
+    2. Every quorum of a configuration overlaps every quorum of its successor, as returned by
+       `changed` or `left`. If more than one voter changes, the successor is a joint configuration
+       (§4.3). Otherwise the majorities always overlap (§4.1, figure 4.3).
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -24,12 +21,18 @@ from leto.raft.types import Index, Micros, NodeId
 
 
 class MemberRole(Enum):
-    """What a member may do."""
+    """The role of a member in the configuration.
+
+    Attributes:
+        VOTER: Votes in elections, and counts towards quorums.
+        LEARNER: Receives the log but does not vote (a "non-voting member" in §4.2.1).
+        JOINING: A learner that the leader promotes to voter once it has caught up.
+        SPLITTING: A learner that is about to leave for a new cluster; see `leto.raft.split`.
+    """
 
     VOTER = "voter"
-    LEARNER = "learner"  # receives the log, has no vote (§4.2.1 "non-voting")
-    JOINING = "joining"  # a learner that the leader promotes once it has caught up
-    # A learner that is about to leave for a new cluster: `leto.raft.split`.
+    LEARNER = "learner"
+    JOINING = "joining"
     SPLITTING = "dividing"
 
     # Names from earlier releases.
@@ -38,34 +41,50 @@ class MemberRole(Enum):
 
 @attrs.frozen(kw_only=True)
 class Member:
-    """A node as the configuration knows it.
+    """A node's entry in a configuration.
 
-    `name` is what people call it; `address` is where its peers dial it, opaque
-    to the core.
+    Attributes:
+        node_id: The node's id.
+        name: A human-readable name.
+        address: The address at which peers connect to the node. The Raft core does not interpret
+            it.
+        role: Whether the node is a voter or a kind of learner.
+        priority: The preference for this node as leader; a higher value is preferred. A node with
+            priority 0 campaigns only as a last resort; see `leto.raft.election`.
     """
 
     node_id: NodeId
     name: str
     address: str
     role: MemberRole = MemberRole.VOTER
-    priority: int = 1  # members with a higher one lead rather; for 0, see `election`
+    priority: int = 1
 
     @property
     def is_voter(self) -> bool:
-        """Whether its vote counts."""
+        """True if this member has the role `VOTER`."""
         return self.role is MemberRole.VOTER
 
 
 @attrs.frozen
 class AddMember:
-    """Adds a node; one that is to become a voter is best added as `JOINING`."""
+    """A change that adds a node to the cluster.
+
+    Attributes:
+        member: The new member. Give a future voter the role `JOINING`, so that it catches up before
+            it counts towards quorums.
+    """
 
     member: Member
 
 
 @attrs.frozen
 class ChangeRole:
-    """Promotes a learner, or takes a voter's vote away."""
+    """A change that promotes or demotes a member.
+
+    Attributes:
+        node_id: The member's id.
+        role: The new role.
+    """
 
     node_id: NodeId
     role: MemberRole
@@ -73,14 +92,23 @@ class ChangeRole:
 
 @attrs.frozen
 class RemoveMember:
-    """Removes a node, alive or dead, the leader included (§4.2.2)."""
+    """A change that removes a member, which may be offline or may be the leader (§4.2.2).
+
+    Attributes:
+        node_id: The member's id.
+    """
 
     node_id: NodeId
 
 
 @attrs.frozen
 class ChangePriority:
-    """Says how much a member is to be preferred as leader; 0: not at all."""
+    """A change to how strongly a member is preferred as leader.
+
+    Attributes:
+        node_id: The member's id.
+        priority: The new priority. 0 means that the member should not lead.
+    """
 
     node_id: NodeId
     priority: int
@@ -88,14 +116,24 @@ class ChangePriority:
 
 @attrs.frozen
 class ChangeLease:
-    """Sets how long a voter that acknowledges the leader grants no vote; 0: no leases."""
+    """A change to the duration of leader leases (§6.4.1).
+
+    Attributes:
+        lease_us: How long a voter withholds its vote after it acknowledges the leader, up to 60
+            seconds. 0 disables leases.
+    """
 
     lease_us: Micros
 
 
 @attrs.frozen
 class ChangeAddress:
-    """Says where a member is to be dialled from now on."""
+    """A change to the address at which peers connect to a member.
+
+    Attributes:
+        node_id: The member's id.
+        address: The new address.
+    """
 
     node_id: NodeId
     address: str
@@ -116,20 +154,26 @@ def _voters_of(members: Iterable[Member]) -> tuple[NodeId, ...]:
 
 @attrs.frozen
 class Configuration:
-    """A set of members, sorted by id; while joint also the voters it comes from (§4.3).
+    """The membership of a cluster, and the settings that are replicated with it.
 
-    `outgoing` are the voters of the configuration before, as they were then; one
-    that is not a member any more is a voter of this configuration until it is left.
+    Attributes:
+        members: The members, sorted by id. In a joint configuration this is C_new (§4.3).
+        outgoing: In a joint configuration, the voters of C_old; otherwise empty. They keep their
+            votes until the joint configuration ends, even if they are not in `members`.
+        lease_us: The duration of leader leases, or 0 if leases are disabled.
+        is_forced: Whether an operator forced this configuration after a quorum was lost.
+        voters: The ids of the voters in `members`.
+        everyone: `members`, followed by the outgoing voters that are being removed.
+        splitting: The ids of the members with the role `SPLITTING`.
     """
 
     members: tuple[Member, ...] = attrs.field(default=(), converter=_sorted_by_id)
     outgoing: tuple[Member, ...] = attrs.field(default=(), converter=_sorted_by_id)
-    lease_us: Micros = 0  # 0: no leases
-    is_forced: bool = False  # by an operator, after a quorum was lost for good
-    # What follows from that, once and for all: it is asked at every message.
+    lease_us: Micros = 0
+    is_forced: bool = False
+    # Derived fields. They are computed once, because they are needed for every message.
     voters: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     everyone: tuple[Member, ...] = attrs.field(init=False, eq=False, repr=False)
-    """The members, and the voters that are leaving."""
     splitting: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     _outgoing_voters: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     _by_id: dict[NodeId, Member] = attrs.field(init=False, eq=False, repr=False)
@@ -137,61 +181,66 @@ class Configuration:
 
     def __attrs_post_init__(self) -> None:
         by_id = {member.node_id: member for member in (*self.outgoing, *self.members)}
-        staying = {member.node_id for member in self.members}
-        leaving = (member for member in self.outgoing if member.node_id not in staying)
+        member_ids = {member.node_id for member in self.members}
+        leaving = (member for member in self.outgoing if member.node_id not in member_ids)
         object.__setattr__(self, "voters", _voters_of(self.members))
         object.__setattr__(self, "everyone", (*self.members, *leaving))
-        dividing = [m.node_id for m in self.members if m.role is MemberRole.SPLITTING]
-        object.__setattr__(self, "splitting", tuple(dividing))
+        splitting_ids = [m.node_id for m in self.members if m.role is MemberRole.SPLITTING]
+        object.__setattr__(self, "splitting", tuple(splitting_ids))
         object.__setattr__(self, "_outgoing_voters", _voters_of(self.outgoing))
         object.__setattr__(self, "_by_id", by_id)
         priorities = {member.priority for member in self.members}
-        above = {m.node_id: sum(p > m.priority for p in priorities) for m in by_id.values()}
-        object.__setattr__(self, "_priorities_above", above)
+        priorities_above = {
+            m.node_id: sum(p > m.priority for p in priorities) for m in by_id.values()
+        }
+        object.__setattr__(self, "_priorities_above", priorities_above)
 
     @property
     def is_joint(self) -> bool:
-        """Whether agreement needs quorums of two sets of voters (§4.3)."""
+        """True if decisions need a majority of both the old and the new voters (§4.3)."""
         return bool(self.outgoing)
 
     @property
     def has_company(self) -> bool:
-        """Whether its members have had others beside them: they have, or some were given up."""
+        """True if there are several nodes, or if there were before a forced recovery."""
         return len(self.everyone) > 1 or self.is_forced
 
     @property
     def has_distinct_members(self) -> bool:
-        """Whether no two members share an id, a name or an address. O(members)."""
-        kinds = zip(*((m.node_id, m.name, m.address) for m in self.members), strict=True)
-        return all(len(set(kind)) == len(self.members) for kind in kinds)
+        """True if no two members share an id, a name or an address. O(members)."""
+        columns = zip(*((m.node_id, m.name, m.address) for m in self.members), strict=True)
+        return all(len(set(column)) == len(self.members) for column in columns)
 
     def member(self, node_id: NodeId) -> Member | None:
-        """The member, or leaving voter, of that id."""
+        """Return the member or outgoing voter with this id, or None."""
         return self._by_id.get(node_id)
 
     def priorities_above(self, node_id: NodeId) -> int:
-        """How many priorities there are above that of the member; 0 for a stranger."""
+        """Return how many distinct priorities are higher than this member's; 0 for a non-member."""
         return self._priorities_above.get(node_id, 0)
 
     def named(self, name: str) -> Member | None:
-        """The member of that name. O(members)."""
+        """Return the member with this name, or None. O(members)."""
         return next((m for m in self.members if m.name == name), None)
 
     def is_voter(self, node_id: NodeId) -> bool:
-        """Whether its vote counts, in either part of a joint configuration."""
+        """Return whether the node is a voter, in either half of a joint configuration."""
         return node_id in self.voters or node_id in self._outgoing_voters
 
     def has_quorum(self, holds: Callable[[NodeId], bool]) -> bool:
-        """Whether the nodes of which `holds` is true are a quorum (§4.3: of both parts)."""
+        """Return whether the voters for which `holds(node_id)` is true form a quorum.
+
+        A joint configuration needs a majority of both the old and the new voters (§4.3).
+        """
         return all(
             sum(map(holds, voters)) * 2 > len(voters) for voters in self._voter_sets()
         ) and bool(self.voters)
 
     def quorum_value(self, value_of: Callable[[NodeId], int]) -> int:
-        """The largest value that a quorum has reached; 0 without voters.
+        """Return the largest value that a quorum has reached, or 0 if there are no voters.
 
-        With `value_of` a match index it is the index that a quorum stores; with
-        an acknowledged round or time, the one that a quorum has acknowledged.
+        For example, if `value_of` returns each voter's match index, the result is the last index
+        that a quorum stores. It works the same way for acknowledged rounds and times.
         """
         if not self.voters:
             return 0
@@ -201,9 +250,10 @@ class Configuration:
         return min(reached, _majority_value(map(value_of, self._outgoing_voters)))
 
     def changed(self, changes: Iterable[ConfigurationChange]) -> "Configuration":
-        """The configuration to propose for these changes, joint if it must be.
+        """Return the configuration to propose for `changes`; it is joint if several voters change.
 
-        The changes must fit (see `leto.raft.membership`), and this one not be joint.
+        The changes must have been validated (see `leto.raft.membership`), and this configuration
+        must not be joint.
         """
         assert not self.is_joint, "§4.3: a joint configuration is left first"
         target = self
@@ -215,11 +265,11 @@ class Configuration:
         return attrs.evolve(target, outgoing=tuple(m for m in self.members if m.is_voter))
 
     def left(self) -> "Configuration":
-        """The configuration that a joint one leads to: C_new (§4.3)."""
+        """Return C_new, the configuration that follows this joint configuration (§4.3)."""
         return attrs.evolve(self, outgoing=())
 
     def with_change(self, change: ConfigurationChange) -> "Configuration":
-        """The members after one change, whatever that does to quorums."""
+        """Return a copy with one change applied, without checking that quorums overlap."""
         match change:
             case AddMember(member=member):
                 return self._with_members((*self.members, member))
@@ -241,14 +291,16 @@ class Configuration:
                 assert_never(change)
 
     def _with_updated_member(
-        self, node_id: NodeId, evolve: Callable[[Member], Member]
+        self, node_id: NodeId, update: Callable[[Member], Member]
     ) -> "Configuration":
-        return self._with_members(evolve(m) if m.node_id == node_id else m for m in self.members)
+        """Return a copy in which the member `node_id` is replaced by `update(member)`."""
+        return self._with_members(update(m) if m.node_id == node_id else m for m in self.members)
 
     def _with_members(self, members: Iterable[Member]) -> "Configuration":
         return attrs.evolve(self, members=tuple(members), is_forced=False)
 
     def _voter_sets(self) -> Iterable[tuple[NodeId, ...]]:
+        """Return the sets of voters that each need a majority: two if joint, otherwise one."""
         return (self.voters, self._outgoing_voters) if self.outgoing else (self.voters,)
 
     # Names from earlier releases.
@@ -261,47 +313,49 @@ EMPTY_CONFIGURATION = Configuration()
 
 
 def _majority_value(values: Iterable[int]) -> int:
+    """Return the largest value that a majority of `values` equal or exceed."""
     ascending = sorted(values)
-    # Of 3 the second largest, of 4 the third largest: a majority has it or more.
+    # For example, the second largest of 3 values, or the third largest of 4.
     return ascending[(len(ascending) - 1) // 2]
 
 
 @attrs.define
 class ConfigurationHistory:
-    """The configurations in force and behind: each with the index it stands at.
+    """The configurations from the last snapshot onwards, each with its log index.
 
-    A configuration is effective as soon as it is appended (§4.1), so the last
-    one counts; a truncation rolls back to the one before.
+    A configuration takes effect as soon as it is appended (§4.1), so the last one is the effective
+    one. Truncating the log rolls back to an earlier one.
     """
 
     _history: list[tuple[Index, Configuration]]
     effective: Configuration = attrs.field(init=False)
-    """The latest in the log, committed or not."""
+    """The latest configuration in the log, whether or not it is committed."""
 
     def __attrs_post_init__(self) -> None:
         self.effective = self._history[-1][1]
 
     @property
     def longest_lease_us(self) -> Micros:
-        """The longest lease that any of them allows."""
+        """The longest lease duration of any configuration in the history."""
         return max(configuration.lease_us for _, configuration in self._history)
 
     @property
     def lease_index(self) -> Index:
-        """Since which index every configuration has allowed leases as long as now."""
+        """The first index from which no configuration has a shorter lease than the current one."""
         lease_us = self.effective.lease_us
-        since = self.effective_index
+        first_index = self.effective_index
         for index, configuration in reversed(self._history):
             if configuration.lease_us < lease_us:
                 break
-            since = index
-        return since
+            first_index = index
+        return first_index
 
     def first_index_with_member(self, node_id: NodeId) -> Index:
-        """Where the first configuration stands that names the node; the last one, if none does.
+        """Return the index of the first configuration that includes the node.
 
-        A member whose log reaches there has been told of it, and of what is in force with it:
-        a node that joined did not start from the founding configuration, which is in no log.
+        If none does, return the index of the effective configuration. A member whose log reaches
+        this index knows that configuration, including its lease duration. A node that joined later
+        may know none before it, because the bootstrap configuration is not in the log.
         O(configurations kept).
         """
         return next(
@@ -311,67 +365,67 @@ class ConfigurationHistory:
 
     @property
     def effective_index(self) -> Index:
-        """Where the effective one stands; 0 for the founding one."""
+        """The log index of the effective configuration; 0 for the bootstrap configuration."""
         return self._history[-1][0]
 
     def as_of(self, index: Index) -> Configuration:
-        """The one that was effective at `index`. O(configurations kept)."""
+        """Return the configuration that was effective at `index`. O(configurations kept)."""
         return next(c for at, c in reversed(self._history) if at <= index)
 
     def since(self, index: Index) -> tuple[Configuration, ...]:
-        """The one that was effective at `index`, and all later ones. O(configurations kept)."""
+        """Return the configuration that was effective at `index`, and all later ones."""
         later = tuple(c for at, c in self._history if at > index)
         return (self.as_of(index), *later)
 
     def known_committed(self, commit_index: Index) -> tuple[Configuration, ...]:
-        """Those that are committed for certain. O(configurations kept)."""
-        certain = self._known_committed_index(commit_index)
-        return tuple(configuration for at, configuration in self._history if at <= certain)
+        """Return the configurations that are certainly committed. O(configurations kept)."""
+        committed_index = self._known_committed_index(commit_index)
+        return tuple(configuration for at, configuration in self._history if at <= committed_index)
 
     def possible(self, commit_index: Index) -> tuple[Configuration, ...]:
         """Return the last configuration that is certainly committed, and all later ones."""
         return self.since(self._known_committed_index(commit_index))
 
     def possible_members(self, commit_index: Index) -> Mapping[NodeId, Member]:
-        """Everyone of the last one that is committed for certain, and of those since.
+        """Return the nodes that are members now, or would be after a rollback, by id.
 
-        What follows that one may be rolled back. Each member is as the latest of them knows it.
-        O(configurations kept).
+        These are the nodes of the last certainly committed configuration and of all later ones. If
+        a node is in several, the latest `Member` is used. O(configurations kept).
         """
         possible = self.possible(commit_index)
         return {m.node_id: m for configuration in possible for m in configuration.everyone}
 
     def _known_committed_index(self, commit_index: Index) -> Index:
-        """Up to where all are committed for certain.
+        """Return the index up to which all configurations are certainly committed.
 
-        A leader proposes none before it has committed the one before (`leto.raft.membership`,
-        invariant 1): so those before one that was proposed are, whatever this node has been
-        told. One that an operator forced follows whatever its log holds. The first is the
-        founding one, or a snapshot's.
+        This can exceed `commit_index`. A leader proposes a configuration only after committing the
+        previous one (`leto.raft.membership`, invariant 1), so each configuration proves that its
+        predecessor is committed. A forced configuration proves nothing. The first one in the
+        history comes from bootstrap or from a snapshot, and is always committed.
         """
-        certain = max(commit_index, self._history[0][0])
-        for (before, _), (_, configuration) in pairwise(self._history):
+        committed_index = max(commit_index, self._history[0][0])
+        for (previous_index, _), (_, configuration) in pairwise(self._history):
             if not configuration.is_forced:
-                certain = max(certain, before)
-        return certain
+                committed_index = max(committed_index, previous_index)
+        return committed_index
 
     def has_admitted(self, node_id: NodeId, commit_index: Index) -> bool:
-        """Whether one that is committed for certain holds, or held, this node."""
+        """Return whether any certainly committed configuration in the history includes the node."""
         return any(c.member(node_id) is not None for c in self.known_committed(commit_index))
 
     def append(self, index: Index, configuration: Configuration) -> None:
-        """The log has a new one at `index`."""
+        """Add the configuration that was appended to the log at `index`, and make it effective."""
         assert index > self.effective_index, f"{index} <= {self.effective_index}"
         self._history.append((index, configuration))
         self.effective = configuration
 
     def truncate_from(self, index: Index) -> None:
-        """The log lost its entries from `index` on."""
+        """Remove the configurations at `index` and later, after the log was truncated."""
         self._history = [entry for entry in self._history if entry[0] < index]
         self.effective = self._history[-1][1]
 
     def start_from(self, index: Index, configuration: Configuration) -> None:
-        """A snapshot as of `index` says what was effective there; later ones stay."""
+        """Replace the history up to `index` with a snapshot's configuration; keep later ones."""
         later = [entry for entry in self._history if entry[0] > index]
         self._history = [(index, configuration), *later]
         self.effective = self._history[-1][1]

@@ -1,9 +1,8 @@
-"""What every message is asked first, in every role.
+"""The checks that apply to every incoming message, and dispatch to its handler.
 
-Responsible for the terms (figure 3.1, "rules for servers"): a message of a stale one is
-answered and no more, a newer one is entered; and for the leader of the current one. What a
-message means then, its handler knows: `replication`, `election`, `reads`, `transfer`,
-`snapshot_receiving`, `snapshot_sending`.
+These are the "rules for all servers" of figure 3.1: a message from an older term is rejected, and a
+newer term is adopted. A message from a leader also makes this node its follower. The handlers are
+in `replication`, `election`, `reads`, `transfer`, `snapshot_receiving` and `snapshot_sending`.
 """
 
 from collections.abc import Callable, Mapping
@@ -46,17 +45,17 @@ _HANDLER_OF: Mapping[type[Message], Callable[..., None]] = {
     RequestVoteResponse: election.on_request_vote_response,
     TimeoutNow: transfer.on_timeout_now,
 }
-"""Called with state, sender and message, once term and leader are considered."""
+"""The handler of each message type. It is called with the state, the sender and the message."""
 
 
 def on_message_received(state: State, event: MessageReceived) -> None:
-    """A message has come."""
+    """Check a message's term and sender, and pass it to the handler for its type."""
     sender, message = event.sender, event.message
     if sender == state.node_id:
-        return  # our own votes and acknowledgements count by our own disk only
-    lane = state.write_queue
-    if lane.written_seq < lane.issued_seq and state.disk_has_hung:
-        # Nothing that it asks for could be attested, only kept waiting.
+        return  # this node's own votes and acknowledgements come from `Written`
+    write_queue = state.write_queue
+    if write_queue.written_seq < write_queue.issued_seq and state.disk_has_hung:
+        # A response would have to wait for the hung disk, so drop the message.
         state.trace(MessageIgnored, sender, type(message).__name__, Reason.DISK_HANGS)
         return
     term, current_term = message.term, state.hard_state.current_term
@@ -71,7 +70,7 @@ def on_message_received(state: State, event: MessageReceived) -> None:
 
 
 def _respond_to_stale_term(state: State, sender: NodeId, message: Message) -> None:
-    """Tell a leader or a candidate of an earlier term that its time is over."""
+    """Reject a request from an older term, so that its sender learns the current term."""
     term = state.current_term
     match message:
         case AppendEntries():
@@ -81,19 +80,22 @@ def _respond_to_stale_term(state: State, sender: NodeId, message: Message) -> No
         case RequestVote():
             state.send(sender, RequestVoteResponse(term=term, vote_granted=False))
         case _:
-            pass  # answers to what an earlier term asked
+            pass  # other stale messages need no response
 
 
 def _adopt_term(state: State, sender: NodeId, message: Message) -> bool:
-    """Enter the newer term (§3.3). False if the message is to be ignored altogether."""
+    """Become a follower in the message's newer term (§3.3), unless an exception applies.
+
+    Return False if the message must be ignored.
+    """
     if isinstance(message, PreVote):
-        return True  # §9.6: it asks about a term, and no node has entered that
+        return True  # §9.6: a pre-vote never changes the receiver's term
     if (
         isinstance(message, RequestVote)
         and not message.is_transfer
         and election.is_bound_to_leader(state)
     ):
-        # §4.2.3: a server that no leader has sent does not disrupt.
+        # §4.2.3: a candidate must not disrupt a live leader, except in a leadership transfer.
         if state.is_traced:
             reason = election.ignored_vote_reason(state)
             state.trace(MessageIgnored, sender, "RequestVote", reason)
@@ -105,13 +107,13 @@ def _adopt_term(state: State, sender: NodeId, message: Message) -> bool:
 
 
 def _accept_leader(state: State, leader: NodeId, message: Message) -> bool:
-    """Take the sender for the leader of the current term. False if that cannot be."""
+    """Follow the sender as leader of the current term; return False if the term has another."""
     role = state.role
     if type(role) is Follower and role.leader is not None:
-        state.fast_failover_until = 0  # it lives, though it may have been taken for dead
+        state.fast_failover_until = 0  # the leader is alive, even if it was reported dead
         return role.leader == leader
     if isinstance(role, Leader):
-        # Figure 3.2: there is one leader a term, and that is us.
+        # Figure 3.2: a term has at most one leader, and this node is that leader.
         state.trace(MessageIgnored, leader, type(message).__name__, Reason.OTHER_LEADER)
         return False
     become_follower(state, state.current_term, leader)
@@ -119,5 +121,5 @@ def _accept_leader(state: State, leader: NodeId, message: Message) -> bool:
 
 
 def _is_subject_to_term_check(message: Message) -> bool:
-    # A pre-vote is about the next term, and its answer may come from behind (§9.6).
+    # A pre-vote is about the next term, and its response may come from an older term (§9.6).
     return not isinstance(message, _PRE_VOTE_MESSAGES)

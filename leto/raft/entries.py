@@ -1,7 +1,7 @@
-"""What a node keeps: log entries, the hard state, and the mark of a snapshot.
+"""The persistent state of a node: log entries, term and vote, and snapshot metadata (§3.8).
 
-Responsible for the values that reach the disk (§3.8). It does not know how
-they are written (`leto.wal`) nor when (`leto.raft.write_queue`).
+This module only defines the values. `leto.raft.write_queue` decides when they are written, and
+`leto.wal` defines the format on disk.
 """
 
 from typing import TypeAlias
@@ -12,20 +12,25 @@ from leto.raft.configuration import Configuration
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId, Term
 
 ENTRY_OVERHEAD_BYTES = 64
-"""What an entry weighs beyond its command, in memory and on the wire: an estimate
-that keeps ten thousand empty commands from counting as nothing."""
+"""The estimated size of an entry apart from its command, in memory and on the wire.
+
+It makes empty commands count towards the size limits.
+"""
 
 
 @attrs.frozen
 class Noop:
-    """The entry with which a leader opens its term (§3.6.2, §6.4)."""
+    """The payload of the entry that a leader appends at the start of its term (§3.6.2, §6.4)."""
 
 
 @attrs.define(unsafe_hash=True)
 class Command:
-    """An opaque command for the state machine. Never mutated, and `define` as entries are.
+    """The payload of an entry that carries a command for the state machine. Treat it as immutable.
 
-    The CRC-32 of long data may be known: then it is not gone through again for the log and each peer.
+    Attributes:
+        data: The command. Raft does not interpret it.
+        checksum: The CRC-32 of `data`, if known. It saves computing the checksum of a large command
+            again for the log and for each peer.
     """
 
     data: bytes
@@ -33,14 +38,18 @@ class Command:
 
 
 Payload: TypeAlias = Noop | Command | Configuration
-"""What an entry carries. A `Configuration` is effective on append (§4.1)."""
+"""The content of a log entry. A `Configuration` takes effect as soon as it is appended (§4.1)."""
 
 
 @attrs.define
 class Entry:
-    """One entry of the replicated log. Never mutated.
+    """An entry of the replicated log.
 
-    `define`, not `frozen`: constructed for every batch of every follower.
+    Treat it as immutable. It is not frozen only because frozen classes are slower to construct.
+
+    Attributes:
+        id: The entry's term and index.
+        payload: A command, a configuration or a no-op.
     """
 
     id: EntryId
@@ -48,7 +57,7 @@ class Entry:
 
     @property
     def size_bytes(self) -> int:
-        """How much the entry counts against quotas and message sizes."""
+        """The size that the entry counts for in size limits: its command plus a fixed overhead."""
         if type(self.payload) is Command:
             return ENTRY_OVERHEAD_BYTES + len(self.payload.data)
         return ENTRY_OVERHEAD_BYTES
@@ -56,10 +65,13 @@ class Entry:
 
 @attrs.frozen
 class HardState:
-    """Term and vote: one value, durable before any entry of that term (§3.8).
+    """The term and the vote, which must be durable before any entry of that term (§3.8).
 
-    `was_admitted` says that the node was a member by a committed configuration of which its
-    log tells no more. Where it is not set, log and snapshot tell.
+    Attributes:
+        current_term: The latest term that the node has seen.
+        voted_for: The candidate that the node voted for in that term, or None.
+        was_admitted: True if a committed configuration included this node, but the log and the
+            snapshot no longer prove it. If False, they decide whether the node was ever a member.
     """
 
     current_term: Term = 0
@@ -69,12 +81,17 @@ class HardState:
 
 @attrs.frozen(kw_only=True)
 class SnapshotMark:
-    """Names a snapshot. It counts from the moment a durable write carries this.
+    """The metadata of a snapshot (§5.1).
 
-    `last_included` and `configuration` are those of §5.1; `size_bytes` and
-    `checksum` (CRC-32) are of the snapshot's content. `before_log` is the entry
-    just below the first one that the log keeps: what lies between it and
-    `last_included` are trailing entries, kept for slow followers.
+    A snapshot becomes the current one when a `Write` with its metadata is durable.
+
+    Attributes:
+        last_included: The last entry that the snapshot covers.
+        configuration: The configuration that was effective at that entry.
+        size_bytes: The size of the snapshot's content.
+        checksum: The CRC-32 of the content.
+        before_log: The entry just before the first one that remains in the log. The entries after
+            it, up to `last_included`, are trailing entries, kept for slow followers.
     """
 
     last_included: EntryId = BEFORE_LOG
@@ -86,7 +103,13 @@ class SnapshotMark:
 
 @attrs.frozen(kw_only=True)
 class SnapshotChunk:
-    """A piece of a snapshot that is being received, to be kept beside the log."""
+    """A chunk of a snapshot received from the leader, to be stored outside the log.
+
+    Attributes:
+        last_included: The last entry that the snapshot covers. It identifies the snapshot.
+        offset: The position of the chunk in the snapshot's content.
+        data: The bytes of the chunk.
+    """
 
     last_included: EntryId
     offset: int
@@ -95,26 +118,37 @@ class SnapshotChunk:
 
 @attrs.frozen(kw_only=True)
 class SnapshotPart:
-    """The beginning of a leader's snapshot, received before the node stopped.
+    """The prefix of a leader's snapshot that was received before the node restarted.
 
-    Whether it is the beginning of what the next leader sends, the checksum of the
-    whole will tell: at worst it is received once more.
+    The next transfer resumes after it. If it turns out to belong to different content, the final
+    checksum fails and the transfer starts over.
+
+    Attributes:
+        last_included: The last entry that the snapshot covers.
+        size_bytes: The size of the prefix.
+        checksum: The CRC-32 of the prefix.
     """
 
     last_included: EntryId
-    size_bytes: int  # of this part
-    checksum: int  # CRC-32 of this part
+    size_bytes: int
+    checksum: int
 
 
 @attrs.frozen(kw_only=True)
 class Restored:
-    """What the disk held when the node started.
+    """The stored state from which a node starts.
 
-    A *founded* node has a snapshot (several founders get identical ones, at
-    index 0); a *blank* node has none, and never campaigns. `entries` follow the
-    snapshot's `before_log` without a gap. `incarnation` is a number that the
-    world never repeats for this node, at most 32 bits. `part` is what a driver that
-    keeps it found of a snapshot that was being received; a transfer goes on there.
+    To bootstrap a cluster, give each initial member an identical snapshot at index 0 that contains
+    the configuration. A node without a snapshot or entries is *blank*: it does not campaign, and
+    waits for a leader to add it.
+
+    Attributes:
+        node_id: The id of this node.
+        incarnation: A number of at most 32 bits that must differ for each start of this node.
+        hard_state: The stored term and vote.
+        snapshot: The metadata of the current snapshot, or None.
+        entries: The stored log. It must follow the snapshot's `before_log` without a gap.
+        part: A partly received snapshot whose transfer can be resumed, if the driver keeps those.
     """
 
     node_id: NodeId

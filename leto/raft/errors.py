@@ -1,31 +1,31 @@
-"""What a caller of the core can do wrong.
+"""The exceptions that the Raft core raises when it is used incorrectly.
 
-    LetoError                    the caller broke a rule; nothing has changed
-    ├── InvalidConfig            a setting that makes no sense
-    ├── InvalidRestored          a disk that cannot have been ours
-    ├── ClockWentBack            `now` is smaller than the one before
-    └── EventOutOfOrder          an event that answers no order of ours
+    LetoError                    base class; the node's state is unchanged
+    ├── InvalidConfig            a setting is invalid
+    ├── InvalidRestored          the stored state is inconsistent
+    ├── ClockWentBack            `now` is earlier than in the previous call
+    └── EventOutOfOrder          a completion event matches no pending action
 
-What a *peer* does wrong is answered with a value (a refusal), never with an
-exception; what *we* do wrong is an `assert`.
+An invalid message from a peer is rejected or ignored, and never raises an exception. A bug in Leto
+fails an `assert`.
 """
 
 
 class LetoError(Exception):
-    """The caller broke a rule. The node's state is what it was before."""
+    """The base class of errors caused by the caller. The node's state is unchanged."""
 
 
 class InvalidConfig(LetoError, ValueError):
-    """A `Config` contradicts itself."""
+    """An invalid value in a `Config`, or two values that conflict."""
 
 
 class InvalidRestored(LetoError, ValueError):
-    """A `Restored` has gaps or terms out of order: the disk was misread."""
+    """An inconsistency in a `Restored`, such as a gap in the log or terms out of order."""
 
 
 class ClockWentBack(LetoError, ValueError):
-    """`now` must be monotonic."""
+    """A call to `Node.handle` with an earlier `now` than the previous call."""
 
 
 class EventOutOfOrder(LetoError, ValueError):
-    """The event answers an order that was never given, or was answered before."""
+    """A completion event for an action that was never returned, or was already completed."""

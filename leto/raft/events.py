@@ -1,6 +1,10 @@
-"""Facts that a driver tells a `Node`: the only way anything enters.
+"""The events that a driver passes to `Node.handle`. They are the node's only input.
 
-Never mutated; `define` rather than `frozen` on the hot ones.
+An event with a `request_id` is a request. The node responds with exactly one `Answer` action, in
+the same call or in a later one.
+
+Treat events as immutable. They use `attrs.define` only because frozen classes are slower to
+construct.
 """
 
 from enum import Enum
@@ -16,12 +20,20 @@ from leto.raft.types import EntryId, Index, NodeId, RequestId, Seq, Term
 
 @attrs.define
 class TimerFired:
-    """`Node.deadline` has come. Firing early or twice does no harm."""
+    """The expiry of the node's timer: the clock has reached `Node.deadline`.
+
+    Reporting it early or more than once is harmless.
+    """
 
 
 @attrs.define
 class MessageReceived:
-    """A peer's message arrived: once, twice, late or out of order."""
+    """The arrival of a message from a peer. Late, duplicated and reordered messages are safe.
+
+    Attributes:
+        sender: The id of the node that sent the message.
+        message: The message from that node's `Send` action.
+    """
 
     sender: NodeId
     message: Message
@@ -29,38 +41,66 @@ class MessageReceived:
 
 @attrs.define
 class Proposal:
-    """A command to replicate, and the name its one answer will bear."""
+    """A command to replicate.
+
+    Attributes:
+        request_id: An id chosen by the driver, which the `Answer` will carry.
+        data: The command. Raft does not interpret it.
+        checksum: The CRC-32 of `data`, if it is already known; see `Command`.
+    """
 
     request_id: RequestId
     data: bytes
-    checksum: int | None = None  # see `Command`
+    checksum: int | None = None
 
 
 @attrs.define
 class CommandsProposed:
-    """Clients want these commands replicated, in this order.
+    """A request to append commands to the log.
 
-    If none of them adds to the data, `may_grow` is False: they are what makes room on a full disk,
-    which keeps a reserve for them.
+    The node appends all of the commands or none. It answers each proposal with `Committed` once it
+    is applied, with `Refused` if it was not appended, or with `Unknown` if the node loses track of
+    it, for example by losing leadership.
+
+    Attributes:
+        proposals: The commands, in log order.
+        may_grow: False if none of the commands adds data. Such commands can free space, so they may
+            use the reserve of a full disk.
+        term: The only term in which the commands may be appended, or 0 for any term.
+        awaited_by: Followers that wait for these commands. The leader sends them the new commit
+            index immediately, regardless of `Config.commit_delay_us`.
     """
 
     proposals: tuple[Proposal, ...]
     may_grow: bool = True
-    term: Term = 0  # the only one in which they may be appended; 0: any
-    awaited_by: tuple[NodeId, ...] = ()  # followers that are told at once when they are committed
+    term: Term = 0
+    awaited_by: tuple[NodeId, ...] = ()
 
 
 class ReadPolicy(Enum):
-    """What a read is to rest on. All but `STALE` are linearizable."""
+    """The consistency mechanism for a read. `INDEX` and `LEASE` are linearizable.
 
-    INDEX = "index"  # a quorum confirms the leader after the read was requested (§6.4)
-    LEASE = "lease"  # the promise that a quorum gave the leader (§6.4.1); else as INDEX
-    STALE = "stale"  # what is applied here, however old
+    Attributes:
+        INDEX: ReadIndex: a quorum confirms the leader after the read was requested (§6.4).
+        LEASE: A leader with a valid lease skips the confirmation (§6.4.1). Falls back to `INDEX`.
+        STALE: The local state is read immediately, however old it is.
+    """
+
+    INDEX = "index"
+    LEASE = "lease"
+    STALE = "stale"
 
 
 @attrs.define
 class ReadRequested:
-    """A client wants to read (§6.4)."""
+    """A request for permission to read from the state machine (§6.4).
+
+    Leaders and followers both accept it. The answer is `Readable` or `Refused`.
+
+    Attributes:
+        request_id: An id chosen by the driver, which the `Answer` will carry.
+        policy: The consistency mechanism to use.
+    """
 
     request_id: RequestId
     policy: ReadPolicy = ReadPolicy.INDEX
@@ -68,7 +108,15 @@ class ReadRequested:
 
 @attrs.define
 class ChangeRequested:
-    """The host asks for these changes of the configuration, all at once (chapter 4)."""
+    """A request to the leader to change the cluster's configuration (chapter 4).
+
+    The answer is `Committed` when the change is complete, or else `Refused` or `Unknown`.
+
+    Attributes:
+        request_id: An id chosen by the driver, which the `Answer` will carry.
+        changes: The changes, which take effect together. Joint consensus is used if they affect
+            more than one voter.
+    """
 
     request_id: RequestId
     changes: tuple[ConfigurationChange, ...]
@@ -76,7 +124,14 @@ class ChangeRequested:
 
 @attrs.define
 class TransferRequested:
-    """The host asks for another leader (§3.10): this one, or the best one."""
+    """A request to the leader to transfer leadership to another node (§3.10).
+
+    The answer is `Transferred`, `Refused` or `Unknown`.
+
+    Attributes:
+        request_id: An id chosen by the driver, which the `Answer` will carry.
+        to: The target, or None to let the leader choose the most suitable voter.
+    """
 
     request_id: RequestId
     to: NodeId | None = None
@@ -84,10 +139,15 @@ class TransferRequested:
 
 @attrs.define
 class ConfigurationForced:
-    """An operator says that only these members are left, and takes the blame.
+    """An operator's request to make the surviving nodes the whole cluster, without a quorum.
 
-    For a cluster that has lost its quorum for good: what the lost nodes alone
-    had committed is lost with them.
+    Use it only if a quorum is permanently lost. It is unsafe: committed entries that only the lost
+    nodes stored are lost too. The answer is `Committed`, `Refused` or `Unknown`. See
+    `leto.raft.forced_recovery`.
+
+    Attributes:
+        request_id: An id chosen by the driver, which the `Answer` will carry.
+        survivors: The remaining members, including this node. Each must vote for this node.
     """
 
     request_id: RequestId
@@ -96,9 +156,13 @@ class ConfigurationForced:
 
 @attrs.define
 class PeerGone:
-    """A peer's process has died: its link was closed from there, and dialling was refused.
+    """A notification that a peer's process has died, which speeds up failover.
 
-    A link that this side closed, or that merely broke, is no such fact.
+    Report it only if the peer closed the connection and then refused a new one. A connection that
+    broke, or that this side closed, is not enough evidence.
+
+    Attributes:
+        node_id: The id of the peer.
     """
 
     node_id: NodeId
@@ -106,9 +170,12 @@ class PeerGone:
 
 @attrs.define
 class DiskSpaceChanged:
-    """The disk has room for more commands again, or none beyond its reserve.
+    """A notification that the disk has become full, or has free space again.
 
-    Then `has_reserve` tells if commands that make room may use that.
+    Attributes:
+        has_room: Whether there is space for more commands, not counting the disk's reserve.
+        has_reserve: Whether commands that free space may use the reserve. It matters only if
+            `has_room` is False.
     """
 
     has_room: bool
@@ -117,54 +184,90 @@ class DiskSpaceChanged:
 
 @attrs.define
 class SnapshotRequested:
-    """The host asks for a snapshot now, whatever the policy says."""
+    """A request to take a snapshot now, regardless of the thresholds in `Config`.
+
+    The answer is `SnapshotDone` or `Refused`.
+
+    Attributes:
+        request_id: An id chosen by the driver, which the `Answer` will carry.
+    """
 
     request_id: RequestId
 
 
 @attrs.define
 class Written:
-    """Every `Write` up to `seq` is durable."""
+    """The completion of one or more `Write` actions.
+
+    Attributes:
+        seq: The sequence number of a write that is durable, along with all earlier ones.
+    """
 
     seq: Seq
 
 
 @attrs.define
 class WriteFailed:
-    """A write failed. The node falls silent for good: never retry fsync on a file."""
+    """The failure of a `Write` action.
+
+    The node answers its pending requests, returns `FailStop` and stops permanently. Do not retry
+    the write: after a failed fsync, the file's content is unknown.
+
+    Attributes:
+        reason: A description of the error.
+    """
 
     reason: str
 
 
 @attrs.define
 class Applied:
-    """The state machine has applied every entry up to `index`."""
+    """The completion of an `Apply` action.
+
+    Attributes:
+        index: The index of the last entry in that action.
+    """
 
     index: Index
 
 
 @attrs.define(kw_only=True)
 class SnapshotTaken:
-    """The state machine's content as of `last_included` is durable beside the log.
+    """The completion of a `TakeSnapshot` action: the snapshot's content is durable.
 
-    It counts only once a `Write` has named it.
+    The snapshot becomes the current one only when a later `Write` has stored its metadata.
+
+    Attributes:
+        last_included: The value from the action.
+        size_bytes: The size of the content.
+        checksum: The CRC-32 of the content.
     """
 
     last_included: EntryId
     size_bytes: int
-    checksum: int  # CRC-32 of the content
+    checksum: int
 
 
 @attrs.define
 class SnapshotRestored:
-    """The state machine holds what the snapshot that was named holds."""
+    """The completion of a `RestoreSnapshot` action.
+
+    Attributes:
+        last_included: The last entry covered by the snapshot that was loaded.
+    """
 
     last_included: EntryId
 
 
 @attrs.define(kw_only=True)
 class SnapshotChunkRead:
-    """The content that a `ReadSnapshotChunk` asked for."""
+    """The completion of a `ReadSnapshotChunk` action.
+
+    Attributes:
+        transfer: The value from the action.
+        offset: The value from the action.
+        data: The bytes that were read.
+    """
 
     transfer: int
     offset: int
@@ -173,23 +276,35 @@ class SnapshotChunkRead:
 
 @attrs.define
 class EntriesRead:
-    """Entries have been read from the disk, as `ReadEntries` has ordered."""
+    """The completion of a `ReadEntries` action.
 
-    read: int  # of the order
+    Attributes:
+        read: The value from the action.
+        entries: The requested entries, or a non-empty prefix of them.
+    """
+
+    read: int
     entries: tuple[Entry, ...]
 
 
 @attrs.define(kw_only=True)
 class SplitApplied:
-    """In place of `Applied`: the entry at `index` has made this node a voter of a new cluster.
+    """The completion of an `Apply` action in which a command moved this node to a new cluster.
 
-    The driver has applied no later entry. It passes no more messages between this node and the old cluster, and none to
-    the new one before the next `Write` is durable. See `leto.raft.split`.
+    The driver reports this instead of `Applied`, and must not have applied any entry after `index`.
+    It must stop passing messages between this node and the old cluster, and must pass none to the
+    new cluster until the next `Write` is durable. See `leto.raft.split`.
+
+    Attributes:
+        index: The index of the entry that splits the cluster.
+        cluster_id: The id of the new cluster, in which this node is a voter.
+        first_command: The first command to append in the new cluster. It must be the same on all of
+            that cluster's nodes.
     """
 
     index: Index
     cluster_id: int
-    first_command: bytes  # of the new cluster's log; equal on all its nodes
+    first_command: bytes
 
 
 CompletionEvent: TypeAlias = (
@@ -201,7 +316,7 @@ CompletionEvent: TypeAlias = (
     | SnapshotChunkRead
     | EntriesRead
 )
-"""What a driver tells only when the node has ordered it."""
+"""The events that complete an action. A driver may report one only after that action."""
 
 Event: TypeAlias = (
     TimerFired

@@ -1,8 +1,8 @@
-"""A node whose disk has failed falls silent for good.
+"""Fail-stop behaviour after a disk error.
 
-What the disk holds is not known any more: nothing that the node could say of it may be
-relied on. Responsible for the answers that are owed then, and for those that are asked for
-later.
+After a failed write, the content of the disk is unknown, so the node can no longer safely vote or
+acknowledge entries. It answers its pending requests, rejects later ones, and sends no more
+messages.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ from leto.raft.types import RequestId
 
 
 def on_write_failed(state: State, event: WriteFailed) -> None:
-    """A write has failed: answer every open request, then fall silent."""
+    """Mark the node as failed, answer all pending requests, and emit `FailStop`."""
     reason = event.reason
     state.failed = True
     state.trace(DiskFailed, reason)
@@ -43,7 +43,7 @@ def on_write_failed(state: State, event: WriteFailed) -> None:
 
 
 def reject_requests(event: Event) -> Sequence[Action]:
-    """A failed node refuses what it is asked, and ignores the rest."""
+    """Return a failed node's actions for `event`: a rejection for each request in it, if any."""
     match event:
         case CommandsProposed(proposals=proposals):
             request_ids = [proposal.request_id for proposal in proposals]
@@ -61,5 +61,5 @@ def reject_requests(event: Event) -> Sequence[Action]:
 
 
 def _pending_request_ids(state: State) -> list[RequestId]:
-    """The requests, other than proposals, whose answer is still owed."""
+    """Return the ids of the unanswered read and snapshot requests."""
     return [*reads.pending_read_ids(state), *state.snapshots.requested_by]

@@ -1,23 +1,20 @@
-"""Going on after a quorum was lost for good, on an operator's word.
+"""Forced recovery: continuing with the surviving nodes after a quorum is permanently lost.
 
-Responsible for the one way around a quorum. Raft cannot tell lost nodes from
-unreachable ones, so it cannot know whether this is safe; the operator says so.
-The dissertation has nothing of the kind.
+Raft cannot distinguish lost nodes from unreachable ones, so only an operator can decide that this
+is safe. The dissertation has no such mechanism.
 
-The node begins a term and asks the survivors for their votes, as in any election:
-they grant them as they always do, and what they have promised is kept. Once every one
-of them has voted for it, the node leads the term, and opens it with a configuration of
-the survivors, marked as forced for ever. Until then nothing has changed but the term,
-and the order is refused in the end. What only the lost nodes had is lost.
+The node starts a new term and requests votes from the survivors, which apply the normal voting
+rules, including lease promises. When all of them have voted for it, the node becomes leader and
+appends a configuration of the survivors, marked as forced. If that does not happen, only the term
+has changed, and the request is rejected. Entries that only the lost nodes stored are lost.
 
 Invariants:
-    1. Nothing is forced by a node that may hear of a quorum.
-    2. Every survivor has voted for the node in the term in which it forces. So
-       none had a longer log (§3.6.1), nor had seen a later term; and as there is one
-       vote a term, two nodes whose survivors share one never force in the same term,
-       whatever they were told. Those that share none are two clusters, which an operator
-       has made; no node can prevent that.
-    3. A candidate that has a quorum's votes leads as ever, and forces nothing.
+    1. A node that may still be in contact with a quorum forces nothing.
+    2. Every survivor voted for the node in the term in which it forces the configuration. So no
+       survivor had a more up-to-date log (§3.6.1) or a later term, and two recoveries that share a
+       survivor never succeed in the same term. Recoveries with disjoint survivors create two
+       clusters; only the operator can prevent that.
+    3. A candidate that gets the votes of a quorum becomes a normal leader, and forces nothing.
 """
 
 import attrs
@@ -35,43 +32,48 @@ from leto.raft.types import EntryId, Micros, NodeId, RequestId
 
 
 def on_configuration_forced(state: State, event: ConfigurationForced) -> None:
-    """Ask the survivors for their votes, or say why not."""
-    request_id, survivors, since = event.request_id, event.survivors, without_quorum_since(state)
+    """Start a forced recovery by requesting the survivors' votes, or reject the request."""
+    request_id, survivors, leaderless_since = (
+        event.request_id,
+        event.survivors,
+        without_quorum_since(state),
+    )
     rejection = _check_survivors(state, survivors)
     if isinstance(state.role, Candidate) and state.role.recovery is not None:
-        _reject(state, request_id, Refusal.CHANGE_PENDING)  # it carries out another order
-    elif since is None:
+        _reject(state, request_id, Refusal.CHANGE_PENDING)  # another recovery is in progress
+    elif leaderless_since is None:
         _reject(state, request_id, Refusal.QUORUM_ALIVE)
     elif rejection is not None:
         _reject(state, request_id, rejection)
     else:
         state.trace(SurvivorsAsked, survivors)
         start_recovery(
-            state, Recovery(request_id=request_id, survivors=survivors, leaderless_since=since)
+            state,
+            Recovery(request_id=request_id, survivors=survivors, leaderless_since=leaderless_since),
         )
 
 
 def force_when_agreed(state: State, candidate: Candidate) -> None:
-    """Give the quorum up once every survivor has voted for the candidate."""
+    """Append the forced configuration and become leader, if every survivor has granted its vote."""
     recovery = candidate.recovery
     if recovery is None or not candidate.votes.issuperset(recovery.survivors):
         return
     candidate.recovery = None
     state.trace(QuorumGivenUp, recovery.survivors)
     entry_id = EntryId(state.current_term, state.log.last.index + 1)
-    # Effective at once (§4.1): the lost ones are never followers of this leader.
+    # The configuration takes effect at once (§4.1), so the lost nodes never become followers.
     extend_log(state, (Entry(entry_id, _forced_configuration(state, recovery.survivors)),))
     state.proposals.append((entry_id, recovery.request_id))
     start_leading(state)
 
 
 def on_candidacy_ended(state: State, candidate: Candidate) -> None:
-    """End a recovery when the node stops being a candidate: if nothing was forced, nothing will be."""
+    """Reject the unfinished recovery request, if any, of a node that is no longer a candidate."""
     if candidate.recovery is None:
         return
     if state.failed:
         refusal = Refusal.FAILED
-    else:  # the present leader, perhaps this node (invariant 3), has a quorum
+    else:  # if there is a leader, perhaps this node (invariant 3), it has a quorum
         refusal = Refusal.SURVIVOR_SILENT if state.leader is None else Refusal.QUORUM_ALIVE
     _reject(state, candidate.recovery.request_id, refusal)
 
@@ -81,48 +83,57 @@ def _reject(state: State, request_id: RequestId, refusal: Refusal) -> None:
 
 
 def without_quorum_since(state: State) -> Micros | None:
-    """Since when this node has heard of no quorum, if that is long enough (invariant 1)."""
+    """Return when this node lost its leader, or None if it is too early to force a recovery.
+
+    The node must have been without a leader for the maximum election timeout (invariant 1), and its
+    lease promise must have expired.
+    """
     match state.role:
         case PreCandidate(since=since):
-            pass  # it asks in vain
+            pass  # its pre-votes have not reached a quorum
         case Follower(leaderless_since=int(since)):
-            pass  # it would ask, were it a voter, or to lead
+            pass  # it has timed out, but its role or priority forbids a campaign
         case _:
             return None
-    is_long = state.now - since >= state.config.election_timeout_max_us
-    # §6.4.1: to vote for oneself is to vote.
-    return since if is_long and state.now >= state.promised_until else None
+    is_long_enough = state.now - since >= state.config.election_timeout_max_us
+    # §6.4.1: the lease promise also forbids voting for itself.
+    return since if is_long_enough and state.now >= state.promised_until else None
 
 
 def _check_survivors(state: State, survivors: tuple[NodeId, ...]) -> Refusal | None:
+    """Return why these survivors cannot form a cluster led by this node, or None if they can."""
     members = _known_survivors(state, survivors)
     if len(members) < len(set(survivors)):
         return Refusal.NOT_A_MEMBER
     if any(member.role is MemberRole.SPLITTING for member in members):
-        return Refusal.SPLIT_PENDING  # it may drop entries that it has acknowledged
+        return Refusal.SPLIT_PENDING  # a splitting member may drop acknowledged entries
     if not Configuration(members).has_distinct_members:
-        return Refusal.ALREADY_MEMBER  # one is to take the other's place
+        return Refusal.ALREADY_MEMBER  # a member and its replacement share a name or address
     return Refusal.CANNOT_LEAD if state.node_id not in survivors else None
 
 
 def _forced_configuration(state: State, survivors: tuple[NodeId, ...]) -> Configuration:
-    """Each has a vote, even a learner, or a voter on its way out: they may be all there is.
+    """Return a configuration in which every survivor is a voter.
 
-    Dividing members stay as they are: they may still have to hear that their entry is committed.
+    That includes learners and outgoing voters, which may be the only nodes left. Splitting members
+    stay in the configuration unchanged, because they may still need to learn that the split entry
+    is committed.
     """
     voters = [_as_voter(state, member) for member in _known_survivors(state, survivors)]
-    dividing = [m for m in state.configuration.members if m.role is MemberRole.SPLITTING]
-    return Configuration((*voters, *dividing), is_forced=True)
+    splitting = [m for m in state.configuration.members if m.role is MemberRole.SPLITTING]
+    return Configuration((*voters, *splitting), is_forced=True)
 
 
 def _known_survivors(state: State, survivors: tuple[NodeId, ...]) -> tuple[Member, ...]:
-    # Its own removal may be the last thing that a survivor has heard of: what is not
-    # committed may be rolled back (§4.1), and it may be all there is.
+    """Return the `Member` of each survivor that this node knows as a possible member."""
+    # Include nodes whose removal may be uncommitted: it can be rolled back (§4.1), and they may be
+    # the only nodes left.
     possible = state.configurations.possible_members(state.commit_index)
     return tuple(member for member in possible.values() if member.node_id in survivors)
 
 
 def _as_voter(state: State, member: Member) -> Member:
-    # This node must be able to lead after a restart: the operator's word goes before priority 0.
+    """Return a copy of `member` as a voter; if it is this node, with a priority of at least 1."""
+    # This node must be able to lead after a restart, so the recovery overrides priority 0.
     priority = max(member.priority, 1) if member.node_id == state.node_id else member.priority
     return attrs.evolve(member, role=MemberRole.VOTER, priority=priority)

@@ -1,21 +1,20 @@
-"""Lease reads: a quorum's promise instead of a quorum's answer (§6.4.1).
+"""Leader leases, which let a leader serve reads without contacting a quorum (§6.4.1).
 
-Responsible for how long a leader may take it for granted that no other node leads.
-The promise itself travels: AppendEntries states `lease_us`, and a voter that
-acknowledges it grants no vote, its own included, before so much of its own time
-has passed (`leto.raft.replication`, `leto.raft.election`).
+AppendEntries carries `lease_us`. A voter that acknowledges the message promises not to vote, even
+for itself, for that long by its own clock (`leto.raft.replication`, `leto.raft.election`). This
+module computes how long the leader can therefore assume that no other leader exists.
 
-The lease begins when the leader *sent* the round that a quorum acknowledged, for
-that is before any of them began to keep its promise. Clocks may differ in rate:
-the leader counts on less than was promised (`DRIFT_TOLERANCE`).
+The lease is measured from the time at which the leader *sent* a heartbeat round that a quorum
+acknowledged, which is before any voter's promise began. To allow for clock drift, the leader uses
+less than the full duration (`DRIFT_TOLERANCE`).
 
 Invariants:
-    1. Only an acknowledgement counts whose sender durably knows that leases are
-       on: after a restart it grants nothing for one lease, and so keeps a promise
-       that it has forgotten.
-    2. A leader that has asked another one to take over has no lease any more.
-    3. A shorter lease is in force at once, for the rounds before it too: after a restart,
-       a voter that knows of it keeps no promise longer than that.
+    1. An acknowledgement counts only if its sender has durably stored a configuration with this
+       lease duration. A restarted voter has forgotten its promise, but keeps it by withholding its
+       vote for one lease duration.
+    2. A leader that has sent TimeoutNow has no lease for the rest of its term.
+    3. A shorter lease duration also applies to earlier rounds, immediately: a voter that has stored
+       it waits only that long after a restart.
 """
 
 from collections import deque
@@ -26,62 +25,71 @@ from leto.raft.traces.reads import LeaseExtended
 from leto.raft.types import Micros
 
 LEASE_MAX_US = 60_000_000
-"""A voter that promised more than a minute could hold up an election for that long: no
-configuration allows more, and no voter promises more whatever a message says."""
+"""The maximum lease duration, which limits how long a promise can block an election.
+
+No configuration may exceed it, and voters cap the duration in any message to it.
+"""
 
 DRIFT_TOLERANCE = 0.1
-"""The part of a lease that the leader leaves unused: its clock may run slower than
-a voter's by a tenth, far beyond any quartz; what a virtual machine's pause does to
-it, `valid_until` answers."""
+"""The fraction of a lease that the leader does not use, in case its clock is slower than a voter's.
+
+A tenth is far more than hardware clocks drift. Pauses, such as those of a virtual machine, are
+covered by `Readable.valid_until`.
+"""
 
 
 def begin_round(state: State, leader: Leader) -> None:
-    """Begin a new round; with leases on, remember until when it is promised to hold."""
+    """Start a new heartbeat round, and record when its lease would end if leases are enabled."""
     leader.round += 1
     lease_us = state.configuration.lease_us
     if lease_us:
         _renew_lease(state, leader)
-        end = state.now + int(lease_us * (1 - DRIFT_TOLERANCE))
-        leader.leased_rounds.append((leader.round, end))
+        expires_at = state.now + int(lease_us * (1 - DRIFT_TOLERANCE))
+        leader.leased_rounds.append((leader.round, expires_at))
 
 
 def shorten_leases(state: State, leader: Leader, lease_us: Micros) -> None:
-    """Count on no more than a lease that is about to be in force."""
-    too_long_us = state.configuration.lease_us - lease_us
-    if too_long_us > 0:
-        less_us = int(too_long_us * (1 - DRIFT_TOLERANCE)) + 1
-        leader.leased_until -= less_us
-        shorter = ((number, end - less_us) for number, end in leader.leased_rounds)
-        leader.leased_rounds = deque(leased for leased in shorter if leased[1] > state.now)
+    """Shorten the current and pending leases if the new duration is shorter (invariant 3)."""
+    excess_us = state.configuration.lease_us - lease_us
+    if excess_us > 0:
+        reduction_us = int(excess_us * (1 - DRIFT_TOLERANCE)) + 1
+        leader.leased_until -= reduction_us
+        shortened = (
+            (round_id, expires_at - reduction_us) for round_id, expires_at in leader.leased_rounds
+        )
+        leader.leased_rounds = deque(leased for leased in shortened if leased[1] > state.now)
 
 
 def lease_end(state: State, leader: Leader) -> Micros | None:
-    """Until when this leader may answer alone; None if it may not, or not any more."""
+    """Return when the leader's lease expires, or None if it cannot serve lease reads now."""
     if leader.has_sent_timeout_now or state.commit_index < leader.noop_index:
         return None
     _renew_lease(state, leader)
-    end = leader.leased_until
-    if state.now >= end:
+    expires_at = leader.leased_until
+    if state.now >= expires_at:
         return None
-    assert end <= state.now + state.configuration.lease_us, "§6.4.1: it was promised for less"
-    return end
+    assert expires_at <= state.now + state.configuration.lease_us, (
+        "§6.4.1: it was promised for less"
+    )
+    return expires_at
 
 
 def _renew_lease(state: State, leader: Leader) -> None:
+    """Extend the lease to cover the rounds that a quorum has acknowledged; drop expired rounds."""
     configurations = state.configurations
     promised_round = {state.node_id: leader.round}
     for node_id, progress in leader.progress.items():
-        knows_from = max(
+        lease_config_index = max(
             configurations.lease_index, configurations.first_index_with_member(node_id)
         )
-        is_bound = progress.match_index >= knows_from  # invariant 1
-        promised_round[node_id] = progress.acked_round if is_bound else 0
-    promised = state.configuration.quorum_value(promised_round.__getitem__)
+        has_lease_config = progress.match_index >= lease_config_index  # invariant 1
+        promised_round[node_id] = progress.acked_round if has_lease_config else 0
+    quorum_round = state.configuration.quorum_value(promised_round.__getitem__)
     rounds = leader.leased_rounds
-    before = leader.leased_until
-    while rounds and rounds[0][0] <= promised:
+    previous_expiry = leader.leased_until
+    while rounds and rounds[0][0] <= quorum_round:
         leader.leased_until = max(leader.leased_until, rounds.popleft()[1])
-    if leader.leased_until > before:
+    if leader.leased_until > previous_expiry:
         state.trace(LeaseExtended, leader.leased_until)
     while rounds and rounds[0][1] <= state.now:
-        rounds.popleft()  # too late: an acknowledgement would change nothing
+        rounds.popleft()  # expired: an acknowledgement could no longer extend the lease

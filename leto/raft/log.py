@@ -1,8 +1,8 @@
-"""The replicated log: what follows the entry `before_log`.
+"""The in-memory view of the replicated log.
 
-Responsible for finding, cutting and extending, and for releasing old entries: their commands leave
-the memory, and only the disk has them. The log does not decide what may be appended or cut
-(`leto.raft.replication`), nor know what is durable (`leto.raft.write_queue`).
+The log holds the entries after `before_log`. To save memory, old entries can be *released*: their
+payloads then exist only on disk. `leto.raft.replication` decides what is appended or truncated, and
+`leto.raft.write_queue` tracks what is durable.
 
     before_log            released_index              last
        3@1     |   4@1         5@2      |   6@2  7@3   8@3
@@ -11,7 +11,7 @@ the memory, and only the disk has them. The log does not decide what may be appe
 Invariants:
     1. Indexes are contiguous, from `before_log.index + 1` to `last.index`.
     2. Terms never decrease.
-    3. The log knows the term and the size of each released entry.
+    3. The term and the size of each released entry stay in memory.
 """
 
 from array import array
@@ -31,15 +31,15 @@ _index = attrgetter("index")
 
 @attrs.define
 class Log:
-    """Entries after `before_log`. Written by replication, commitment, snapshots and membership."""
+    """The log entries after `before_log`, up to and including `last`."""
 
     before_log: EntryId
     last: EntryId = attrs.field(init=False)
     released_index: Index = attrs.field(init=False)  # entries up to here are not in memory
     _entries: list[Entry] = attrs.field(init=False, factory=list[Entry])
-    # The running total of sizes before the first entry, and up to and with each entry, so
-    # that a run of entries is weighed and cut by subtraction and bisection. An array: these
-    # numbers stay when the entries are released.
+    # Prefix sums of the entry sizes: one element for `before_log`, then one for each entry,
+    # including released ones. The size of a range is a subtraction, and a size limit is found by
+    # binary search.
     _cumulative_bytes: "array[int]" = attrs.field(init=False, factory=lambda: array("Q", [0]))
     # `before_log`, and the first released entry of each later term.
     _term_starts: list[EntryId] = attrs.field(init=False)
@@ -51,12 +51,12 @@ class Log:
 
     @property
     def size_bytes(self) -> int:
-        """What all entries weigh, released ones too."""
+        """The total size of all entries, including released ones."""
         return self._cumulative_bytes[-1] - self._cumulative_bytes[0]
 
     @property
     def memory_bytes(self) -> int:
-        """What the entries in memory weigh."""
+        """The total size of the entries that are in memory."""
         return (
             self._cumulative_bytes[-1]
             - self._cumulative_bytes[self.released_index - self.before_log.index]
@@ -64,11 +64,11 @@ class Log:
 
     @property
     def first_index(self) -> Index:
-        """The index of the first entry, whether there is one or not."""
+        """The index of the first entry, or of the next one to be appended if the log is empty."""
         return self.before_log.index + 1
 
     def term_at(self, index: Index) -> Term | None:
-        """The term of the entry there; None if it is compacted or not there yet."""
+        """Return the term at `index`, or None if `index` is outside `before_log` to `last`."""
         position = index - self.released_index - 1
         if 0 <= position < len(self._entries):
             return self._entries[position].id.term
@@ -77,7 +77,7 @@ class Log:
         return None
 
     def id_at(self, index: Index) -> EntryId:
-        """The id of the entry there, which must be in the log or just before it."""
+        """Return the id of the entry at `index`, which must be from `before_log` to `last`."""
         last = self.last
         if index == last.index:
             return last
@@ -87,14 +87,17 @@ class Log:
         return self._released_id(index)
 
     def contains(self, entry: EntryId) -> bool:
-        """Whether this very entry is in the log, or just before it."""
+        """Return whether an entry with this index and term is in the log, or is `before_log`."""
         last = self.last
         if entry.index == last.index:
             return entry.term == last.term
         return self.term_at(entry.index) == entry.term
 
     def entries_from(self, index: Index, *, until: Index, bytes_max: int) -> tuple[Entry, ...]:
-        """Entries `index` to `until` as far as `bytes_max` goes, but one at least."""
+        """Return the entries from `index` to `until` inclusive, limited to `bytes_max` in total.
+
+        The first entry is returned even if it exceeds the limit. The entries must be in memory.
+        """
         released = self.released_index
         assert index > released, f"{index} is not in memory: the entries up to {released} are not"
         stop = self._last_index_within(
@@ -103,21 +106,22 @@ class Log:
         return tuple(self._entries[index - released - 1 : stop - released])
 
     def released_batch_end(self, index: Index, *, bytes_max: int) -> Index:
-        """The last released entry that can be read together with the one at `index`.
+        """Return the last index of a batch of released entries that starts at `index`.
 
-        All entries between are of one term, and weigh at most `bytes_max`.
+        The entries of a batch have the same term, and total at most `bytes_max` unless there is
+        only one.
         """
         assert self.before_log.index < index <= self.released_index, f"{index} is not released"
         until = self._last_of_term(bisect_right(self._term_starts, index, key=_index))
         return self._last_index_within(index, until=until, bytes_max=bytes_max)
 
     def size_of(self, index: Index, *, until: Index) -> int:
-        """What the entries `index` to `until` weigh."""
+        """Return the total size of the entries from `index` to `until` inclusive."""
         start = index - self.before_log.index - 1
         return self._cumulative_bytes[until - self.before_log.index] - self._cumulative_bytes[start]
 
     def append(self, entries: Iterable[Entry]) -> None:
-        """Add entries behind `last`. O(entries)."""
+        """Append entries, which must directly follow `last`. O(entries)."""
         for entry in entries:
             assert entry.id.index == self.last.index + 1, f"gap: {entry.id} after {self.last}"
             assert entry.id.term >= self.last.term, f"term fell: {entry.id} after {self.last}"
@@ -126,7 +130,7 @@ class Log:
             self.last = entry.id
 
     def truncate_from(self, index: Index) -> None:
-        """Drop the entries from `index` on. O(dropped)."""
+        """Remove the entries at `index` and later. O(removed entries)."""
         assert index > self.released_index, f"{index} is not in memory: {self.released_index}"
         del self._entries[index - self.released_index - 1 :]
         del self._cumulative_bytes[index - self.before_log.index :]
@@ -135,25 +139,29 @@ class Log:
         )
 
     def release(self, index: Index, *, bytes_max: int) -> None:
-        """Drop the entries up to `index` from memory, except the last `bytes_max` of them.
+        """Release the entries up to `index` from memory, except for the newest `bytes_max` bytes.
 
-        The disk has these entries. This is O(log), so they may first grow by an eighth.
+        The entries must be durable. Releasing takes time linear in the length of the log, so it
+        happens only when the limit is exceeded by an eighth.
         """
         if index <= self.released_index:
-            return  # a snapshot has replaced the log while they were applied
-        totals, before = self._cumulative_bytes, self.released_index - self.before_log.index
+            return  # a snapshot replaced the log while the entries were being applied
+        totals, released_count = self._cumulative_bytes, self.released_index - self.before_log.index
         length = index - self.before_log.index
-        if totals[length] - totals[before] <= bytes_max + bytes_max // 8:
+        if totals[length] - totals[released_count] <= bytes_max + bytes_max // 8:
             return
-        count = bisect_left(totals, totals[length] - bytes_max, lo=before, hi=length) - before
-        for entry in self._entries[:count]:
+        release_count = (
+            bisect_left(totals, totals[length] - bytes_max, lo=released_count, hi=length)
+            - released_count
+        )
+        for entry in self._entries[:release_count]:
             if entry.id.term != self._term_starts[-1].term:
                 self._term_starts.append(entry.id)
-        del self._entries[:count]
-        self.released_index += count
+        del self._entries[:release_count]
+        self.released_index += release_count
 
     def compact_to(self, entry: EntryId) -> None:
-        """Forget the entries up to this one. O(log)."""
+        """Remove the entries up to and including `entry`. Linear in the length of the log."""
         assert self.contains(entry), f"{entry} is not in the log {self.before_log}..{self.last}"
         del self._cumulative_bytes[: entry.index - self.before_log.index]
         if entry.index > self.released_index:
@@ -166,60 +174,66 @@ class Log:
         self.before_log = entry
 
     def reset_to(self, entry: EntryId) -> None:
-        """Forget everything: the log begins behind `entry` now (§5.1)."""
+        """Remove all entries, and restart the log after a snapshot's last entry, `entry` (§5.1)."""
         self._entries.clear()
         self._cumulative_bytes, self._term_starts = array("Q", [0]), [entry]
         self.before_log = self.last = entry
         self.released_index = entry.index
 
     def last_not_after(self, entry: EntryId) -> EntryId:
-        """The last entry that is not after `entry` in index nor in term, or `before_log`.
+        """Return the last entry whose index and term are both at most those of `entry`.
 
-        O(log entries): terms never decrease, so it is found by bisection.
+        Return `before_log` if there is none. Terms never decrease, so this is a binary search.
         """
         count = min(max(entry.index - self.released_index, 0), len(self._entries))
         position = bisect_right(self._entries, entry.term, hi=count, key=_term_of)
         if position:
             return self._entries[position - 1].id
-        later = bisect_right(self._term_starts, entry.term, key=_term)
-        if not later or entry.index <= self.before_log.index:
+        next_term_position = bisect_right(self._term_starts, entry.term, key=_term)
+        if not next_term_position or entry.index <= self.before_log.index:
             return self.before_log
-        return self._released_id(min(entry.index, self._last_of_term(later)))
+        return self._released_id(min(entry.index, self._last_of_term(next_term_position)))
 
     def trailing_start(self, entry: EntryId, *, entries_max: int, bytes_max: int) -> EntryId:
-        """Where a log that ends at `entry` begins if it keeps at most that much."""
+        """Return the new `before_log` for a snapshot at `entry`, keeping some trailing entries.
+
+        At most `entries_max` entries and `bytes_max` bytes up to `entry` are kept.
+        """
         length = entry.index - self.before_log.index
-        # What is dropped must weigh this much in total for the rest to be light enough.
-        dropped = bisect_left(
+        # Find the fewest entries to drop so that the rest fit into `bytes_max`.
+        drop_count = bisect_left(
             self._cumulative_bytes, self._cumulative_bytes[length] - bytes_max, hi=length
         )
-        return self.id_at(self.before_log.index + max(dropped, length - entries_max))
+        return self.id_at(self.before_log.index + max(drop_count, length - entries_max))
 
     def _released_id(self, index: Index) -> EntryId:
-        """The id of a released entry, or `before_log`."""
+        """Return the id at `index`, which must be that of a released entry or of `before_log`."""
         assert self.before_log.index <= index <= self.released_index, (
             f"no entry at {index}: {self.before_log}..{self.last}"
         )
-        first = self._term_starts[bisect_right(self._term_starts, index, key=_index) - 1]
-        return first if first.index == index else EntryId(first.term, index)
+        term_start = self._term_starts[bisect_right(self._term_starts, index, key=_index) - 1]
+        return term_start if term_start.index == index else EntryId(term_start.term, index)
 
-    def _last_of_term(self, later: int) -> Index:
-        """The last released entry before the term at that place of `_term_starts`."""
+    def _last_of_term(self, next_term_position: int) -> Index:
+        """Return the last released index before the term at `_term_starts[next_term_position]`.
+
+        If that position is past the end of the list, return the last released index.
+        """
         return (
-            self._term_starts[later].index - 1
-            if later < len(self._term_starts)
+            self._term_starts[next_term_position].index - 1
+            if next_term_position < len(self._term_starts)
             else self.released_index
         )
 
     def _last_index_within(self, index: Index, *, until: Index, bytes_max: int) -> Index:
-        """The last of the entries `index` to `until` that weigh at most `bytes_max` together.
+        """Return the last index, at most `until`, of a batch from `index` that fits in `bytes_max`.
 
-        The first one always fits.
+        The first entry is always included, even if it exceeds the limit.
         """
         totals, before_log = self._cumulative_bytes, self.before_log.index
         start, stop = index - before_log - 1, until - before_log
-        size_max = totals[start] + bytes_max
-        if start < stop and totals[stop] > size_max:
-            fitting = bisect_right(totals, size_max, lo=start, hi=stop) - 1
-            return before_log + max(fitting, start + 1)
+        total_max = totals[start] + bytes_max
+        if start < stop and totals[stop] > total_max:
+            fitting_count = bisect_right(totals, total_max, lo=start, hi=stop) - 1
+            return before_log + max(fitting_count, start + 1)
         return until

@@ -1,16 +1,13 @@
-"""The only ways in which a node's log changes: log, lane and configurations in step.
+"""Appending to, truncating and replacing the log.
 
-Responsible for growing, cutting and resetting the log, so that what is in
-memory, what is on its way to the disk and which configuration is effective
-never tell different stories. Its callers decide when.
+These functions update the in-memory log, the write queue and the configuration history together, so
+that the three stay consistent.
 
 Invariants:
-    1. A leader never drops or replaces an entry of its log (figure 3.2).
-    2. A committed entry is never dropped, unless a snapshot that covers it
-       takes its place (§5.1).
-    3. The effective configuration is the last one in the log, or the
-       snapshot's (§4.1).
-    4. What log and snapshot once proved of this node's admission stays proved.
+    1. A leader never removes or overwrites an entry of its log (figure 3.2).
+    2. A committed entry is removed only when a snapshot covers it (§5.1).
+    3. The effective configuration is the last one in the log, or else the snapshot's (§4.1).
+    4. Once the stored state proves that this node was a member, it always will.
 """
 
 import attrs
@@ -26,7 +23,7 @@ from leto.raft.types import Index
 
 
 def extend_log(state: State, entries: tuple[Entry, ...]) -> None:
-    """Append entries; a configuration among them is effective at once (§4.1)."""
+    """Append entries and queue their write. A configuration takes effect immediately (§4.1)."""
     state.log.append(entries)
     state.write_queue.record_entries(entries)
     if state.is_traced:
@@ -39,41 +36,48 @@ def extend_log(state: State, entries: tuple[Entry, ...]) -> None:
 
 
 def truncate_log(state: State, index: Index) -> None:
-    """Drop the entries from `index` on; a configuration among them is rolled back (§4.1)."""
+    """Remove the entries from `index` on, and roll back any configuration among them (§4.1)."""
     assert not isinstance(state.role, Leader), "figure 3.2: a leader's log only grows"
     assert index > state.commit_index, f"figure 3.2: {index} is committed ({state.commit_index})"
     state.log.truncate_from(index)
     state.write_queue.record_truncation(index)
     state.trace(LogTruncated, index)
-    before = state.configurations.effective_index
-    was_proved = before >= index and _is_admission_proved(state)
+    old_config_index = state.configurations.effective_index
+    was_proved = old_config_index >= index and _is_admission_proved(state)
     state.configurations.truncate_from(index)
-    effective = state.configurations.effective_index
-    assert effective <= state.log.last.index, f"§4.1: a configuration of no entry, at {effective}"
+    new_config_index = state.configurations.effective_index
+    assert new_config_index <= state.log.last.index, (
+        f"§4.1: a configuration of no entry, at {new_config_index}"
+    )
     _persist_admission(state, was_admitted=was_proved)
-    if before >= index:
-        state.trace(ConfigurationRolledBack, before, effective)
+    if old_config_index >= index:
+        state.trace(ConfigurationRolledBack, old_config_index, new_config_index)
 
 
-def replace_log(state: State, mark: SnapshotMark) -> None:
-    """Let the log begin behind the snapshot: it lacked or contradicted it (figure 5.3)."""
+def replace_log(state: State, snapshot: SnapshotMark) -> None:
+    """Discard the whole log in favour of a leader's snapshot (figure 5.3).
+
+    This is for a log that ends before the snapshot's last entry, or conflicts with it.
+    """
     assert not isinstance(state.role, Leader), "figure 3.2: a leader's log only grows"
-    assert mark.last_included.index > state.commit_index, "a snapshot covers what it replaces"
+    assert snapshot.last_included.index > state.commit_index, "a snapshot covers what it replaces"
     was_admitted = state.was_admitted
     state.write_queue.record_truncation(state.log.first_index)
-    state.log.reset_to(mark.last_included)
-    state.trace(LogReplaced, mark.last_included)
-    state.configurations.truncate_from(mark.last_included.index + 1)
-    state.configurations.start_from(mark.last_included.index, mark.configuration)
+    state.log.reset_to(snapshot.last_included)
+    state.trace(LogReplaced, snapshot.last_included)
+    state.configurations.truncate_from(snapshot.last_included.index + 1)
+    state.configurations.start_from(snapshot.last_included.index, snapshot.configuration)
     _persist_admission(state, was_admitted=was_admitted)
-    assert state.configuration is mark.configuration, "§5.1: the snapshot's, for nothing follows it"
+    assert state.configuration is snapshot.configuration, (
+        "§5.1: the snapshot's, for nothing follows it"
+    )
 
 
 def _persist_admission(state: State, *, was_admitted: bool) -> None:
-    """Let the hard state remember that this node was a member, if the log tells it no more.
+    """Set `was_admitted` in the hard state if the log no longer proves that this node was a member.
 
-    Else, started again, it would take its removal for an admission that was lost. Recorded in
-    the write that changes the log, so that a crash leaves both or neither.
+    Without the flag, a removed node would assume after a restart that it had never been added. The
+    flag is stored in the same write as the change to the log, so the two are atomic.
     """
     if was_admitted and not _is_admission_proved(state):
         state.hard_state = attrs.evolve(state.hard_state, was_admitted=True)
@@ -81,7 +85,7 @@ def _persist_admission(state: State, *, was_admitted: bool) -> None:
 
 
 def _is_admission_proved(state: State) -> bool:
-    """Whether the disk alone tells it, as a start finds it: without the commit index."""
+    """Return whether the stored state alone proves that this node was once a member."""
     is_in_log = state.configurations.has_admitted(state.node_id, 0)
     return is_in_log or state.hard_state.was_admitted
 
@@ -94,7 +98,7 @@ def _trace_configuration(state: State) -> None:
 
 
 def _update_progress_for_members(state: State) -> None:
-    """Let a leader's progress follow the members."""
+    """On a leader, start tracking newly added members, and mark removed members as leaving."""
     leader = state.role
     if not isinstance(leader, Leader):
         return

@@ -1,15 +1,14 @@
-"""Changing the members of the cluster (chapter 4).
+"""Cluster membership changes on the leader (chapter 4).
 
-Responsible for when changes may be proposed, for leaving a joint configuration,
-for promoting nodes that joined, and for the leader's own removal. The arithmetic is
-`leto.raft.configuration`; that a configuration is effective on append is `leto.raft.log_updates`.
+This module validates and proposes changes, completes joint consensus, promotes joining members, and
+handles removals, including the leader's own. `leto.raft.configuration` computes the new
+configurations, and `leto.raft.log_updates` makes them effective.
 
 Invariants:
-    1. At most one configuration is uncommitted at a time (§4.1), and a joint one
-       is left before the next change (§4.3).
-    2. No change is proposed before the leader has committed an entry of its own
-       term (single-server change: raft-dev 2015-07): or else two leaders could
-       each change a configuration that the other does not know of.
+    1. At most one configuration is uncommitted at a time (§4.1), and joint consensus is completed
+       before the next change (§4.3).
+    2. A leader proposes no change until it has committed an entry of its own term. Otherwise two
+       leaders could commit conflicting single-server changes (raft-dev, 2015-07).
 """
 
 from typing import assert_never
@@ -39,7 +38,7 @@ from leto.raft.types import EntryId, Micros
 
 
 def on_change_requested(state: State, event: ChangeRequested) -> None:
-    """Propose the changes, or say why not."""
+    """Append a configuration with the requested changes, or reject the request."""
     refusal = _check_change_request(state, event.changes)
     if refusal is not None:
         state.actions.append(Answer(event.request_id, Refused(refusal, state.leader)))
@@ -48,15 +47,15 @@ def on_change_requested(state: State, event: ChangeRequested) -> None:
     assert isinstance(leader, Leader), "only a leader has no objection"
     entry_id = _propose_configuration(state, leader, state.configuration.changed(event.changes))
     if state.configuration.is_joint:
-        leader.joint_request = event.request_id  # answered when the change is complete
+        leader.joint_request = event.request_id  # answered when C_new is committed
     else:
         state.proposals.append((entry_id, event.request_id))
 
 
 def leave_joint(state: State, leader: Leader) -> None:
-    """Complete a change: C_old,new is committed, so C_new may be proposed (§4.3).
+    """Propose C_new once the joint configuration C_old,new is committed (§4.3).
 
-    Whichever leader finds it so does it, so that a change survives its leader.
+    Any leader does this, so a change is completed even if the leader that started it has failed.
     """
     if not state.configuration.is_joint or _check_ready_for_change(state, leader) is not None:
         return
@@ -66,12 +65,11 @@ def leave_joint(state: State, leader: Leader) -> None:
         leader.joint_request = None
 
 
-def promote_caught_up_members(state: State, leader: Leader, previous_heartbeat: Micros) -> None:
-    """Make a voter of a joining member that has caught up (§4.2.1).
+def promote_caught_up_members(state: State, leader: Leader, previous_heartbeat_at: Micros) -> None:
+    """Promote a joining member to voter if it has caught up (§4.2.1).
 
-    Called at each heartbeat: a round of catching up lasts from one to the next,
-    and is won by a member that has acknowledged since and holds all that the
-    log held when the round began.
+    This runs at every heartbeat, and each heartbeat interval is one catch-up round. A member has
+    caught up if it responded during the round, and stores all entries that existed at its start.
     """
     for progress in leader.progress.values():
         member = state.configuration.member(progress.node_id)
@@ -81,7 +79,7 @@ def promote_caught_up_members(state: State, leader: Leader, previous_heartbeat: 
             progress.mode is Mode.REPLICATE
             and progress.catch_up_to
             and progress.match_index >= progress.catch_up_to
-            and progress.last_ack_at >= previous_heartbeat
+            and progress.last_ack_at >= previous_heartbeat_at
         )
         promotion = (ChangeRole(member.node_id, MemberRole.VOTER),)
         if caught_up and _check_change_request(state, promotion) is None:
@@ -91,7 +89,7 @@ def promote_caught_up_members(state: State, leader: Leader, previous_heartbeat: 
 
 
 def is_removed(state: State) -> bool:
-    """Whether this leader is not a voter any more: it leads until that is committed (§4.2.2)."""
+    """Return whether this leader's removal or demotion is committed (§4.2.2)."""
     return (
         not state.configuration.is_voter(state.node_id)
         and state.configurations.effective_index <= state.commit_index
@@ -99,9 +97,9 @@ def is_removed(state: State) -> bool:
 
 
 def drop_removed_members(state: State, leader: Leader) -> None:
-    """Stop replicating to removed members once they know, or have had time to learn.
+    """Stop replicating to removed members that know of their removal or have timed out.
 
-    And say whether anything of a change is left to be done, here or in the functions above.
+    Also update `leader.is_changing_membership`, which says whether a change needs further work.
     """
     departed = [p.node_id for p in leader.progress.values() if _has_departed(state, p)]
     for node_id in departed:
@@ -114,16 +112,22 @@ def drop_removed_members(state: State, leader: Leader) -> None:
 
 
 def _has_departed(state: State, progress: Progress) -> bool:
+    """Return whether a follower's removal is committed and replication to it can stop.
+
+    The leader continues until it has sent the follower that commit index, or for one election
+    timeout.
+    """
     if progress.leaving_since is None or state.configuration.member(progress.node_id) is not None:
         return False
-    removal = state.configurations.effective_index
-    if removal > state.commit_index:
-        return False  # the removal may yet be rolled back with this leadership
-    knows = progress.match_index >= removal and progress.commit_sent >= removal
-    return knows or state.now - progress.leaving_since > state.config.election_timeout_max_us
+    removal_index = state.configurations.effective_index
+    if removal_index > state.commit_index:
+        return False  # the removal can still be rolled back
+    is_notified = progress.match_index >= removal_index and progress.commit_sent >= removal_index
+    return is_notified or state.now - progress.leaving_since > state.config.election_timeout_max_us
 
 
 def _propose_configuration(state: State, leader: Leader, configuration: Configuration) -> EntryId:
+    """Append a configuration entry to the leader's log, and return its id."""
     assert state.commit_index >= leader.noop_index, "raft-dev 2015-07: commit in one's term first"
     assert state.configurations.effective_index <= state.commit_index, "§4.1: one at a time"
     shorten_leases(state, leader, configuration.lease_us)
@@ -133,15 +137,17 @@ def _propose_configuration(state: State, leader: Leader, configuration: Configur
 
 
 def _check_change_request(state: State, changes: tuple[ConfigurationChange, ...]) -> Refusal | None:
+    """Return why this node cannot propose `changes` now, or None if it can."""
     if not isinstance(state.role, Leader):
         return Refusal.NOT_LEADER
-    wait = _check_ready_for_change(state, state.role)
-    if wait is None and state.configuration.is_joint:
-        wait = Refusal.CHANGE_PENDING
-    return wait if wait is not None else _check_changes(state.configuration, changes)
+    refusal = _check_ready_for_change(state, state.role)
+    if refusal is None and state.configuration.is_joint:
+        refusal = Refusal.CHANGE_PENDING
+    return refusal if refusal is not None else _check_changes(state.configuration, changes)
 
 
 def _check_ready_for_change(state: State, leader: Leader) -> Refusal | None:
+    """Return why the leader cannot append any configuration yet, or None if it can."""
     if state.commit_index < leader.noop_index:
         return Refusal.LEADER_NOT_READY  # invariant 2
     if state.configurations.effective_index > state.commit_index:
@@ -152,7 +158,7 @@ def _check_ready_for_change(state: State, leader: Leader) -> Refusal | None:
 def _check_changes(
     configuration: Configuration, changes: tuple[ConfigurationChange, ...]
 ) -> Refusal | None:
-    """What one of the changes, made in this order, runs into."""
+    """Return why applying `changes` in order would be invalid, or None if it is valid."""
     for change in changes:
         refusal = _check_change(configuration, change)
         if refusal is not None:
@@ -162,21 +168,26 @@ def _check_changes(
         configuration = configuration.with_change(change)
     if not configuration.voters:
         return Refusal.LAST_VOTER
-    may_lead = any(member.is_voter and member.priority > 0 for member in configuration.members)
-    return None if may_lead else Refusal.NOBODY_TO_LEAD  # once it has no leader, it never has one
+    has_eligible_leader = any(
+        member.is_voter and member.priority > 0 for member in configuration.members
+    )
+    return (
+        None if has_eligible_leader else Refusal.NOBODY_TO_LEAD
+    )  # no node could win the next election
 
 
 def _check_change(configuration: Configuration, change: ConfigurationChange) -> Refusal | None:
+    """Return why a single change is invalid for `configuration`, or None if it is valid."""
     match change:
         case AddMember(member=member):
             return Refusal.ALREADY_MEMBER if _conflicts_with_member(configuration, member) else None
         case ChangeAddress(node_id=node_id, address=address):
             if configuration.member(node_id) is None:
                 return Refusal.NOT_A_MEMBER
-            taken = any(m.address == address for m in configuration.members)
-            return Refusal.ALREADY_MEMBER if taken else None
+            is_address_taken = any(m.address == address for m in configuration.members)
+            return Refusal.ALREADY_MEMBER if is_address_taken else None
         case ChangeLease(lease_us=lease_us):
-            # Beyond the maximum voters promise less than the leader would count on.
+            # Voters cap their promises at the maximum, so a longer lease would be unsafe.
             return None if 0 <= lease_us <= LEASE_MAX_US else Refusal.LEASE_TOO_LONG
         case (
             ChangeRole(node_id=node_id)
@@ -189,12 +200,18 @@ def _check_change(configuration: Configuration, change: ConfigurationChange) -> 
 
 
 def _may_take_role(configuration: Configuration, change: ChangeRole) -> bool:
-    """A dividing member never gets a vote: it may drop entries that it has acknowledged."""
+    """Return whether the role change is allowed: a splitting member may only become a learner.
+
+    It must not get a vote, because it may drop entries that it has acknowledged.
+    """
     return change.node_id not in configuration.splitting or change.role is MemberRole.LEARNER
 
 
-def _conflicts_with_member(configuration: Configuration, new: Member) -> bool:
+def _conflicts_with_member(configuration: Configuration, new_member: Member) -> bool:
+    """Return whether an existing member has the same id, name or address as `new_member`."""
     return any(
-        m.node_id == new.node_id or m.name == new.name or m.address == new.address
+        m.node_id == new_member.node_id
+        or m.name == new_member.name
+        or m.address == new_member.address
         for m in configuration.members
     )

@@ -1,11 +1,10 @@
-"""What nodes say to each other: the paper's RPCs as one-way messages.
+"""The messages between Raft nodes: the dissertation's RPCs, as one-way requests and responses.
 
-Responsible for the shape of each message and for what it attests. How it is
-written on a wire is `leto.wire`; the sender is not in it, since the link (or the
-simulator) knows that better than the sender could say.
+Every message has a `term`, the sender's current term (figure 3.1). The sender's id is not part of a
+message; the transport supplies it. `leto.wire` defines the encoding.
 
-Every message carries its sender's `current_term` (figure 3.1). Never mutated;
-`define` rather than `frozen` since they are made for every batch.
+Treat messages as immutable. They use `attrs.define` only because frozen classes are slower to
+construct.
 """
 
 from typing import Final, TypeAlias
@@ -18,29 +17,39 @@ from leto.raft.types import BEFORE_LOG, EntryId, Index, Micros, Term
 
 @attrs.define(kw_only=True)
 class AppendEntries:
-    """The leader's word: entries, or none for a heartbeat (§3.5).
+    """A leader's request to append entries; without entries, a heartbeat (§3.5).
 
-    With `prev` before the log (0@0) it says nothing but "I lead".
+    Attributes:
+        term: The leader's term.
+        round: The heartbeat round, which increases within a term. Acknowledging it confirms the
+            sender's leadership (§6.4).
+        prev: The entry before `entries` (prev_log_index and prev_log_term). A heartbeat with 0@0
+            only asserts leadership.
+        entries: The entries to append.
+        leader_commit: The leader's commit index.
+        lease_us: How long the receiver must withhold its vote, by its own clock (§6.4.1); 0 if
+            leases are disabled.
+        frees_space: Whether the leader accepts only commands that free space. A follower with a
+            full disk may then store the entries in its reserve.
     """
 
     term: Term
-    round: int  # grows within the term; an acknowledgement of it confirms leadership (§6.4)
-    prev: EntryId  # prev_log_index and prev_log_term
+    round: int
+    prev: EntryId
     entries: tuple[Entry, ...]
     leader_commit: Index
-    # A voter that acknowledges this grants none before so much of its own time has
-    # passed (§6.4.1); 0 asks for no such promise.
     lease_us: Micros = 0
-    # The leader takes only commands that make room: a full disk has a reserve for these.
     frees_space: bool = False
 
 
 @attrs.define
 class Conflict:
-    """Why entries were rejected, and where to look next.
+    """The details of a failed log consistency check.
 
-    `hint` is the last entry of the follower's log that is not after `rejected`
-    in index or term: what the two logs share ends there or before.
+    Attributes:
+        rejected: The `prev` of the rejected `AppendEntries`.
+        hint: The follower's last entry whose index and term are both at most those of `rejected`.
+            The common prefix of the two logs ends there or earlier.
     """
 
     rejected: EntryId
@@ -48,40 +57,59 @@ class Conflict:
 
 
 NO_SPACE: Final = Conflict(BEFORE_LOG, BEFORE_LOG)
-"""Of no entry: the logs agree, but the follower's disk has no room for further commands."""
+"""A special value: the logs match, but the follower's disk is too full for more commands."""
 
 
 @attrs.define(kw_only=True)
 class AppendEntriesResponse:
-    """Attests two things, separately: that the sender follows in this term as of
-    `round`, and that its log is the leader's, *durably*, up to `match_index`.
+    """A follower's response to `AppendEntries`.
+
+    It acknowledges the round and the entries independently, so confirming leadership does not wait
+    for entries to be written.
+
+    Attributes:
+        term: The follower's term.
+        round: The heartbeat round that the follower acknowledges.
+        match_index: The index up to which the follower's log matches the leader's and is durable.
+        conflict: The reason for a rejection, or None on success.
+        is_lagging: Whether the follower has so many unapplied entries that it should not become
+            leader.
     """
 
     term: Term
     round: int
     match_index: Index
     conflict: Conflict | None = None
-    is_lagging: bool = False  # the sender has many committed entries to apply: it is not to lead
+    is_lagging: bool = False
 
 
 @attrs.define(kw_only=True)
 class PreVote:
-    """Asks whether an election could be won; changes nothing at the voter (§9.6).
+    """A query whether the receiver would vote for the sender. It changes no term or vote (§9.6).
 
-    The election would be for `term + 1`. With `needs_space` a leader asked for this that
-    lacks nodes with room on their disks: to follow it is no reason to refuse, to have
-    no room either is.
+    Attributes:
+        term: The sender's current term. The election would be for `term + 1`.
+        round: An id that the response repeats.
+        last: The sender's last durable entry (last_log_index and last_log_term).
+        needs_space: Whether the leader requested this campaign because of full disks. The receiver
+            then grants it even if it follows that leader, but only if its own disk has space.
     """
 
     term: Term
     round: int
-    last: EntryId  # last_log_index and last_log_term, as durable
+    last: EntryId
     needs_space: bool = False
 
 
 @attrs.define(kw_only=True)
 class PreVoteResponse:
-    """Answers the pre-vote of that round."""
+    """The response to `PreVote`.
+
+    Attributes:
+        term: The voter's term.
+        round: The value from the request.
+        vote_granted: Whether the voter would vote for the candidate.
+    """
 
     term: Term
     round: int
@@ -90,10 +118,13 @@ class PreVoteResponse:
 
 @attrs.define(kw_only=True)
 class RequestVote:
-    """Asks for a vote (§3.4). Sent once term, own vote and `last` are durable.
+    """A candidate's request for a vote (§3.4), sent once its term, vote and log are durable.
 
-    With `is_transfer` it was the leader itself that asked for the election, so
-    that its own leadership is no reason to refuse (§3.10, §4.2.3).
+    Attributes:
+        term: The term of the election.
+        last: The candidate's last entry (last_log_index and last_log_term).
+        is_transfer: Whether the leader requested this election. Voters may then vote although they
+            follow that leader (§3.10, §4.2.3).
     """
 
     term: Term
@@ -103,7 +134,12 @@ class RequestVote:
 
 @attrs.define(kw_only=True)
 class RequestVoteResponse:
-    """Grants or refuses. A grant is sent once it is durable (§3.8)."""
+    """The response to `RequestVote`, sent once the vote is durable (§3.8).
+
+    Attributes:
+        term: The voter's term.
+        vote_granted: Whether the candidate gets the vote.
+    """
 
     term: Term
     vote_granted: bool
@@ -111,9 +147,12 @@ class RequestVoteResponse:
 
 @attrs.define(kw_only=True)
 class TimeoutNow:
-    """The leader asks the receiver to take over: to campaign at once (§3.10).
+    """A leader's request that the receiver start an election immediately (§3.10).
 
-    With `needs_space` only if a quorum that has room on its disks would vote for it.
+    Attributes:
+        term: The leader's term.
+        needs_space: Whether the receiver must first check, with a pre-vote, that a quorum with free
+            disk space would vote for it.
     """
 
     term: Term
@@ -122,10 +161,18 @@ class TimeoutNow:
 
 @attrs.define(kw_only=True)
 class InstallSnapshot:
-    """A chunk of the leader's snapshot (§5.1, figure 5.3)."""
+    """One chunk of the leader's snapshot (§5.1, figure 5.3).
+
+    Attributes:
+        term: The leader's term.
+        transfer: The id of this transfer, which the response repeats.
+        snapshot: The snapshot's metadata.
+        offset: The position of the chunk in the snapshot's content.
+        data: The bytes of the chunk.
+    """
 
     term: Term
-    transfer: int  # identifies this transfer; comes back in the response
+    transfer: int
     snapshot: SnapshotMark
     offset: int
     data: bytes
@@ -133,9 +180,14 @@ class InstallSnapshot:
 
 @attrs.define(kw_only=True)
 class InstallSnapshotResponse:
-    """Asks for the chunk at `next_offset`, or attests the installation.
+    """A follower's request for the next snapshot chunk, or its confirmation of the whole snapshot.
 
-    `match_index` is 0 until what the snapshot covers is durable here.
+    Attributes:
+        term: The follower's term.
+        transfer: The value from the request.
+        next_offset: The offset of the chunk that the follower needs next.
+        match_index: The snapshot's last index once everything that it covers is durable on the
+            follower; 0 until then.
     """
 
     term: Term
@@ -146,7 +198,12 @@ class InstallSnapshotResponse:
 
 @attrs.define(kw_only=True)
 class ReadIndex:
-    """A follower asks the leader for an index to read at (§6.4)."""
+    """A follower's request for the index that it must apply before it serves reads (§6.4).
+
+    Attributes:
+        term: The follower's term.
+        read_id: An id that the response repeats.
+    """
 
     term: Term
     read_id: int
@@ -154,7 +211,13 @@ class ReadIndex:
 
 @attrs.define(kw_only=True)
 class ReadIndexResponse:
-    """The index at which a state machine answers linearizably; None is a refusal."""
+    """The response to `ReadIndex`.
+
+    Attributes:
+        term: The responder's term.
+        read_id: The value from the request.
+        index: The index to apply before a linearizable read, or None if the request is rejected.
+    """
 
     term: Term
     read_id: int

@@ -1,17 +1,13 @@
-"""The door: one event in, the actions that follow from it out.
+"""The entry point of the Raft core: `Node.handle` takes an event and returns actions.
 
-Responsible for the order in which things are considered, which is fixed:
+Each call has the same steps:
+    1. Check for mistakes by the caller, which raise an exception and change nothing.
+    2. Run the handler for the event.
+    3. Run the *follow-up*: commit, confirm reads, replicate, clean up after a role change, apply
+       entries, and compact the log.
+    4. Return the actions, with all changes to stable storage combined in one `Write`.
 
-    1. the caller's mistakes are refused, and change nothing;
-    2. the event: a message, or a fact of our own;
-    3. its consequences: leadership lost, commit, reads, replication, the
-       state machine, snapshots;
-    4. one write, and the actions.
-
-It holds no rule of its own beyond that order. Reading order of the rules:
-`reception`, `role_changes`, `election`, `replication`, `commitment`, `snapshots`,
-`snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`, `reads`, `leases`,
-`recovery`, `division`, `failure`.
+The protocol's rules are in the other modules of `leto.raft`, whose docstring lists them.
 """
 
 import warnings
@@ -75,26 +71,31 @@ _LOCAL_EVENTS: Final = frozenset({Applied, ReadRequested, Written})
 """These events give a leader nothing to replicate, unless they commit an entry."""
 
 
-def _can_defer_follow_up(role: Role, kind: type[Event]) -> bool:
-    """Whether the consequences of this event may wait for the next event.
+def _can_defer_follow_up(role: Role, event_type: type[Event]) -> bool:
+    """Return whether the follow-up for this event can be combined with that of the next event.
 
-    That is safe on a leader, whose log only grows. But during a round for reads, the leader must
-    note which followers answer first: see `Leader.confirmers`.
+    That is safe on a leader, whose log only grows. The exception is while reads are being
+    confirmed, when the leader must see which followers respond first; see `Leader.confirmers`.
     """
-    return type(role) is Leader and kind in _BATCHABLE_EVENTS and role.confirmation is None
+    return type(role) is Leader and event_type in _BATCHABLE_EVENTS and role.confirmation is None
 
 
 class Node:
-    """The consensus of one node.
+    """One Raft node, as a deterministic state machine that does no I/O.
+
+    A driver runs it in a loop: pass an event to `handle`, perform the returned actions, and set a
+    timer for `deadline`. The first event is usually `TimerFired`. See `leto.raft.events` and
+    `leto.raft.actions`.
 
     Args:
-        config: the settings.
-        restored: what the disk held.
-        rng: a seeded generator, for election timeouts only.
-        traced: whether to say each step of the protocol, as a `Trace`.
+        config: The timeouts and size limits.
+        restored: The state that was read from disk.
+        rng: A random number generator, used only for election timeouts. Seed it to make runs
+            reproducible.
+        traced: Whether to return a `Trace` action for each protocol step.
 
     Raises:
-        InvalidRestored: the disk cannot have been a node's.
+        InvalidRestored: `restored` is inconsistent.
     """
 
     def __init__(
@@ -107,18 +108,21 @@ class Node:
         self._restored_index = self._state.last_applied
         self._applied_warning_at: Micros | None = None  # when to warn that `Applied` is missing
         self._handler_of = self._build_handlers()
-        self._needs_replication = True  # which followers may have to hear
-        self._is_follow_up_deferred = False  # the last events have yet to have their consequences
+        self._needs_replication = True  # there may be something to send to followers
+        self._is_follow_up_deferred = False  # the follow-up for earlier events is still pending
         self._announced_role = (RoleName.FOLLOWER, self._state.current_term, self._state.leader)
 
     @property
     def status(self) -> Status:
-        """A read-only view."""
+        """A live, read-only view of the node's state."""
         return Status(self._state)
 
     @property
     def deadline(self) -> Micros | None:
-        """Call `handle(TimerFired(), now)` no later than this; None if there is no need."""
+        """The time at which the driver must pass `TimerFired`, or None if the node has failed.
+
+        Any call to `handle` can change it.
+        """
         state = self._state
         role = state.role
         if state.failed:
@@ -126,30 +130,35 @@ class Node:
         if not self._has_started:
             return state.now
         if isinstance(role, Leader):
-            own, commit_due = role.heartbeat_deadline, role.commit_notify_deadline
-            if commit_due is not None and commit_due < own:
-                own = commit_due
+            deadline, commit_notify_at = role.heartbeat_deadline, role.commit_notify_deadline
+            if commit_notify_at is not None and commit_notify_at < deadline:
+                deadline = commit_notify_at
             confirmation = role.confirmation
             if confirmation is not None and confirmation.broadcast_deadline is not None:
-                own = min(own, confirmation.broadcast_deadline)
+                deadline = min(deadline, confirmation.broadcast_deadline)
         else:
-            own = role.deadline
+            deadline = role.deadline
         if state.reads_awaiting_apply or state.follower_reads.read_id:
-            return min(own, reads.next_deadline(state))
-        return own
+            return min(deadline, reads.next_deadline(state))
+        return deadline
 
     def handle(self, event: Event, now: Micros, *, is_last: bool = True) -> Sequence[Action]:
-        """What is to be done about it. Every action may be performed at once.
+        """Process one event, and return the actions that the driver must perform.
 
         Args:
-            event: what has happened.
-            now: microseconds of a monotonic clock.
-            is_last: False if the caller will pass another event at the same time. The node may then
-                return what is to be done about both together.
+            event: The event.
+            now: The current time of a monotonic clock, in microseconds.
+            is_last: False if the driver will pass another event immediately. The node may then hold
+                back actions, and return them for the whole batch. The last event of a batch must
+                have True.
+
+        Returns:
+            The actions, which can all be started immediately, in order. At most one is a `Write`,
+            and it comes first.
 
         Raises:
-            ClockWentBack: `now` is before that of an earlier call.
-            EventOutOfOrder: the event answers nothing that was ordered.
+            ClockWentBack: `now` is earlier than in a previous call.
+            EventOutOfOrder: The event reports the completion of an action that is not pending.
         """
         state = self._state
         if now < state.now and self._has_started:
@@ -158,21 +167,21 @@ class Node:
             return fail_stop.reject_requests(event)
         if not self._has_started:
             self._start(event, now)
-        role, before, state.now, kind = state.role, state.now, now, type(event)
-        if self._is_follow_up_deferred and kind not in _BATCHABLE_EVENTS:
+        role, previous_now, state.now, event_type = state.role, state.now, now, type(event)
+        if self._is_follow_up_deferred and event_type not in _BATCHABLE_EVENTS:
             self._run_follow_up(role)
             role = state.role
         try:
-            self._handler_of[kind](event)
+            self._handler_of[event_type](event)
         except EventOutOfOrder:
-            state.now = before  # nothing has changed, the clock included
+            state.now = previous_now  # a rejected event changes nothing, not even the clock
             raise
         write = None
         if not state.failed:
-            if kind not in _LOCAL_EVENTS or state.role is not role:
+            if event_type not in _LOCAL_EVENTS or state.role is not role:
                 self._needs_replication = True
             self._is_follow_up_deferred = (
-                not is_last and state.role is role and _can_defer_follow_up(role, kind)
+                not is_last and state.role is role and _can_defer_follow_up(role, event_type)
             )
             if self._is_follow_up_deferred:
                 return ()
@@ -180,23 +189,24 @@ class Node:
             if state.write_queue.next_write is not None:
                 write = state.write_queue.issue(state.log.last.index, now)
         actions, state.actions = state.actions, []
-        # First, since the disk is what the others wait for.
+        # Start the write first, because the disk is usually the slowest step.
         return actions if write is None else [write, *actions]
 
     def _start(self, event: Event, now: Micros) -> None:
+        """Set the clock, the election timer and the lease promise when the first event arrives."""
         if isinstance(event, CompletionEvent):
             raise EventOutOfOrder(f"nothing has been ordered yet: {event}")
         state, role = self._state, self._state.role
         assert isinstance(role, Follower), "§3.4: a node starts as a follower"
         self._has_started, state.now = True, now
-        alone = state.configuration.voters == (state.node_id,)
-        # The only voter has no leader to wait for.
-        role.deadline = now + (0 if alone else state.election_timeout())
-        # §6.4.1: what this node promised before it stopped, it no longer knows.
+        is_only_voter = state.configuration.voters == (state.node_id,)
+        # The only voter can campaign immediately.
+        role.deadline = now + (0 if is_only_voter else state.election_timeout())
+        # §6.4.1: a restart loses any lease promise, so assume that one was just made.
         state.promised_until = now + state.configurations.longest_lease_us
 
     def _build_handlers(self) -> dict[type[Event], Callable[..., None]]:
-        """What considers each event: a table, since it takes a fourth of a match's time."""
+        """Map each event type to its handler. A lookup is four times as fast as `match`."""
         state = self._state
         return {
             MessageReceived: partial(dispatch.on_message_received, state),
@@ -219,26 +229,28 @@ class Node:
             WriteFailed: partial(fail_stop.on_write_failed, state),
         }
 
-    # --- our own facts ----------------------------------------------------------------
+    # --- local events -----------------------------------------------------------------
 
     def _on_written(self, event: Written) -> None:
+        """Release the messages that waited for a write, and act on what is now durable."""
         state = self._state
         state.actions.extend(state.write_queue.complete(event.seq))
         if state.snapshots.recording is not None:
             snapshots.on_snapshot_recorded(state)
         if state.snapshots.needs_compaction:
-            self._needs_replication = True  # a follower may need the snapshot now
+            self._needs_replication = True  # a follower may now need the snapshot
         match state.role:
             case Leader() as role:
-                role.may_commit = True  # §10.2.1: the leader counts like any other
+                role.may_commit = True  # §10.2.1: the leader's own log counts towards the quorum
             case Follower() as role:
                 replication.acknowledge_written(state, role)
             case Candidate() as role:
                 election.on_own_vote_written(state, role)
             case _:
-                pass  # a pre-candidate asks for nothing durable
+                pass  # a pre-candidate waits for no write
 
     def _on_applied(self, event: Applied) -> None:
+        """Record a completed `Apply`, then start any campaign or snapshot that waited for it."""
         state = self._state
         commitment.on_applied(state, event.index)
         if type(state.role) is Follower and not state.has_unapplied_entries:
@@ -257,6 +269,7 @@ class Node:
             state.disk_full_since = state.now
 
     def _on_timer(self, _: TimerFired) -> None:
+        """Check the timeouts of reads, and then the election or heartbeat timer."""
         state = self._state
         if state.applying_index and state.last_applied == self._restored_index:
             self._warn_if_applied_missing()
@@ -268,7 +281,10 @@ class Node:
             self._on_heartbeat_timer(role)
 
     def _warn_if_applied_missing(self) -> None:
-        """Warn the author of a driver that never reports `Applied`: its requests get no answers."""
+        """Warn if the driver has not reported `Applied` for the first `Apply` after five seconds.
+
+        A driver that forgets this event gets no answers to its requests.
+        """
         now = self._state.now
         if self._applied_warning_at is None:
             self._applied_warning_at = now + _APPLIED_WARNING_DELAY_US
@@ -281,6 +297,7 @@ class Node:
             )
 
     def _on_heartbeat_timer(self, leader: Leader) -> None:
+        """Do the leader's periodic work: check-quorum, timeouts, promotions and heartbeats."""
         state = self._state
         disk_has_hung = replication.must_step_down_for_hung_disk(state)
         if disk_has_hung or replication.has_lost_quorum(state, leader):
@@ -289,28 +306,30 @@ class Node:
             return
         transfer.abort_if_timed_out(state, leader)
         transfer.transfer_if_disk_full(state, leader)
-        previous_heartbeat = leader.heartbeat_deadline - state.config.heartbeat_interval_us
-        # Here only: rounds of reads are as frequent as reads, and must put nothing off.
+        previous_heartbeat_at = leader.heartbeat_deadline - state.config.heartbeat_interval_us
+        # Reset the timer only here. Heartbeat rounds for reads can be very frequent, and must not
+        # postpone this periodic work.
         leader.heartbeat_deadline = state.now + state.config.heartbeat_interval_us
-        membership.promote_caught_up_members(state, leader, previous_heartbeat)
+        membership.promote_caught_up_members(state, leader, previous_heartbeat_at)
         snapshot_sending.resend_lost_chunks(state, leader)
         replication.reset_probes(leader)
         replication.send_heartbeats(state, leader)
 
-    # --- consequences -----------------------------------------------------------------
+    # --- follow-up --------------------------------------------------------------------
 
     def _run_follow_up(self, role_before: Role) -> None:
+        """Do the work that the last events made possible; `role_before` is the role before them."""
         state = self._state
         if type(state.role) is Candidate:
             forced_recovery.force_when_agreed(state, state.role)
         if type(state.role) is Leader:
             self._run_leader_follow_up(state.role)
-        # Term and leader are a role's for as long as it lasts: a new one is a new role.
+        # A change of term or leader always creates a new role object, so identity detects it.
         if state.role is not role_before:
             self._on_role_left(role_before)
-        # Most events have none of these consequences: each says itself what it takes.
-        work = state.snapshots
-        if work.to_restore is not None:
+        # Most events need none of these steps, so check each condition before making the call.
+        snapshot_state = state.snapshots
+        if snapshot_state.to_restore is not None:
             snapshots.restore_when_idle(state)
         if state.is_traced:
             self._trace_commit()
@@ -318,10 +337,11 @@ class Node:
             commitment.apply_committed(state)
         if state.reads_awaiting_apply:
             reads.release_applied_reads(state)
-        if work.needs_compaction:
+        if snapshot_state.needs_compaction:
             snapshots.compact_when_unused(state)
 
     def _on_role_left(self, role: Role) -> None:
+        """Resolve the requests that depended on the previous role, and announce the new role."""
         state = self._state
         if isinstance(role, Leader):
             transfer.on_leadership_ended(state, role)
@@ -334,6 +354,7 @@ class Node:
         self._announce_role()
 
     def _run_leader_follow_up(self, leader: Leader) -> None:
+        """Commit entries, confirm reads, replicate, and continue transfers and changes."""
         state, commit_index = self._state, self._state.commit_index
         if leader.may_commit:
             commitment.advance_commit_index(state, leader)
@@ -357,26 +378,28 @@ class Node:
         if leader.is_changing_membership:
             membership.drop_removed_members(state, leader)
             if membership.is_removed(state):
-                replication.send_heartbeats(state, leader)  # §4.2.2: let the others commit it too
+                replication.send_heartbeats(state, leader)  # §4.2.2: announce the commit first
                 state.trace(SteppedDown, Reason.REMOVED)
                 become_follower(state, state.current_term, None)
 
     def _trace_commit(self) -> None:
-        state, before = self._state, self._traced_commit
-        if state.commit_index == before:
+        """Trace the commit index if it has advanced, and the configuration if that commits it."""
+        state, previous_commit = self._state, self._traced_commit
+        if state.commit_index == previous_commit:
             return
         self._traced_commit = state.commit_index
         state.trace(CommitAdvanced, state.commit_index)
-        if before < state.configurations.effective_index <= state.commit_index:
+        if previous_commit < state.configurations.effective_index <= state.commit_index:
             state.trace(ConfigurationCommitted, state.configurations.effective_index)
 
     def _announce_role(self) -> None:
+        """Emit `AnnounceRole` if the role, the term or the leader has changed."""
         state = self._state
-        now: tuple[RoleName, Term, NodeId | None] = (
+        current: tuple[RoleName, Term, NodeId | None] = (
             state.role.name,
             state.current_term,
             state.leader,
         )
-        if now != self._announced_role:
-            self._announced_role = now
-            state.actions.append(AnnounceRole(*now))
+        if current != self._announced_role:
+            self._announced_role = current
+            state.actions.append(AnnounceRole(*current))

@@ -1,21 +1,20 @@
-"""What the leader knows of one follower, and how much it may send it.
+"""The leader's replication state for one follower, including flow control (§10.2.2).
 
-Responsible for the three modes of replication and the window of unacknowledged
-messages (§10.2.2). It sends nothing: `leto.raft.replication` does.
+`leto.raft.replication` sends the messages. A follower is in one of three modes:
 
-    probe      one message at a time, to find where the logs agree (§3.5)
-    replicate  as many as the window takes, optimistically
-    snapshot   the entries it needs are compacted: chunks of a snapshot instead
+    probe      one message at a time, to find where the logs match (§3.5)
+    replicate  pipelined messages, up to the limits of the in-flight window
+    snapshot   snapshot chunks, because the entries that it needs are compacted
 
              found a match                     entries needed are compacted
     probe  ──────────────────> replicate ──┐  (from either)
       ^  <──────────────────      │        v
       │    rejected, or lost      └──> snapshot
-      └────────────────────────────────────┘  installed, or given up
+      └────────────────────────────────────┘  installed, or abandoned
 
 Invariants:
-    1. `0 <= match_index < next_index`; within a term `match_index` never falls.
-    2. In snapshot mode there is a transfer; in the others there is none.
+    1. `0 <= match_index < next_index`, and `match_index` never decreases within a term.
+    2. `transfer` is set in snapshot mode, and only then.
 """
 
 from collections import deque
@@ -28,7 +27,7 @@ from leto.raft.types import Index, Micros, NodeId
 
 
 class Mode(Enum):
-    """How entries reach a follower."""
+    """The way in which a leader currently replicates to a follower."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -37,20 +36,20 @@ class Mode(Enum):
 
 @attrs.define
 class SnapshotTransfer:
-    """A snapshot on its way to a follower, one chunk at a time."""
+    """The state of sending a snapshot to a follower, one chunk at a time."""
 
     id: int
     snapshot: SnapshotMark
     offset: int
-    is_reading: bool  # a ReadSnapshotChunk is outstanding
-    requested_at: Micros  # when the chunk at `offset` was read or sent, or began to wait
-    is_waiting: bool = False  # until others' chunks have left room in the window
-    was_lost: bool = False  # the latest chunk, or the follower does not answer: others go first
+    is_reading: bool  # a ReadSnapshotChunk action is pending
+    requested_at: Micros  # when the chunk at `offset` was last queued, read or sent
+    is_waiting: bool = False  # queued until the shared window has capacity
+    was_lost: bool = False  # the last chunk timed out, so other transfers go first
 
 
 @attrs.define
 class Progress:
-    """One follower as its leader sees it. Written by replication, snapshots, membership."""
+    """The leader's replication state for one follower."""
 
     node_id: NodeId
     next_index: Index
@@ -58,45 +57,43 @@ class Progress:
     match_index: Index = 0
     acked_round: int = 0
     mode: Mode = Mode.PROBE
-    # Up to where the one probe that was sent carries entries, and how many bytes of them.
+    # The last index and the size in bytes of the entries in the probe that is in flight, if any.
     probe: tuple[Index, int] | None = None
-    pending_read_id: int = (
-        0  # `ReadEntries.read` of the order that is outstanding for this follower, or 0
-    )
-    commit_sent: Index = 0  # the largest leader_commit told
-    awaited_commit: Index = 0  # its node waits to hear that this is committed
+    pending_read_id: int = 0  # the id of the pending `ReadEntries` for this follower, or 0
+    commit_sent: Index = 0  # the commit index that was last sent to the follower
+    awaited_commit: Index = 0  # the follower is notified as soon as this index is committed
     transfer: SnapshotTransfer | None = None
-    catch_up_to: Index = 0  # §4.2.1: where the log ended when this round began
-    is_disk_full: bool = False  # its disk is, as it says: it takes no commands
-    is_lagging: bool = False  # it has much to apply, as it says
-    failed_transfer_count: int = 0  # how often it was to take over and did not
-    leaving_since: Micros | None = None  # removed, but to be told so
-    # Messages with entries that are not acknowledged: up to where, and how many bytes.
+    catch_up_to: Index = 0  # §4.2.1: the last log index at the start of the catch-up round
+    is_disk_full: bool = False  # the follower has reported a full disk
+    is_lagging: bool = False  # the follower has reported many unapplied entries
+    failed_transfer_count: int = 0  # leadership transfers to this follower that timed out
+    leaving_since: Micros | None = None  # when it was removed from the configuration
+    # The last index and the size in bytes of each unacknowledged batch of entries.
     in_flight: deque[tuple[Index, int]] = attrs.field(factory=deque[tuple[Index, int]])
     _bytes_in_flight: int = 0
 
     @property
     def appends_in_flight(self) -> int:
-        """How many messages with entries are not acknowledged yet."""
+        """The number of unacknowledged AppendEntries messages that carry entries."""
         return len(self.in_flight)
 
     @property
     def bytes_in_flight(self) -> int:
-        """The bytes of their entries."""
+        """The total size of the unacknowledged entries."""
         return self._bytes_in_flight
 
     def has_capacity(self, *, appends_max: int, bytes_max: int) -> bool:
-        """Whether the window takes another message."""
+        """Return whether the in-flight window has capacity for another message."""
         return len(self.in_flight) < appends_max and self._bytes_in_flight < bytes_max
 
     def record_sent(self, last_index: Index, size_bytes: int) -> None:
-        """Entries up to `last_index` are on their way."""
+        """Record a batch that ends at `last_index` as in flight, and advance `next_index`."""
         self.in_flight.append((last_index, size_bytes))
         self._bytes_in_flight += size_bytes
         self.next_index = last_index + 1
 
     def advance(self, match_index: Index) -> bool:
-        """The follower holds the log durably up to `match_index`. False if that is no news."""
+        """Record an acknowledgement up to `match_index`; return whether that is progress."""
         while self.in_flight and self.in_flight[0][0] <= match_index:
             self._bytes_in_flight -= self.in_flight.popleft()[1]
         if match_index <= self.match_index:
@@ -106,15 +103,15 @@ class Progress:
         return True
 
     def become_probe(self, next_index: Index) -> None:
-        """Look for the match from there on, one message at a time."""
+        """Switch to probe mode at `next_index`, or after the match index if that is later."""
         self._enter_mode(Mode.PROBE)
         self.next_index = max(next_index, self.match_index + 1)
 
     def become_replicate(self) -> None:
-        """The match is found: send optimistically from behind it, and behind the probe.
+        """Switch to replicate mode, continuing after the match index and any probe in flight.
 
-        What the probe carries fits as well as what it follows. If it was lost, the
-        answer to the next heartbeat says so.
+        The probe's entries follow the matched entry, so assume that they are accepted too. If the
+        probe was lost, the follower rejects the next heartbeat.
         """
         probe = self.probe
         self._enter_mode(Mode.REPLICATE)
@@ -123,11 +120,12 @@ class Progress:
             self.record_sent(*probe)
 
     def become_snapshot(self, transfer: SnapshotTransfer) -> None:
-        """Send a snapshot."""
+        """Switch to snapshot mode with the given transfer."""
         self._enter_mode(Mode.SNAPSHOT)
         self.transfer = transfer
 
     def _enter_mode(self, mode: Mode) -> None:
+        """Set the mode, and forget everything that was in flight in the previous mode."""
         self.mode = mode
         self.probe = None
         self.pending_read_id = 0

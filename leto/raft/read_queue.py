@@ -1,7 +1,4 @@
-"""Reads on their way to an answer.
-
-Responsible for holding them; `leto.raft.reads` is what they obey (§6.4).
-"""
+"""The data structures for pending reads. The ReadIndex protocol is in `leto.raft.reads` (§6.4)."""
 
 from typing import TypeAlias
 
@@ -12,42 +9,42 @@ from leto.raft.types import Index, Micros, NodeId, RequestId
 
 @attrs.define
 class RemoteReader:
-    """A follower that asked for a read index."""
+    """A follower's pending ReadIndex request, as stored by the leader."""
 
     node_id: NodeId
     read_id: int
 
 
 Reader: TypeAlias = RequestId | RemoteReader
-"""What waits for a read index: a request of this node's own, or a follower."""
+"""A requester of a read index: a local request's id, or a follower."""
 
 
 @attrs.define
 class Confirmation:
-    """Reads at `index`, once a quorum has acknowledged `round`."""
+    """A batch of reads that may be served at `index` once a quorum has acknowledged `round`."""
 
     round: int
     index: Index
     readers: list[Reader]
-    broadcast_deadline: Micros | None  # when all followers are asked; None if they have been
+    broadcast_deadline: Micros | None  # when to contact all followers; None if that was done
 
 
 @attrs.define
 class ReadableAt:
-    """A request that may be answered when `index` is applied."""
+    """A confirmed read that waits until the state machine has applied `index`."""
 
     index: Index
     request_id: RequestId
-    commit_index: Index  # of this node, when the wait began
-    deadline: Micros  # if nothing more is committed here by then: `index` may never be
+    commit_index: Index  # this node's commit index when the wait began
+    deadline: Micros  # when to check whether `index` is still likely to be committed here
 
 
 @attrs.define
 class FollowerReads:
-    """A follower's requests: those asked about in one ReadIndex, and those to be asked next."""
+    """A follower's reads: the batch whose ReadIndex request is in flight, and the next batch."""
 
     in_flight: list[RequestId] = attrs.field(factory=list[RequestId])
     waiting: list[RequestId] = attrs.field(factory=list[RequestId])
-    read_id: int = 0  # the id of the outstanding ReadIndex, or 0
+    read_id: int = 0  # the id of the ReadIndex request in flight, or 0
     retry_at: Micros = 0
     deadline: Micros = 0

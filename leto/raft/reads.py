@@ -1,15 +1,13 @@
-"""Linearizable reads without a log entry: ReadIndex on leader and followers (§6.4).
+"""Linearizable reads without a log entry: the ReadIndex protocol (§6.4).
 
-Responsible for learning the index at which a read may be answered, and for
-answering once the state machine is there. It does not read.
-
-    leader    waits until an entry of its own term is committed, notes the commit
-              index, lets a quorum confirm in a new round that it still leads
-    follower  asks the leader for that index, many reads at a time
+A leader waits until it has committed an entry of its term, records its commit index as the *read
+index*, and confirms its leadership with a new heartbeat round. A follower requests the read index
+from the leader. Both batch their reads, and answer `Readable` once the state machine has applied
+that index.
 
 Invariants:
-    1. A read's index was the commit index of a leader after the read was requested.
-    2. It counts only if a quorum acknowledged a round that began after that.
+    1. A read index is a leader's commit index at some time after the read was requested.
+    2. It is used only after a quorum has acknowledged a round that began after that time.
 """
 
 from typing import Final
@@ -26,11 +24,11 @@ from leto.raft.traces.reads import ReadIndexAsked, ReadReleased, ReadsConfirmed,
 from leto.raft.types import Index, Micros, NodeId, RequestId
 
 NEVER: Final = 1 << 62
-"""A time that does not come."""
+"""A deadline that is never reached."""
 
 
 def on_read_requested(state: State, event: ReadRequested) -> None:
-    """A client of this node wants to read."""
+    """Answer a stale or lease read immediately, or queue the read for a read index."""
     request_id = event.request_id
     if event.policy is ReadPolicy.STALE:
         readable = Readable(state.last_applied, ReadPolicy.STALE)
@@ -43,7 +41,7 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
             pass
         case Leader() as leader:
             leader.waiting_reads.append(request_id)
-        case Follower(leader=known) if known is not None:
+        case Follower(leader=leader_id) if leader_id is not None:
             state.follower_reads.waiting.append(request_id)
             _request_read_index(state)
         case _:
@@ -51,16 +49,24 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
 
 
 def _try_lease_read(state: State, leader: Leader, request_id: RequestId) -> bool:
-    """Answer at once if the lease and the state machine allow it."""
-    end = lease_end(state, leader)
-    if end is None or state.last_applied < state.commit_index:
+    """Answer a read under the leader's lease, and return whether that was possible.
+
+    The lease must be valid, and all committed entries must be applied.
+    """
+    expires_at = lease_end(state, leader)
+    if expires_at is None or state.last_applied < state.commit_index:
         return False
-    state.actions.append(Answer(request_id, Readable(state.last_applied, ReadPolicy.LEASE, end)))
+    state.actions.append(
+        Answer(request_id, Readable(state.last_applied, ReadPolicy.LEASE, expires_at))
+    )
     return True
 
 
 def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
-    """A follower asks. It asks one thing at a time, so the latest replaces what waits."""
+    """Queue a follower's ReadIndex request, or reject it if this node is not the leader.
+
+    A follower has only one request in flight, so a new one replaces its queued one.
+    """
     leader = state.role
     if isinstance(leader, Leader):
         leader.waiting_reads = [
@@ -75,12 +81,15 @@ def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
 
 
 def on_read_index_response(state: State, _: NodeId, message: ReadIndexResponse) -> None:
-    """The leader answers; anything but the answer to what is asked now is too old."""
+    """Give the reads in flight their read index, or reject them; then send the next batch.
+
+    A response to any earlier request is ignored.
+    """
     reads = state.follower_reads
     if reads.read_id == 0 or message.read_id != reads.read_id:
         return
-    asked, reads.in_flight, reads.read_id = reads.in_flight, [], 0
-    for request_id in asked:
+    request_ids, reads.in_flight, reads.read_id = reads.in_flight, [], 0
+    for request_id in request_ids:
         if message.index is None:
             _reject(state, request_id, Refusal.LEADER_NOT_READY)
         else:
@@ -89,9 +98,11 @@ def on_read_index_response(state: State, _: NodeId, message: ReadIndexResponse) 
 
 
 def confirm_reads(state: State, leader: Leader) -> None:
-    """Let the reads that wait count on a new round, if none runs.
+    """Start a heartbeat round to confirm the waiting reads, unless one is in progress.
 
-    It goes to those alone that were the first to confirm the last one; after a while to all.
+    If `commit_delay_us` is set, the round first goes only to the followers that were fastest to
+    confirm an earlier one. If they do not complete it within that delay, all followers get a
+    heartbeat.
     """
     confirmation = leader.confirmation
     if confirmation is not None:
@@ -102,31 +113,33 @@ def confirm_reads(state: State, leader: Leader) -> None:
             confirmation.broadcast_deadline = None
             send_heartbeats(state, leader)
         return
-    # §6.4: until an entry of its own term is committed, a leader does not know
-    # what is committed.
+    # §6.4: a leader's commit index may be stale until it commits an entry of its own term.
     if state.commit_index < leader.noop_index:
         return
     if not leader.waiting_reads:
         return
-    coming_round, delay_us = leader.round + 1, state.config.commit_delay_us
+    next_round, delay_us = leader.round + 1, state.config.commit_delay_us
     readers, leader.waiting_reads = leader.waiting_reads, []
-    asked = leader.confirmers if delay_us else ()
-    others_due = None
-    if asked:
-        others_due = state.now + delay_us
+    recipients = leader.confirmers if delay_us else ()
+    broadcast_deadline = None
+    if recipients:
+        broadcast_deadline = state.now + delay_us
         for reader in readers:
-            if isinstance(reader, RemoteReader):  # it is to hear the commit index, too
-                asked += (reader.node_id,)
-    leader.confirmation = Confirmation(coming_round, state.commit_index, readers, others_due)
+            if isinstance(reader, RemoteReader):  # it needs the commit index to serve its reads
+                recipients += (reader.node_id,)
+    leader.confirmation = Confirmation(next_round, state.commit_index, readers, broadcast_deadline)
     if state.is_traced:
-        state.trace(ReadsIssued, coming_round, state.commit_index, len(readers))
-    send_heartbeats(state, leader, asked)
-    if len(state.configurations.effective.voters) == 1:  # only then may the leader be a quorum
+        state.trace(ReadsIssued, next_round, state.commit_index, len(readers))
+    send_heartbeats(state, leader, recipients)
+    if len(state.configurations.effective.voters) == 1:  # a single voter is its own quorum
         finish_confirmed_reads(state, leader)
 
 
 def finish_confirmed_reads(state: State, leader: Leader) -> None:
-    """Release the reads whose round a quorum has acknowledged."""
+    """Complete the current batch of reads if a quorum has acknowledged its round.
+
+    Followers are sent the read index, and local reads start to wait until it is applied.
+    """
     confirmation = leader.confirmation
     if confirmation is None or confirmed_round(state, leader) < confirmation.round:
         return
@@ -138,8 +151,8 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
             if progress.acked_round >= confirmation.round
         )
     if state.is_traced:
-        readers = len(confirmation.readers)
-        state.trace(ReadsConfirmed, confirmation.round, confirmation.index, readers)
+        reader_count = len(confirmation.readers)
+        state.trace(ReadsConfirmed, confirmation.round, confirmation.index, reader_count)
     for reader in confirmation.readers:
         if isinstance(reader, RemoteReader):
             response = ReadIndexResponse(
@@ -151,21 +164,22 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
 
 
 def _wait_for_apply(state: State, index: Index, request_id: RequestId) -> None:
-    give_up_at = state.now + state.config.election_timeout_max_us
-    state.reads_awaiting_apply.append(ReadableAt(index, request_id, state.commit_index, give_up_at))
+    """Queue a confirmed read until the state machine has applied `index`."""
+    deadline = state.now + state.config.election_timeout_max_us
+    state.reads_awaiting_apply.append(ReadableAt(index, request_id, state.commit_index, deadline))
 
 
 def confirmed_round(state: State, leader: Leader) -> int:
-    """The latest round in which a quorum still followed."""
+    """Return the latest heartbeat round that a quorum has acknowledged."""
     acked_round = {node_id: progress.acked_round for node_id, progress in leader.progress.items()}
     acked_round[state.node_id] = leader.round
     return state.configuration.quorum_value(acked_round.__getitem__)
 
 
 def release_applied_reads(state: State) -> None:
-    """Answer the reads whose index the state machine has reached."""
-    still_ahead = [read for read in state.reads_awaiting_apply if read.index > state.last_applied]
-    if len(still_ahead) == len(state.reads_awaiting_apply):
+    """Answer the reads whose read index the state machine has applied."""
+    still_waiting = [read for read in state.reads_awaiting_apply if read.index > state.last_applied]
+    if len(still_waiting) == len(state.reads_awaiting_apply):
         return
     for read in state.reads_awaiting_apply:
         if read.index <= state.last_applied:
@@ -173,11 +187,11 @@ def release_applied_reads(state: State) -> None:
                 state.trace(ReadReleased, read.request_id, read.index)
             state.actions.append(Answer(read.request_id, Readable(read.index)))
     state.reads_awaiting_apply.clear()
-    state.reads_awaiting_apply.extend(still_ahead)
+    state.reads_awaiting_apply.extend(still_waiting)
 
 
 def reject_unconfirmed_reads(state: State, leader: Leader) -> None:
-    """Refuse what a former leader can no longer confirm."""
+    """Reject the local and remote reads that a former leader had not yet confirmed."""
     readers = leader.confirmation.readers if leader.confirmation is not None else []
     for reader in (*readers, *leader.waiting_reads):
         if isinstance(reader, RemoteReader):
@@ -190,13 +204,13 @@ def reject_unconfirmed_reads(state: State, leader: Leader) -> None:
 
 
 def reject_unapplied_reads(state: State) -> None:
-    """Refuse the reads that wait until their index is applied."""
+    """Reject all reads that are waiting for their read index to be applied."""
     while state.reads_awaiting_apply:
         _reject(state, state.reads_awaiting_apply.popleft().request_id, Refusal.NOT_LEADER)
 
 
 def on_leader_changed(state: State) -> None:
-    """The leader changed: ask the new one, or refuse while there is none."""
+    """Resend a follower's unconfirmed reads to the new leader, or reject them if there is none."""
     reads = state.follower_reads
     reads.waiting[:0], reads.in_flight, reads.read_id = reads.in_flight, [], 0
     if isinstance(state.role, Follower) and state.role.leader is not None:
@@ -208,37 +222,40 @@ def on_leader_changed(state: State) -> None:
 
 
 def pending_read_ids(state: State) -> list[RequestId]:
-    """Every read of this node's own clients whose answer is still owed."""
-    own = [*state.follower_reads.in_flight, *state.follower_reads.waiting]
-    own += [read.request_id for read in state.reads_awaiting_apply]
+    """Return the ids of all unanswered local read requests."""
+    request_ids = [*state.follower_reads.in_flight, *state.follower_reads.waiting]
+    request_ids += [read.request_id for read in state.reads_awaiting_apply]
     if isinstance(state.role, Leader):
         confirmation = state.role.confirmation
         readers = [*(confirmation.readers if confirmation else ()), *state.role.waiting_reads]
-        own += [reader for reader in readers if not isinstance(reader, RemoteReader)]
-    return own
+        request_ids += [reader for reader in readers if not isinstance(reader, RemoteReader)]
+    return request_ids
 
 
 def next_deadline(state: State) -> Micros:
-    """When a node must look at its reads: at those, too, that it waited for when it was elected."""
+    """Return the earliest retry time or timeout of the pending reads, or `NEVER`.
+
+    This applies to leaders too, which may still have reads from their time as a follower.
+    """
     reads = state.follower_reads
-    ask_again_at = reads.retry_at if reads.read_id else NEVER
-    # The reads were appended in the order of time.
+    retry_at = reads.retry_at if reads.read_id else NEVER
+    # The queue is ordered by deadline, so the first read is the earliest.
     return (
-        min(ask_again_at, state.reads_awaiting_apply[0].deadline)
+        min(retry_at, state.reads_awaiting_apply[0].deadline)
         if state.reads_awaiting_apply
-        else ask_again_at
+        else retry_at
     )
 
 
 def on_reads_timer(state: State) -> None:
-    """Ask again what may have been lost, and give up in the end."""
+    """Resend an unanswered ReadIndex request, and reject the reads that have timed out."""
     _expire_stalled_reads(state)
     reads = state.follower_reads
     if reads.read_id == 0 or state.now < reads.retry_at:
         return
     if state.now >= reads.deadline:
-        asked, reads.in_flight, reads.read_id = reads.in_flight, [], 0
-        for request_id in asked:
+        request_ids, reads.in_flight, reads.read_id = reads.in_flight, [], 0
+        for request_id in request_ids:
             _reject(state, request_id, Refusal.TIMED_OUT)
         _request_read_index(state)
         return
@@ -246,23 +263,26 @@ def on_reads_timer(state: State) -> None:
 
 
 def _expire_stalled_reads(state: State) -> None:
-    """Refuse reads whose index comes no closer: this node may have been removed meanwhile.
+    """Reject the timed-out reads whose read index this node may never reach.
 
-    A follower that only lags keeps waiting: with a new request it would get a newer index each time.
+    That can happen if the node was removed from the cluster. If the index is committed, or a
+    follower's commit index is still advancing, extend the deadline instead: a retry would only get
+    a later read index.
     """
     while state.reads_awaiting_apply and state.reads_awaiting_apply[0].deadline <= state.now:
         read = state.reads_awaiting_apply.popleft()
-        lags = isinstance(state.role, Follower) and state.commit_index > read.commit_index
-        if read.index > state.commit_index and not lags:
+        is_catching_up = isinstance(state.role, Follower) and state.commit_index > read.commit_index
+        if read.index > state.commit_index and not is_catching_up:
             _reject(state, read.request_id, Refusal.TIMED_OUT)
         else:
             _wait_for_apply(state, read.index, read.request_id)
 
 
 def _request_read_index(state: State) -> None:
+    """Send a ReadIndex request for the waiting reads, unless one is already in flight."""
     reads = state.follower_reads
     if reads.read_id or not reads.waiting or state.leader is None:
-        return  # without a leader they are refused, once the event has been considered
+        return  # without a leader, `on_leader_changed` rejects the waiting reads
     reads.read_id = state.new_id()
     reads.in_flight, reads.waiting = reads.waiting, []
     reads.deadline = state.now + state.config.election_timeout_max_us
@@ -271,6 +291,7 @@ def _request_read_index(state: State) -> None:
 
 
 def _send_read_index(state: State) -> None:
+    """Send or resend the current ReadIndex request, and schedule the next retry."""
     reads = state.follower_reads
     assert isinstance(state.role, Follower), "only a follower asks"
     assert state.role.leader is not None, "it asks its leader"

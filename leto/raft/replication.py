@@ -1,13 +1,16 @@
-"""Replicating the log: the leader's AppendEntries and the follower's consent (§3.5).
+"""Log replication: both sides of AppendEntries (§3.5).
 
-Responsible for what is sent to each follower and when, for the consistency check, and
-for finding again where two logs agree. When entries count as committed is
-`leto.raft.commitment`; snapshots for those too far behind, `leto.raft.snapshot_sending`.
+The leader decides what to send to each follower, and backs up after a conflict. The follower runs
+the consistency check and appends. `leto.raft.commitment` advances the commit index, and
+`leto.raft.snapshot_sending` serves followers that need compacted entries.
+
+A node with a full disk accepts no ordinary commands. It keeps a *reserve* of space for Raft's own
+entries, and for commands that free space.
 
 Invariants:
-    1. A follower truncates only at an entry that contradicts the leader's, and
-       never a committed one.
-    2. What a follower acknowledges is in its log durably, and is the leader's.
+    1. A follower truncates its log only at an entry that conflicts with the leader's, and never at
+       a committed entry.
+    2. The entries that a follower acknowledges are durable and match the leader's.
 """
 
 from collections.abc import Collection
@@ -28,15 +31,15 @@ from leto.raft.state import State
 from leto.raft.traces.log import EntriesRejected, FollowerBackedUp, FollowerMatched
 from leto.raft.types import BEFORE_LOG, EntryId, Index, Micros, NodeId
 
-# Looked up once: they are asked for every follower at every event.
+# Cached enum members: they are compared for every follower on every event.
 _PROBE, _REPLICATE, _SNAPSHOT = Mode.PROBE, Mode.REPLICATE, Mode.SNAPSHOT
-_LAG_THRESHOLD_ENTRIES: Final = 1_000  # a node applies them while leadership is handed to it
+_LAG_THRESHOLD_ENTRIES: Final = 1_000  # few enough to apply during a leadership transfer
 
 # --- the leader ----------------------------------------------------------------------
 
 
 def on_commands_proposed(state: State, event: CommandsProposed) -> None:
-    """Append the commands, or refuse all of them definitely."""
+    """Append the proposed commands to the leader's log, or reject all of them."""
     refusal, term = _check_proposal(state, may_grow=event.may_grow), state.hard_state.current_term
     if event.term not in {0, term}:
         refusal = Refusal.NOT_LEADER
@@ -60,21 +63,28 @@ def on_commands_proposed(state: State, event: CommandsProposed) -> None:
 
 
 def _check_proposal(state: State, *, may_grow: bool) -> Refusal | None:
+    """Return why this node cannot accept commands now, or None if it can.
+
+    If disks are full, accept only commands that do not add data (`may_grow` is False), and record
+    that in `Leader.is_freeing_space`.
+    """
     if not isinstance(state.role, Leader):
         return Refusal.NOT_LEADER
     if state.role.leadership_transfer is not None:
-        return Refusal.TRANSFER_PENDING  # §3.10: so that the target can catch up
-    full = check_disk_space(state, state.role)
-    if full is not None and (may_grow or not (state.has_disk_space or state.has_disk_reserve)):
-        return full
-    state.role.is_freeing_space = full is not None
+        return Refusal.TRANSFER_PENDING  # §3.10: the target must be able to catch up
+    disk_refusal = check_disk_space(state, state.role)
+    if disk_refusal is not None and (
+        may_grow or not (state.has_disk_space or state.has_disk_reserve)
+    ):
+        return disk_refusal
+    state.role.is_freeing_space = disk_refusal is not None
     if _uncommitted_bytes(state) > state.config.uncommitted_bytes_max:
         return Refusal.TOO_MUCH_UNCOMMITTED
     return None
 
 
 def check_disk_space(state: State, leader: Leader) -> Refusal | None:
-    """Which full disks keep it from taking commands, but for those that make room."""
+    """Return a refusal if the leader's disk is full or no quorum has space; otherwise None."""
     if state.disk_full_since is not None:
         return Refusal.DISK_FULL
     is_lacking = leader.is_any_disk_full and quorum_lacks_space(state, leader)
@@ -82,7 +92,7 @@ def check_disk_space(state: State, leader: Leader) -> Refusal | None:
 
 
 def _is_freeing_space(state: State, leader: Leader) -> bool:
-    """Whether followers are to take commands into the reserve of a full disk."""
+    """Return whether followers may use their disk reserve; clear the flag if space is back."""
     leader.is_freeing_space = (
         leader.is_freeing_space and check_disk_space(state, leader) is not None
     )
@@ -90,21 +100,19 @@ def _is_freeing_space(state: State, leader: Leader) -> bool:
 
 
 def quorum_lacks_space(state: State, leader: Leader) -> bool:
-    """Whether full disks keep it from committing commands: with those that it hears and
-    that have room it is not a quorum.
-    """
+    """Return whether full disks leave too few responsive voters with free space for a quorum."""
     if not leader.is_any_disk_full:
         return False
     progress = leader.progress
     leader.is_any_disk_full = any(follower.is_disk_full for follower in progress.values())
 
-    def may_take_commands(node_id: NodeId) -> bool:
+    def can_store_commands(node_id: NodeId) -> bool:
         return node_id == state.node_id or (
             not progress[node_id].is_disk_full
             and _is_recent_ack(state, progress[node_id].last_ack_at)
         )
 
-    return leader.is_any_disk_full and not state.configuration.has_quorum(may_take_commands)
+    return leader.is_any_disk_full and not state.configuration.has_quorum(can_store_commands)
 
 
 def _uncommitted_bytes(state: State) -> int:
@@ -113,13 +121,17 @@ def _uncommitted_bytes(state: State) -> int:
 
 
 def replicate(state: State, leader: Leader) -> None:
-    """Send every follower what its window takes, and in time the commit index to the idle ones."""
-    last_index, commit_index, due = (
+    """Send each follower the entries that its window allows, and any new commit index.
+
+    A follower that waits for a commit gets the commit index immediately. Other idle followers get
+    it after `commit_delay_us`, unless new entries carry it first.
+    """
+    last_index, commit_index, notify_at = (
         state.log.last.index,
         state.commit_index,
         leader.commit_notify_deadline,
     )
-    is_owed = False
+    is_notify_pending = False
     for progress in leader.progress.values():
         if progress.mode is not _REPLICATE:
             replicate_to(state, leader, progress)
@@ -128,23 +140,28 @@ def replicate(state: State, leader: Leader) -> None:
             replicate_to(state, leader, progress)
         if progress.commit_sent >= commit_index:
             continue
-        awaited = progress.awaited_commit
-        if progress.commit_sent < awaited <= commit_index and awaited < progress.next_index:
+        awaited_index = progress.awaited_commit
+        if (
+            progress.commit_sent < awaited_index <= commit_index
+            and awaited_index < progress.next_index
+        ):
             _send_heartbeat(state, leader, progress)
         elif not progress.in_flight:
-            is_due = not state.config.commit_delay_us if due is None else state.now >= due
-            if is_due:
+            should_notify = (
+                not state.config.commit_delay_us if notify_at is None else state.now >= notify_at
+            )
+            if should_notify:
                 _send_heartbeat(state, leader, progress)
             else:
-                is_owed = True
-    if is_owed != (due is not None):
+                is_notify_pending = True
+    if is_notify_pending != (notify_at is not None):
         leader.commit_notify_deadline = (
-            state.now + state.config.commit_delay_us if is_owed else None
+            state.now + state.config.commit_delay_us if is_notify_pending else None
         )
 
 
 def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
-    """Send one follower what it may be sent now."""
+    """Send one follower what it needs next: a snapshot, a probe or pipelined entries."""
     if progress.mode is _SNAPSHOT:
         return
     if progress.next_index <= state.log.before_log.index:
@@ -168,9 +185,9 @@ def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
 
 
 def _read_entries(state: State, leader: Leader, progress: Progress) -> None:
-    """Order the driver to read the follower's next entries, which only the disk has.
+    """Emit `ReadEntries` for the follower's next entries, which are no longer in memory.
 
-    There is one such order at a time for each follower, and none while the leader may not send.
+    Do nothing if a read for this follower is pending, or if the entries could not be sent now.
     """
     config, log = state.config, state.log
     if progress.mode is _PROBE:
@@ -185,27 +202,27 @@ def _read_entries(state: State, leader: Leader, progress: Progress) -> None:
         or (progress.is_disk_full and not _is_freeing_space(state, leader))
     ):
         return
-    order = ReadEntries(
+    request = ReadEntries(
         read=state.new_id(),
         first=log.id_at(progress.next_index),
         last_index=log.released_batch_end(progress.next_index, bytes_max=config.append_bytes_max),
     )
-    progress.pending_read_id = order.read
-    state.entry_reads[order.read] = order
-    state.actions.append(order)
+    progress.pending_read_id = request.read
+    state.entry_reads[request.read] = request
+    state.actions.append(request)
 
 
 def on_entries_read(state: State, event: EntriesRead) -> None:
-    """Send the entries to the follower for which they were read, if it still needs them.
+    """Send entries that were read from disk to their follower, if it still needs them.
 
     Raises:
-        EventOutOfOrder: the node has not ordered these entries.
+        EventOutOfOrder: The entries match no pending `ReadEntries` action.
     """
-    order = state.entry_reads.get(event.read)
-    if order is None or not _entries_match_request(order, event.entries):
-        raise EventOutOfOrder(f"these are not the entries of read {event.read}: {order}")
+    request = state.entry_reads.get(event.read)
+    if request is None or not _entries_match_request(request, event.entries):
+        raise EventOutOfOrder(f"these are not the entries of read {event.read}: {request}")
     del state.entry_reads[event.read]
-    leader, index = state.role, order.first.index
+    leader, index = state.role, request.first.index
     if not isinstance(leader, Leader):
         return
     for progress in leader.progress.values():
@@ -215,25 +232,28 @@ def on_entries_read(state: State, event: EntriesRead) -> None:
                 _send_entries(state, leader, progress, event.entries)
 
 
-def _entries_match_request(order: ReadEntries, entries: tuple[Entry, ...]) -> bool:
-    """Whether these are the first of the entries that were ordered."""
-    last_index = order.first.index + len(entries) - 1
+def _entries_match_request(request: ReadEntries, entries: tuple[Entry, ...]) -> bool:
+    """Return whether `entries` is a non-empty prefix of the requested range."""
+    last_index = request.first.index + len(entries) - 1
     return (
-        order.first.index <= last_index <= order.last_index
-        and entries[0].id == order.first
-        and entries[-1].id == EntryId(order.first.term, last_index)
+        request.first.index <= last_index <= request.last_index
+        and entries[0].id == request.first
+        and entries[-1].id == EntryId(request.first.term, last_index)
     )
 
 
 def _is_next_entry_internal(state: State, progress: Progress) -> bool:
-    """Whether the next entry is Raft's own, which a full disk's reserve still takes."""
+    """Return whether the follower's next entry is a no-op or a configuration."""
     index = progress.next_index
-    following = state.log.entries_from(index, until=index, bytes_max=1)
-    return bool(following) and not isinstance(following[0].payload, Command)
+    entries = state.log.entries_from(index, until=index, bytes_max=1)
+    return bool(entries) and not isinstance(entries[0].payload, Command)
 
 
 def send_heartbeats(state: State, leader: Leader, only: Collection[NodeId] = ()) -> None:
-    """Tell every follower that this node leads, or `only` some. It never waits behind entries."""
+    """Start a new round, and send a heartbeat to all followers, or to those in `only`.
+
+    Heartbeats are not subject to flow control.
+    """
     begin_round(state, leader)
     for progress in leader.progress.values():
         if not only or progress.node_id in only:
@@ -241,29 +261,30 @@ def send_heartbeats(state: State, leader: Leader, only: Collection[NodeId] = ())
 
 
 def reset_probes(leader: Leader) -> None:
-    """Let what may have been lost be sent again, once a heartbeat interval."""
+    """Forget the probes in flight, so that lost ones are resent. This runs at every heartbeat."""
     for progress in leader.progress.values():
         progress.probe = None
 
 
 def _send_heartbeat(state: State, leader: Leader, progress: Progress) -> None:
+    """Send one follower an AppendEntries without entries."""
     prev_index = progress.next_index - 1
     if progress.mode is _SNAPSHOT or prev_index < state.log.before_log.index:
-        prev = BEFORE_LOG  # says nothing of the log
+        prev = BEFORE_LOG  # always matches, so it only asserts leadership
     else:
-        # Behind all that was sent: if some of it was lost, the answer says so.
+        # Use the last entry sent, so that the follower rejects the heartbeat if any was lost.
         prev = state.log.id_at(prev_index)
         progress.commit_sent = min(state.commit_index, prev_index)
     _send_append(state, leader, progress, prev, ())
 
 
 def _send_next_entries(state: State, leader: Leader, progress: Progress) -> None:
-    """Send what fits into one message. The last follower has often got the same entries."""
-    latest, last = leader.last_append, state.log.last
-    entries = () if latest is None else latest.entries
-    if not entries or entries[0].id.index != progress.next_index or entries[-1].id is not last:
+    """Send the follower's next batch, reusing the last message's entries if they are the same."""
+    last_message, last_id = leader.last_append, state.log.last
+    entries = () if last_message is None else last_message.entries
+    if not entries or entries[0].id.index != progress.next_index or entries[-1].id is not last_id:
         entries = state.log.entries_from(
-            progress.next_index, until=last.index, bytes_max=state.config.append_bytes_max
+            progress.next_index, until=last_id.index, bytes_max=state.config.append_bytes_max
         )
     _send_entries(state, leader, progress, entries)
 
@@ -271,7 +292,7 @@ def _send_next_entries(state: State, leader: Leader, progress: Progress) -> None
 def _send_entries(
     state: State, leader: Leader, progress: Progress, entries: tuple[Entry, ...]
 ) -> None:
-    """Send the follower's next entries."""
+    """Send `entries`, which start at the follower's `next_index`, and record them as in flight."""
     index = progress.next_index
     last_index = index - 1 + len(entries)
     progress.commit_sent = min(state.commit_index, last_index)
@@ -286,16 +307,17 @@ def _send_entries(
 def _send_append(
     state: State, leader: Leader, progress: Progress, prev: EntryId, entries: tuple[Entry, ...]
 ) -> None:
+    """Send an AppendEntries, reusing the previous message object if it would be identical."""
     message, lease_us = leader.last_append, state.configurations.effective.lease_us
-    makes_room = leader.is_freeing_space and bool(entries) and _is_freeing_space(state, leader)
+    frees_space = leader.is_freeing_space and bool(entries) and _is_freeing_space(state, leader)
     if (
         message is None
         or message.prev is not prev
-        or len(message.entries) != len(entries)  # of one log, behind one entry: else the same
+        or len(message.entries) != len(entries)  # same `prev` and length: same entries
         or message.round != leader.round
         or message.leader_commit != state.commit_index
         or message.lease_us != lease_us
-        or message.frees_space != makes_room
+        or message.frees_space != frees_space
     ):
         message = leader.last_append = AppendEntries(
             term=state.hard_state.current_term,
@@ -304,16 +326,16 @@ def _send_append(
             entries=entries,
             leader_commit=state.commit_index,
             lease_us=lease_us,
-            frees_space=makes_room,
+            frees_space=frees_space,
         )
-    # §10.2.1: entries go out while they are still being written here.
+    # §10.2.1: the leader replicates entries in parallel with its own disk write.
     state.send(progress.node_id, message)
 
 
 def on_append_entries_response(
     state: State, sender: NodeId, message: AppendEntriesResponse
 ) -> None:
-    """Note what the follower attests, and go on from there."""
+    """Update a follower's progress from its response, and back up if it reports a conflict."""
     leader = state.role
     if not isinstance(leader, Leader):
         return
@@ -323,7 +345,7 @@ def on_append_entries_response(
         or message.round > leader.round
         or message.match_index > state.log.last.index
     ):
-        return  # not of our configuration, or nothing that we can have sent
+        return  # an unknown sender, or a response to something that was never sent
     progress.last_ack_at = state.now
     progress.acked_round = max(progress.acked_round, message.round)
     progress.is_lagging = message.is_lagging
@@ -341,25 +363,25 @@ def on_append_entries_response(
 
 
 def _on_follower_disk_full(leader: Leader, progress: Progress) -> None:
-    """Send no commands until a heartbeat is answered without that word."""
+    """Mark the follower's disk as full, and stop pipelining until it reports success again."""
     progress.is_disk_full = leader.is_any_disk_full = True
     if progress.mode is _REPLICATE:
         progress.become_probe(progress.match_index + 1)
 
 
 def _on_log_conflict(state: State, progress: Progress, conflict: Conflict) -> None:
-    """Try again where the logs may agree (§3.5's optimization: a term at a time)."""
+    """Move `next_index` back to the follower's hint, and probe from there (§3.5)."""
     if progress.mode is _SNAPSHOT or conflict.rejected.index <= progress.match_index:
-        return  # late: what was rejected then has matched since
+        return  # stale: the rejected entry has matched since, or a snapshot is being sent
     if progress.mode is _PROBE and conflict.rejected.index != progress.next_index - 1:
-        return  # answers an earlier probe
-    agreed = state.log.last_not_after(conflict.hint)
-    progress.become_probe(min(agreed.index + 1, conflict.rejected.index))
+        return  # the response to an earlier probe
+    possible_match = state.log.last_not_after(conflict.hint)
+    progress.become_probe(min(possible_match.index + 1, conflict.rejected.index))
     state.trace(FollowerBackedUp, progress.node_id, progress.next_index)
 
 
 def has_lost_quorum(state: State, leader: Leader) -> bool:
-    """Check-quorum (§6.2): whether too few have acknowledged for an election timeout."""
+    """Return whether no quorum has responded within an election timeout (check-quorum, §6.2)."""
 
     def last_ack_at(node_id: NodeId) -> Micros:
         return state.now if node_id == state.node_id else leader.progress[node_id].last_ack_at
@@ -368,9 +390,9 @@ def has_lost_quorum(state: State, leader: Leader) -> bool:
 
 
 def must_step_down_for_hung_disk(state: State) -> bool:
-    """Whether the disk has hung for an election timeout, and another leader may have better luck.
+    """Return whether the leader should step down because its disk has hung for an election timeout.
 
-    A quorum of one waits: no other node could write in its place, and a slow disk refuses nothing.
+    A leader that is a quorum by itself keeps waiting, because no other node could take over.
     """
     return state.disk_has_hung and not state.configuration.has_quorum(
         lambda node_id: node_id == state.node_id
@@ -378,25 +400,28 @@ def must_step_down_for_hung_disk(state: State) -> bool:
 
 
 def _is_recent_ack(state: State, last_ack_at: Micros) -> bool:
-    """Whether that was within an election timeout."""
+    """Return whether `last_ack_at` is within the minimum election timeout."""
     return state.now - last_ack_at <= state.config.election_timeout_min_us
 
 
 def abandon_proposals(state: State) -> None:
-    """Leadership is lost, or was not won: what becomes of what is uncommitted, others decide."""
+    """Answer `Unknown` to the uncommitted proposals of a former leader.
+
+    A later leader may still commit them, or overwrite them.
+    """
     while state.proposals and not _is_committed(state, state.proposals[-1][0]):
         _, request_id = state.proposals.pop()
         state.actions.append(Answer(request_id, Unknown(state.leader)))
 
 
 def _is_committed(state: State, entry: EntryId) -> bool:
-    # The message that ended the leadership may have put another entry in its
-    # place and committed that: the index alone proves nothing.
+    # The message that deposed the leader may have overwritten this entry and committed its
+    # replacement, so compare the term as well as the index.
     return entry.index <= state.commit_index and state.log.contains(entry)
 
 
 def abandon_joint_request(state: State, leader: Leader) -> None:
-    """Whether the change that is half done is completed, others decide too."""
+    """Answer `Unknown` to a membership change that is still in its joint phase, if there is one."""
     if leader.joint_request is not None:
         state.actions.append(Answer(leader.joint_request, Unknown(state.leader)))
         leader.joint_request = None
@@ -406,7 +431,11 @@ def abandon_joint_request(state: State, leader: Leader) -> None:
 
 
 def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> None:
-    """Append what follows the common prefix, and say how far the log agrees (§3.5)."""
+    """Check that the log matches the leader's, append the new entries, and respond (§3.5).
+
+    Also reset the election timer, renew the lease promise and advance the commit index. New entries
+    are acknowledged later, by `acknowledge_written`, when they are durable.
+    """
     role = state.role
     assert isinstance(role, Follower), "AppendEntries makes a follower of every node"
     entries, prev, now = message.entries, message.prev, state.now
@@ -415,13 +444,13 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     role.deadline = now + state.election_timeout()
     role.leader_seen_at = now
     if role.pre_vote is not None and now >= role.pre_vote_deadline:
-        role.pre_vote = None  # the leader leads on
+        role.pre_vote = None  # the pre-vote for a transfer has timed out
     if message.lease_us > 0:
-        # §6.4.1: a promise of this node's own clock, kept whatever becomes of the leader.
+        # §6.4.1: promise not to vote for this long, even if the leader fails.
         lease_us = min(message.lease_us, LEASE_MAX_US)
         state.promised_until = max(state.promised_until, state.now + lease_us)
     if entries and _contradicts_committed(state, entries):
-        return  # figure 3.2: no leader of this cluster can have sent it
+        return  # figure 3.2: no valid leader can have sent this
     if not _log_matches(state, prev):
         conflict = Conflict(message.prev, state.log.last_not_after(message.prev))
         state.trace(EntriesRejected, sender, prev, conflict.hint)
@@ -429,29 +458,33 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         return
     if not (state.has_disk_space or (message.frees_space and state.has_disk_reserve)):
         entries = _without_new_commands(state, message)
-    last_new = prev.index + len(entries)
+    last_new_index = prev.index + len(entries)
     appended = bool(entries) and _append_missing(state, entries)
-    role.matched_index = max(role.matched_index, last_new)
-    # Not our own last index: what lies behind `last_new` may contradict the leader.
-    state.commit_index = max(state.commit_index, min(message.leader_commit, last_new))
+    role.matched_index = max(role.matched_index, last_new_index)
+    # Do not use the log's last index: entries after `last_new_index` may conflict.
+    state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
     role.leader_commit = message.leader_commit
     if message.round > role.acked_round or (not appended and _needs_response(state, role, message)):
         _send_append_response(state, sender, role, message.round, None)
     if appended:
-        role.is_ack_pending = True  # another response follows the write of these entries
+        role.is_ack_pending = True  # respond again when these entries are durable
 
 
 def _needs_response(state: State, role: Follower, message: AppendEntries) -> bool:
-    """Whether the leader learns anything from the answer: not if it only told a commit index."""
+    """Return whether the message needs a response, although it starts no round and adds no entry.
+
+    It does if it repeats entries, or if the match index has advanced since the last response.
+    """
     return bool(message.entries) or _match_index(state, role) > role.acked_index
 
 
 def _match_index(state: State, role: Follower) -> Index:
+    """Return the last index that is both durable here and known to match the leader's log."""
     return min(state.write_queue.durable_index, role.matched_index)
 
 
 def acknowledge_written(state: State, role: Follower) -> None:
-    """Entries have become durable: say so."""
+    """Acknowledge newly durable entries to the leader, if an acknowledgement is pending."""
     if role.is_ack_pending and role.leader is not None:
         role.is_ack_pending = state.write_queue.durable_index < role.matched_index
         _send_append_response(state, role.leader, role, role.acked_round, None)
@@ -460,6 +493,7 @@ def acknowledge_written(state: State, role: Follower) -> None:
 def _send_append_response(
     state: State, leader: NodeId, role: Follower, message_round: int, conflict: Conflict | None
 ) -> None:
+    """Send the leader this follower's durable match index, and any conflict or full disk."""
     role.acked_round = max(role.acked_round, message_round)
     role.acked_index = match_index = _match_index(state, role)
     if conflict is None and not state.has_disk_space:
@@ -477,34 +511,41 @@ def _send_append_response(
 
 
 def _is_well_formed(message: AppendEntries) -> bool:
-    """Whether the entries follow `prev` without a gap, in terms a leader could have seen."""
-    before, term = message.prev, message.term
+    """Return whether the entries follow `prev` without gaps, and have valid, ordered terms."""
+    previous_id, term = message.prev, message.term
     for entry in message.entries:
-        here = entry.id
-        if here.index != before.index + 1 or not before.term <= here.term <= term:
+        entry_id = entry.id
+        if entry_id.index != previous_id.index + 1 or not previous_id.term <= entry_id.term <= term:
             return False
-        before = here
+        previous_id = entry_id
     return True
 
 
 def _log_matches(state: State, prev: EntryId) -> bool:
-    """The consistency check (§3.5). What is compacted was committed, so it agrees."""
+    """Return whether `prev` passes the consistency check (§3.5).
+
+    Compacted entries are committed, so they always match.
+    """
     return prev.index < state.log.before_log.index or state.log.contains(prev)
 
 
 def _contradicts_committed(state: State, entries: tuple[Entry, ...]) -> bool:
+    """Return whether any of `entries` conflicts with a committed entry in this node's log."""
     if entries[0].id.index > state.commit_index:
         return False
     return any(
         not state.log.contains(entry.id)
         for entry in entries
-        # What is compacted below cannot be compared any more.
+        # Compacted entries cannot be compared.
         if state.log.before_log.index <= entry.id.index <= state.commit_index
     )
 
 
 def _without_new_commands(state: State, message: AppendEntries) -> tuple[Entry, ...]:
-    """What a full disk takes: what is there, and Raft's own, for which it has a reserve."""
+    """Return the message's entries up to the first new command, which a full disk cannot store.
+
+    Entries that are already stored need no space, and Raft's own entries use the reserve.
+    """
     before_log = state.log.before_log.index
     return tuple(
         takewhile(
@@ -519,11 +560,11 @@ def _without_new_commands(state: State, message: AppendEntries) -> tuple[Entry, 
 
 
 def _append_missing(state: State, entries: tuple[Entry, ...]) -> bool:
-    """Append the entries that are not in the log. Whether there were any."""
+    """Append the entries that the log lacks, replacing any that conflict; return whether it did."""
     for position, entry in enumerate(entries):
         if entry.id.index <= state.log.before_log.index or state.log.contains(entry.id):
             continue
-        # Only a contradiction truncates: a late, short message must not.
+        # Truncate only on a conflict: a delayed, shorter message must not remove entries.
         if entry.id.index <= state.log.last.index:
             truncate_log(state, entry.id.index)
         extend_log(state, entries[position:])

@@ -1,12 +1,11 @@
-"""How a node changes its role: the one door between the roles (figure 3.3).
+"""Transitions between roles (figure 3.3), and updates of the term and the vote.
 
-Responsible for what must hold on the way in and out, and for the term and the vote,
-which change with the role.
+Every role change goes through these functions, which assert its preconditions.
 
 Invariants:
-    1. Terms never go back (§3.3).
-    2. A node votes once in a term (§3.4): the vote is cleared by a new term only.
-    3. Only a candidate of the current term becomes its leader, once.
+    1. The term never decreases (§3.3).
+    2. A node votes at most once in a term (§3.4): only a new term clears the vote.
+    3. Only a candidate of the current term becomes its leader, and only once.
 """
 
 import attrs
@@ -34,7 +33,7 @@ from leto.raft.types import EntryId, NodeId, Term
 
 
 def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower:
-    """Follow in `term`, which is the current one or a later one."""
+    """Become a follower of `leader` (None if unknown) in `term`. A new term clears the vote."""
     assert term >= state.current_term, f"§3.3: term went back: {term} < {state.current_term}"
     if term > state.current_term:
         _set_hard_state(state, attrs.evolve(state.hard_state, current_term=term, voted_for=None))
@@ -47,26 +46,26 @@ def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower
 
 
 def become_pre_candidate(state: State, pre_vote_round: int) -> PreCandidate:
-    """Sound the others out. Neither term nor vote changes (§9.6)."""
-    may_count = state.configurations.since(state.commit_index)
-    assert any(c.is_voter(state.node_id) for c in may_count), "only a voter campaigns"
-    before = state.role
+    """Become a pre-candidate, without changing the term or the vote (§9.6)."""
+    configurations = state.configurations.since(state.commit_index)
+    assert any(c.is_voter(state.node_id) for c in configurations), "only a voter campaigns"
+    previous_role = state.role
     role = PreCandidate(
         pre_vote=PreVoteRound(round=pre_vote_round, grants={state.node_id}),
         since=state.now,
         deadline=state.now + state.campaign_timeout(),
     )
-    if isinstance(before, PreCandidate):
-        role.since = before.since
-    elif isinstance(before, Follower) and before.leaderless_since is not None:
-        role.since = before.leaderless_since
+    if isinstance(previous_role, PreCandidate):
+        role.since = previous_role.since
+    elif isinstance(previous_role, Follower) and previous_role.leaderless_since is not None:
+        role.since = previous_role.leaderless_since
     _enter_role(state, role)
     state.trace(BecamePreCandidate)
     return role
 
 
 def become_candidate(state: State, recovery: Recovery | None = None) -> Candidate:
-    """Begin a new term and vote for oneself (§3.4)."""
+    """Become a candidate: increment the term, and vote for this node (§3.4)."""
     term = state.current_term + 1
     _set_hard_state(
         state, attrs.evolve(state.hard_state, current_term=term, voted_for=state.node_id)
@@ -82,7 +81,7 @@ def become_candidate(state: State, recovery: Recovery | None = None) -> Candidat
 
 
 def become_leader(state: State) -> Leader:
-    """Lead the term that was won."""
+    """Become the leader of the current term, and initialize the progress of every follower."""
     assert isinstance(state.role, Candidate), "§3.4: only a candidate is elected"
     assert state.hard_state.voted_for == state.node_id, "§3.4: it voted for itself"
     next_index = state.log.last.index + 1
@@ -101,25 +100,28 @@ def become_leader(state: State) -> Leader:
 
 
 def _enter_role(state: State, role: Role) -> None:
-    before = state.role
-    assert type(role) in LEGAL_TRANSITIONS[type(before)], (
-        f"figure 3.3: {before.name} -> {role.name}"
+    previous_role = state.role
+    assert type(role) in LEGAL_TRANSITIONS[type(previous_role)], (
+        f"figure 3.3: {previous_role.name} -> {role.name}"
     )
     state.role = role
 
 
 def _set_hard_state(state: State, hard_state: HardState) -> None:
-    before = state.hard_state
-    assert hard_state.current_term > before.current_term or before.voted_for is None, (
-        f"§3.4: one vote a term: {before} -> {hard_state}"
+    """Update the term and the vote, and queue their write."""
+    previous = state.hard_state
+    assert hard_state.current_term > previous.current_term or previous.voted_for is None, (
+        f"§3.4: one vote a term: {previous} -> {hard_state}"
     )
-    assert hard_state.current_term >= before.current_term, "§3.3: terms never go back"
+    assert hard_state.current_term >= previous.current_term, "§3.3: terms never go back"
     state.hard_state = hard_state
     state.write_queue.record_hard_state(hard_state)
 
 
-def vote_for(state: State, candidate: NodeId, last: EntryId) -> None:
-    """Give the term's one vote to a candidate whose log ends with `last`."""
+def vote_for(state: State, candidate: NodeId, candidate_last: EntryId) -> None:
+    """Record this term's vote for `candidate`, whose last log entry is `candidate_last`."""
     assert isinstance(state.role, Follower), "§3.4: a candidate has voted for itself"
-    assert last >= state.log.last, f"§3.6.1: its log ends with {last}, ours with {state.log.last}"
+    assert candidate_last >= state.log.last, (
+        f"§3.6.1: its log ends with {candidate_last}, ours with {state.log.last}"
+    )
     _set_hard_state(state, attrs.evolve(state.hard_state, voted_for=candidate))

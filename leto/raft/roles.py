@@ -1,11 +1,8 @@
-"""The roles of a node (figure 3.3).
+"""The state that belongs to each role, and the legal transitions between roles (figure 3.3).
 
-Responsible for what each role knows, and for which role may follow which. How a node
-changes its role is in `role_changes`; what a role *does* in `election`, `replication`,
-`reads` and their neighbours.
-
-Role-only data lives in the role, so that nothing of a lost leadership can
-survive it.
+A role change replaces the role object, so no state of an earlier leadership or candidacy can
+survive it. The transitions are in `role_changes`, and the behaviour of each role is in `election`,
+`replication`, `reads` and the other protocol modules.
 """
 
 from collections import deque
@@ -23,42 +20,42 @@ from leto.raft.types import Index, Micros, NodeId, RequestId, Seq
 
 @attrs.define(kw_only=True)
 class PreVoteRound:
-    """The voters that would vote for this node, by one round of pre-votes (§9.6)."""
+    """One round of pre-votes, with the voters that have granted theirs (§9.6)."""
 
     round: int
-    grants: set[NodeId]  # counted, never iterated
+    grants: set[NodeId]  # never iterated, because set order is not deterministic
 
 
 @attrs.define(kw_only=True)
 class Follower:
-    """Follows the leader of the term, once it is known."""
+    """The state of a follower. `leader` is None until the leader of the term is known."""
 
     leader: NodeId | None
-    deadline: Micros  # of its patience; then it campaigns
-    leader_seen_at: Micros | None = None  # when the leader last spoke
-    matched_index: Index = 0  # up to here the log is known to be the leader's
-    leader_commit: Index = 0  # as the leader has said; its entries may not have come yet
-    acked_round: int = 0  # the latest round acknowledged
-    acked_index: Index = 0  # the match index of the latest response
-    is_ack_pending: bool = False  # entries were appended whose durability is to be told
-    postponed_since: Micros | None = None  # when it might not campaign, and would have else
+    deadline: Micros  # when the election timer expires
+    leader_seen_at: Micros | None = None  # when the last message from the leader arrived
+    matched_index: Index = 0  # the log is known to match the leader's up to here
+    leader_commit: Index = 0  # the leader's commit index, which may be beyond this node's log
+    acked_round: int = 0  # the latest heartbeat round acknowledged
+    acked_index: Index = 0  # the match index in the last response
+    is_ack_pending: bool = False  # appended entries must be acknowledged once they are durable
+    postponed_since: Micros | None = None  # when it timed out but was not eligible to campaign
     ahead_since: Micros | None = None  # when it rejected a candidate whose log was behind
     deferred_since: Micros | None = None  # when it let others campaign first, to apply its log
-    takeover_deadline: Micros = 0  # its leader has asked it to, and it has yet to apply its log
-    pre_vote: PreVoteRound | None = None  # taken because its leader asked for it,
-    pre_vote_deadline: Micros = 0  # and over then
+    takeover_deadline: Micros = 0  # until when it obeys a TimeoutNow after applying its log
+    pre_vote: PreVoteRound | None = None  # requested by the leader because of full disks
+    pre_vote_deadline: Micros = 0  # when that pre-vote times out
     name = RoleName.FOLLOWER
 
     @property
     def leaderless_since(self) -> Micros | None:
-        """Since when it would campaign, if it might; None while it may still hear of a leader."""
-        heard_at, since = self.leader_seen_at, self.postponed_since
-        return since if since is None or heard_at is None or heard_at < since else None
+        """When the node timed out without campaigning; None if it has seen a leader since."""
+        leader_seen_at, since = self.leader_seen_at, self.postponed_since
+        return since if since is None or leader_seen_at is None or leader_seen_at < since else None
 
 
 @attrs.define(kw_only=True)
 class PreCandidate:
-    """Asks whether it could win before it disturbs a leader (§9.6)."""
+    """The state of a node that checks whether it could win, before it starts an election (§9.6)."""
 
     pre_vote: PreVoteRound
     since: Micros  # when it lost its leader
@@ -68,75 +65,76 @@ class PreCandidate:
 
 @attrs.frozen(kw_only=True)
 class Recovery:
-    """An operator's order to go on with these alone, while they are asked for their votes."""
+    """A forced recovery that waits for the survivors' votes; see `leto.raft.forced_recovery`."""
 
     request_id: RequestId
-    survivors: tuple[NodeId, ...]  # the candidate itself among them
+    survivors: tuple[NodeId, ...]  # includes the candidate
     leaderless_since: Micros  # when the candidate lost its leader
 
 
 @attrs.define(kw_only=True)
 class Candidate:
-    """Asks for votes (§3.4): every voter's, or those of the survivors of a lost quorum."""
+    """The state of a node that requests votes, in an election (§3.4) or a forced recovery."""
 
     deadline: Micros
     own_vote_seq: Seq  # the write that makes its own vote durable
-    votes: set[NodeId] = attrs.field(factory=set[NodeId])  # counted, never iterated
-    recovery: Recovery | None = None  # until it is carried out
+    votes: set[NodeId] = attrs.field(factory=set[NodeId])  # never iterated: set order varies
+    recovery: Recovery | None = None  # set while a forced recovery is pending
     name = RoleName.CANDIDATE
 
 
 @attrs.define
 class LeadershipTransfer:
-    """A transfer of leadership under way (§3.10)."""
+    """A leadership transfer in progress (§3.10)."""
 
-    request_id: RequestId | None  # None without a request
+    request_id: RequestId | None  # None if the leader started it because of full disks
     to: NodeId
     deadline: Micros
-    has_sent_timeout_now: bool = False  # TimeoutNow is on its way
+    has_sent_timeout_now: bool = False
 
 
 @attrs.define(kw_only=True)
 class Leader:
-    """Leads the term."""
+    """The state of a leader."""
 
-    noop_index: Index  # of the entry that opened the term (§6.4)
+    noop_index: Index  # the index of the no-op entry that started the term (§6.4)
     heartbeat_deadline: Micros
-    progress: dict[NodeId, Progress]  # by id, the leader's own excepted
+    progress: dict[NodeId, Progress]  # one for each other member
     round: int = 0
-    last_append: AppendEntries | None = None  # sent: the next follower is often to be told the same
-    commit_notify_deadline: Micros | None = (
-        None  # when followers that lack the commit index are told of it
-    )
-    # What may have consequences, so that they are looked for only then.
-    # A durable index that counts has grown, or which voters count has changed.
+    # The last message sent, for reuse with other followers.
+    last_append: AppendEntries | None = None
+    # When to send the commit index to idle followers that do not have it yet, or None if all
+    # have it.
+    commit_notify_deadline: Micros | None = None
+    # Flags that let the follow-up skip unnecessary work. `may_commit` is set when a match index or
+    # the leader's durable index has advanced, or the voters have changed.
     may_commit: bool = True
-    is_any_disk_full: bool = False  # a follower has said that its disk is
-    is_freeing_space: bool = (
-        False  # while disks were too full for others, it has taken such commands
-    )
-    is_changing_membership: bool = (
-        True  # the configuration is joint, or a removed node has not left yet
-    )
-    # Reads (§6.4): those that wait for a round to begin, and those whose round runs.
+    is_any_disk_full: bool = False  # a follower has reported a full disk
+    # Set when disks are full and the leader has accepted commands that free space, which may
+    # use the reserve.
+    is_freeing_space: bool = False
+    # Set while the configuration is joint, or while a removed node, possibly the leader, has
+    # not left yet.
+    is_changing_membership: bool = True
+    # ReadIndex (§6.4): the reads that wait for the next round, and the round in progress.
     waiting_reads: list[Reader] = attrs.field(factory=list[Reader])
     confirmation: Confirmation | None = None
-    confirmers: tuple[NodeId, ...] = ()  # the first to confirm the last ones, enough for a quorum
-    # Leases (§6.4.1): until when each round holds if it is acknowledged, and the
-    # latest of those that a quorum has acknowledged.
+    confirmers: tuple[NodeId, ...] = ()  # the fastest followers that made a quorum for a read round
+    # Leases (§6.4.1): each unacknowledged round with the expiry that it would give the lease, and
+    # the expiry of the current lease.
     leased_rounds: deque[tuple[int, Micros]] = attrs.field(factory=deque[tuple[int, Micros]])
     leased_until: Micros = 0
     leadership_transfer: LeadershipTransfer | None = None
-    has_sent_timeout_now: bool = False  # to take over, in this term: no leases any more
-    disk_full_transfer_at: Micros | None = None  # unless there is room on a quorum's disks before
-    joint_request: RequestId | None = None  # to be answered once the joint configuration is left
+    has_sent_timeout_now: bool = False  # disables the lease for the rest of the term
+    disk_full_transfer_at: Micros | None = None  # when to transfer leadership if disks stay full
+    joint_request: RequestId | None = None  # the request to answer when C_new is committed
     name = RoleName.LEADER
 
 
 Role: TypeAlias = Follower | PreCandidate | Candidate | Leader
 
 LEGAL_TRANSITIONS: Final[Mapping[type[Role], frozenset[type[Role]]]] = {  # figure 3.3, plus §9.6
-    Follower: frozenset({Follower, PreCandidate, Candidate}),  # to candidate: TimeoutNow (§3.10)
+    Follower: frozenset({Follower, PreCandidate, Candidate}),  # Candidate: by TimeoutNow (§3.10)
     PreCandidate: frozenset({Follower, PreCandidate, Candidate}),
     Candidate: frozenset({Follower, PreCandidate, Leader}),
     Leader: frozenset({Follower}),

@@ -1,12 +1,12 @@
-"""Receiving a leader's snapshot, chunk by chunk, and installing it (figure 5.3).
+"""The follower's side of InstallSnapshot (figure 5.3).
 
-Responsible for what a follower keeps of a transfer, where it asks to go on, after a
-restart too, and for the moment when what it received replaces its log. The content is
-opaque, and kept by the host, which performs the actions. The write that then names it, and all
-that follows, is `leto.raft.snapshots`.
+The follower stores the chunks in order, and requests each one after the previous one is durable. A
+transfer can resume after a restart or a change of leader. When the snapshot is complete it replaces
+the log, and `leto.raft.snapshots` records it and restores the state machine. The core does not
+interpret the content; the driver stores it.
 
 Invariants:
-    1. A received snapshot is named only if its checksum is right.
+    1. A received snapshot is installed only if its checksum is correct.
 """
 
 import zlib
@@ -25,51 +25,58 @@ from leto.raft.types import NodeId
 
 
 def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) -> None:
-    """Keep the chunk; with the last one, install the snapshot (figure 5.3)."""
+    """Store a snapshot chunk and request the next, or install the snapshot if it is complete."""
     role = state.role
     assert isinstance(role, Follower), "InstallSnapshot makes a follower of every node"
-    work = state.snapshots
-    # Our log will begin behind it, whatever the leader's kept. So the mark is the
-    # same for the same content, and another leader's transfer goes on where one ended.
-    mark = attrs.evolve(message.snapshot, before_log=message.snapshot.last_included)
-    if mark.last_included.term > message.term:
-        return  # no leader has an entry of a term to come
+    snapshot_state = state.snapshots
+    # A follower keeps no trailing entries. Normalizing `before_log` also makes the metadata equal
+    # for equal content, so a new leader can resume another leader's transfer.
+    snapshot = attrs.evolve(message.snapshot, before_log=message.snapshot.last_included)
+    if snapshot.last_included.term > message.term:
+        return  # invalid: a leader cannot have an entry from a future term
     role.deadline = state.now + state.election_timeout()
     role.leader_seen_at = state.now
-    if mark.last_included.index <= state.commit_index or state.log.contains(mark.last_included):
-        # Figure 5.3: a log that holds it needs no snapshot; what it covers is committed.
-        state.commit_index = max(state.commit_index, mark.last_included.index)
-        work.receiving = None
-        acknowledge_installed(state, sender, message.transfer, mark)
+    if snapshot.last_included.index <= state.commit_index or state.log.contains(
+        snapshot.last_included
+    ):
+        # Figure 5.3: the log already has these entries, and the snapshot proves them committed.
+        state.commit_index = max(state.commit_index, snapshot.last_included.index)
+        snapshot_state.receiving = None
+        acknowledge_installed(state, sender, message.transfer, snapshot)
         return
-    if state.node_id in state.configuration.splitting and not mark.configuration.member(
+    if state.node_id in state.configuration.splitting and not snapshot.configuration.member(
         state.node_id
     ):
-        return  # the cluster has given this node up, and the snapshot may replace the dividing entry
-    if work.recording is not None or not state.has_disk_space:
-        return  # one at a time, and while there is room; the leader asks again
-    if work.receiving is None or work.receiving.snapshot != mark:
-        work.receiving = _start_receiving(state, mark)
-        offset = work.receiving.next_offset
-        state.trace(SnapshotReceiveStarted, sender, mark.last_included, offset)
-    is_next = message.offset == work.receiving.next_offset
-    if is_next and _store_chunk(state, message) and work.receiving.next_offset == mark.size_bytes:
+        return  # this node was removed, and the snapshot could replace the split entry
+    if snapshot_state.recording is not None or not state.has_disk_space:
+        return  # busy with another snapshot, or the disk is full; the leader will retry
+    if snapshot_state.receiving is None or snapshot_state.receiving.snapshot != snapshot:
+        snapshot_state.receiving = _start_receiving(state, snapshot)
+        offset = snapshot_state.receiving.next_offset
+        state.trace(SnapshotReceiveStarted, sender, snapshot.last_included, offset)
+    is_expected_chunk = message.offset == snapshot_state.receiving.next_offset
+    if (
+        is_expected_chunk
+        and _store_chunk(state, message)
+        and snapshot_state.receiving.next_offset == snapshot.size_bytes
+    ):
         _install(state, sender, message.transfer)
         return
     _request_next_chunk(state, sender, message.transfer)
 
 
-def _start_receiving(state: State, mark: SnapshotMark) -> IncomingSnapshot:
-    """Receive from the start, or go on where an earlier life was interrupted."""
+def _start_receiving(state: State, snapshot: SnapshotMark) -> IncomingSnapshot:
+    """Return the state for a new transfer, resuming one from before a restart if possible."""
     part, state.snapshots.partial = state.snapshots.partial, None
-    if part is None or part.last_included != mark.last_included:
-        return IncomingSnapshot(mark)
-    if part.size_bytes >= mark.size_bytes:
-        return IncomingSnapshot(mark)  # it is not of this snapshot
-    return IncomingSnapshot(mark, part.size_bytes, part.checksum)
+    if part is None or part.last_included != snapshot.last_included:
+        return IncomingSnapshot(snapshot)
+    if part.size_bytes >= snapshot.size_bytes:
+        return IncomingSnapshot(snapshot)  # too long to be a prefix of this snapshot
+    return IncomingSnapshot(snapshot, part.size_bytes, part.checksum)
 
 
 def _store_chunk(state: State, message: InstallSnapshot) -> bool:
+    """Queue the chunk's write and update the checksum; return False if it overruns the snapshot."""
     receiving = state.snapshots.receiving
     assert receiving is not None, "a chunk belongs to a snapshot being received"
     end = message.offset + len(message.data)
@@ -84,29 +91,31 @@ def _store_chunk(state: State, message: InstallSnapshot) -> bool:
     return True
 
 
-def _install(state: State, sender: NodeId, transfer: int) -> None:
-    work = state.snapshots
-    receiving, work.receiving = work.receiving, None
+def _install(state: State, sender: NodeId, transfer_id: int) -> None:
+    """Replace the log with the fully received snapshot, or start over if its checksum is wrong."""
+    snapshot_state = state.snapshots
+    receiving, snapshot_state.receiving = snapshot_state.receiving, None
     assert receiving is not None, "what is installed was received"
-    if receiving.checksum != receiving.snapshot.checksum:  # invariant 1: begin again
+    if receiving.checksum != receiving.snapshot.checksum:  # invariant 1: restart the transfer
         state.trace(SnapshotSpoiled, sender, receiving.snapshot.last_included)
         state.send_after(
             state.write_queue.latest_seq,
             sender,
-            InstallSnapshotResponse(term=state.current_term, transfer=transfer, next_offset=0),
+            InstallSnapshotResponse(term=state.current_term, transfer=transfer_id, next_offset=0),
         )
         return
     state.trace(SnapshotInstalled, sender, receiving.snapshot.last_included)
     replace_log(state, receiving.snapshot)
-    # What a snapshot covers is committed; it is applied once the snapshot counts.
+    # The snapshot covers only committed entries. It is restored once its metadata is durable.
     state.commit_index = receiving.snapshot.last_included.index
-    record_snapshot(state, receiving.snapshot, received_from=sender, transfer=transfer)
+    record_snapshot(state, receiving.snapshot, received_from=sender, transfer=transfer_id)
 
 
-def _request_next_chunk(state: State, leader: NodeId, transfer: int) -> None:
+def _request_next_chunk(state: State, leader: NodeId, transfer_id: int) -> None:
+    """Request the next chunk from the leader, once the chunks received so far are durable."""
     receiving = state.snapshots.receiving
     next_offset = receiving.next_offset if receiving is not None else 0
     response = InstallSnapshotResponse(
-        term=state.current_term, transfer=transfer, next_offset=next_offset
+        term=state.current_term, transfer=transfer_id, next_offset=next_offset
     )
     state.send_after(state.write_queue.latest_seq, leader, response)

@@ -1,9 +1,8 @@
-"""Sending a snapshot, chunk by chunk, to followers that are too far behind (§5.1).
+"""The leader's side of InstallSnapshot, for followers that need compacted entries (§5.1).
 
-Responsible for a leader's transfers: which chunk is read next and for which follower, within one
-window for all followers; what is sent again; when entries go on. The content is opaque,
-and read by the host, which performs the actions. How a follower receives it is
-`leto.raft.snapshot_receiving`.
+Each transfer has one chunk in flight: the driver reads it, the leader sends it, and the follower
+requests the next. All transfers share one flow-control window, and unacknowledged chunks are
+resent. The follower's side is `leto.raft.snapshot_receiving`.
 """
 
 from leto.raft.actions import ReadSnapshotChunk
@@ -18,14 +17,14 @@ from leto.raft.traces.snapshots import SnapshotSendAbandoned, SnapshotSendStarte
 from leto.raft.types import NodeId
 
 HEARTBEATS_BEFORE_RESENDING = 5
-"""How long a chunk may stay unanswered: the receiver syncs it to its disk first."""
+"""The base timeout for a chunk, in heartbeat intervals. It includes the follower's fsync."""
 
 BYTES_PER_HEARTBEAT = 64 * KIB
-"""What a slow link carries meanwhile: a large chunk may stay unanswered for longer."""
+"""The assumed throughput of a slow link. A chunk's timeout grows with its size at this rate."""
 
 
 def start_transfer(state: State, progress: Progress) -> None:
-    """The entries that the follower needs are compacted: send it our snapshot (§5.1)."""
+    """Start sending the current snapshot to a follower that needs compacted entries (§5.1)."""
     assert state.snapshot is not None, "compacted entries are in a snapshot"
     progress.become_snapshot(
         SnapshotTransfer(
@@ -38,36 +37,43 @@ def start_transfer(state: State, progress: Progress) -> None:
 
 
 def _queue_chunk_read(state: State, progress: Progress) -> None:
+    """Mark the follower's next chunk as waiting for capacity in the shared window."""
     transfer = progress.transfer
     assert transfer is not None, "in snapshot mode there is a transfer"
     transfer.is_waiting, transfer.requested_at = True, state.now
 
 
 def _read_queued_chunks(state: State) -> None:
-    """Read for the followers whose turn it is, the longest waiting first, as the window allows.
+    """Start reading the waiting chunks, as far as the shared window allows.
 
-    The window is one for all followers: however many need a snapshot, heartbeats and
-    entries find room on the links and the disk.
+    The longest-waiting transfer goes first, except that transfers that timed out go last. Sharing
+    the window leaves network and disk bandwidth for heartbeats and entries, however many followers
+    need a snapshot.
     """
     leader = state.role
     assert isinstance(leader, Leader), "only a leader sends snapshots"
     transfers = [p.transfer for p in leader.progress.values() if p.transfer is not None]
-    in_flight = sum(_chunk_bytes(state, t) for t in transfers if not t.is_waiting)
+    in_flight_bytes = sum(_chunk_bytes(state, t) for t in transfers if not t.is_waiting)
     waiting = [t for t in transfers if t.is_waiting]
     for transfer in sorted(waiting, key=lambda t: (t.was_lost, t.requested_at)):
         size_bytes = _chunk_bytes(state, transfer)
-        if in_flight and in_flight + size_bytes > state.config.snapshot_bytes_in_flight_max:
+        if (
+            in_flight_bytes
+            and in_flight_bytes + size_bytes > state.config.snapshot_bytes_in_flight_max
+        ):
             return
-        in_flight += size_bytes
+        in_flight_bytes += size_bytes
         _read_chunk(state, transfer)
 
 
 def _chunk_bytes(state: State, transfer: SnapshotTransfer) -> int:
+    """Return the size of the transfer's current chunk."""
     remaining = transfer.snapshot.size_bytes - transfer.offset
     return min(remaining, state.config.snapshot_chunk_bytes)
 
 
 def _read_chunk(state: State, transfer: SnapshotTransfer) -> None:
+    """Emit `ReadSnapshotChunk` for the transfer's current chunk."""
     transfer.is_waiting, transfer.is_reading, transfer.requested_at = False, True, state.now
     state.snapshots.reading[transfer.id] = transfer.snapshot.last_included
     state.actions.append(
@@ -81,10 +87,10 @@ def _read_chunk(state: State, transfer: SnapshotTransfer) -> None:
 
 
 def on_snapshot_chunk_read(state: State, event: SnapshotChunkRead) -> None:
-    """Send the chunk, if its transfer is still wanted.
+    """Send a chunk that the driver has read, unless its transfer has ended in the meantime.
 
     Raises:
-        EventOutOfOrder: no such chunk was ordered.
+        EventOutOfOrder: No `ReadSnapshotChunk` is pending for this transfer.
     """
     if state.snapshots.reading.pop(event.transfer, None) is None:
         raise EventOutOfOrder(f"no chunk of the transfer {event.transfer} was ordered")
@@ -107,7 +113,7 @@ def on_snapshot_chunk_read(state: State, event: SnapshotChunkRead) -> None:
 def on_install_snapshot_response(
     state: State, sender: NodeId, message: InstallSnapshotResponse
 ) -> None:
-    """Send the chunk that is wanted, or go on with entries."""
+    """Queue the chunk that the follower requests, or resume replication if it has the snapshot."""
     leader = state.role
     if not isinstance(leader, Leader):
         return
@@ -121,7 +127,7 @@ def on_install_snapshot_response(
     if transfer is None or transfer.id != message.transfer:
         return
     if transfer.is_reading or transfer.is_waiting:
-        return  # late, or twice
+        return  # a late or duplicate response
     if message.match_index >= transfer.snapshot.last_included.index:
         state.trace(SnapshotSent, sender, transfer.snapshot.last_included)
         progress.become_probe(message.match_index + 1)
@@ -132,20 +138,23 @@ def on_install_snapshot_response(
 
 
 def resend_lost_chunks(state: State, leader: Leader) -> None:
-    """Read and send again what was not answered in time."""
+    """Resend timed-out chunks, or abandon their transfer if a newer snapshot exists."""
     for progress in leader.progress.values():
         transfer = progress.transfer
         if transfer is None or transfer.is_reading:
             continue
-        heartbeats = (
+        timeout_heartbeats = (
             HEARTBEATS_BEFORE_RESENDING + _chunk_bytes(state, transfer) // BYTES_PER_HEARTBEAT
         )
-        if state.now - transfer.requested_at < heartbeats * state.config.heartbeat_interval_us:
+        if (
+            state.now - transfer.requested_at
+            < timeout_heartbeats * state.config.heartbeat_interval_us
+        ):
             continue
         if state.snapshot is not None and transfer.snapshot != state.snapshot:
             last_included = transfer.snapshot.last_included
             state.trace(SnapshotSendAbandoned, progress.node_id, last_included)
-            progress.become_probe(progress.match_index + 1)  # a newer one will do better
+            progress.become_probe(progress.match_index + 1)  # start over with the newer snapshot
         elif not transfer.is_waiting:
             transfer.was_lost = True
             _queue_chunk_read(state, progress)

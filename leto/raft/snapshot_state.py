@@ -1,7 +1,6 @@
-"""What a node is doing about snapshots at the moment.
+"""The state of the snapshot operations in progress on a node.
 
-Responsible for holding it; what it obeys is `leto.raft.snapshots`, and `snapshot_sending`
-and `snapshot_receiving` beside it.
+The logic is in `leto.raft.snapshots`, `snapshot_sending` and `snapshot_receiving`.
 """
 
 import attrs
@@ -13,7 +12,7 @@ from leto.raft.types import EntryId, NodeId, RequestId, Seq
 
 @attrs.define
 class OwnSnapshot:
-    """A snapshot of our own state machine that is being written."""
+    """A snapshot of the local state machine that the driver is writing."""
 
     last_included: EntryId
     configuration: Configuration
@@ -21,7 +20,7 @@ class OwnSnapshot:
 
 @attrs.define
 class IncomingSnapshot:
-    """A leader's snapshot of which the content up to `next_offset` has arrived."""
+    """A leader's snapshot that has been received up to `next_offset`, with the CRC-32 so far."""
 
     snapshot: SnapshotMark
     next_offset: int = 0
@@ -30,7 +29,7 @@ class IncomingSnapshot:
 
 @attrs.define
 class SnapshotRecordWrite:
-    """The write that names a snapshot, and for a received one the leader to tell."""
+    """A pending write of snapshot metadata; for a received snapshot, also the sender."""
 
     seq: Seq
     snapshot: SnapshotMark
@@ -40,19 +39,19 @@ class SnapshotRecordWrite:
 
 @attrs.define
 class SnapshotState:
-    """What a node is doing about snapshots. Written by those three only."""
+    """The snapshot operations in progress: taking, receiving, recording, restoring and reading."""
 
     requested_by: list[RequestId] = attrs.field(factory=list[RequestId])
     taking: OwnSnapshot | None = None
     receiving: IncomingSnapshot | None = None
-    partial: SnapshotPart | None = None  # of an earlier life, where a transfer may go on
+    partial: SnapshotPart | None = None  # received before a restart; its transfer can resume
     recording: SnapshotRecordWrite | None = None
-    to_restore: SnapshotMark | None = None  # named; the state machine is behind it
-    restoring: SnapshotMark | None = None  # a RestoreSnapshot is outstanding
-    reading: dict[int, EntryId] = attrs.field(factory=dict[int, EntryId])  # by transfer
+    to_restore: SnapshotMark | None = None  # recorded, but not yet loaded into the state machine
+    restoring: SnapshotMark | None = None  # a RestoreSnapshot action is pending
+    reading: dict[int, EntryId] = attrs.field(factory=dict[int, EntryId])  # keyed by transfer id
     needs_compaction: bool = False
 
     @property
     def needs_restore(self) -> bool:
-        """Whether the state machine must be restored before anything is applied."""
+        """True if the state machine must load a snapshot before it applies more entries."""
         return self.to_restore is not None or self.restoring is not None

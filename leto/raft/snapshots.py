@@ -1,16 +1,15 @@
-"""Snapshots of our own state machine, and what every named snapshot brings (chapter 5).
+"""Taking, recording and restoring snapshots, and log compaction (chapter 5).
 
-Responsible for when a snapshot is taken, for the write that names it, for compaction,
-and for restoring the state machine. The content is opaque, and its bytes are handled by
-the host, which performs the actions. A leader's snapshot is sent by `leto.raft.snapshot_sending`
-and received by `leto.raft.snapshot_receiving`; from its name on it is as our own.
+The driver writes and reads the content, which the core does not interpret. A snapshot is *recorded*
+by a write that stores its metadata; when that write is durable, it becomes the current snapshot.
+This applies both to local snapshots and to those from `leto.raft.snapshot_receiving`.
 
 Invariants:
-    1. A snapshot counts only once a durable write names it; its content is
-       durable before.
-    2. A snapshot is as of an applied, hence committed and durable, entry, and names the
-       configuration as of that entry.
-    3. Nothing is compacted that is still read for a follower.
+    1. A snapshot becomes current only when its metadata is durable, and its content is durable
+       before that.
+    2. A snapshot ends at an applied entry, which is therefore committed and durable, and contains
+       the configuration that was effective at that entry.
+    3. Nothing is deleted while it is being read for a follower.
 """
 
 from leto.raft.actions import (
@@ -38,11 +37,11 @@ from leto.raft.types import EntryId, NodeId
 
 
 def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
-    """Take a snapshot now; if nothing happened since the last one, that one will do."""
-    work, request_id = state.snapshots, event.request_id
-    if work.taking is not None or state.applying_index:
-        # With the one that is taken, or the next: the state machine is between two indexes.
-        work.requested_by.append(request_id)
+    """Take a snapshot on request, or answer with the current one if nothing was applied since."""
+    snapshot_state, request_id = state.snapshots, event.request_id
+    if snapshot_state.taking is not None or state.applying_index:
+        # Share the snapshot in progress, or wait until the pending `Apply` is complete.
+        snapshot_state.requested_by.append(request_id)
     elif _is_busy(state):
         state.actions.append(Answer(request_id, Refused(Refusal.SNAPSHOT_PENDING, state.leader)))
     elif state.snapshot is not None and state.snapshot.last_included.index == state.last_applied:
@@ -51,47 +50,53 @@ def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
     elif state.last_applied == 0:
         state.actions.append(Answer(request_id, Refused(Refusal.NOTHING_APPLIED, state.leader)))
     else:
-        work.requested_by.append(request_id)
+        snapshot_state.requested_by.append(request_id)
         _take_snapshot(state)
 
 
 def take_if_due(state: State) -> None:
-    """Take a snapshot when the log has outgrown the policy (§5.1.2), or a request for one waits.
+    """Take a snapshot if the log has reached a threshold (§5.1.2) or a request is waiting.
 
-    Called when something has been applied, before more of it is ordered.
+    This runs after `Applied` and before the next `Apply`, while the state machine is idle.
     """
-    base = state.snapshot.last_included.index if state.snapshot is not None else 0
-    size_bytes = state.snapshot.size_bytes if state.snapshot is not None else 0
-    entries_due = state.last_applied - base >= state.config.snapshot_after_entries
-    bytes_due = state.applied_bytes >= max(state.config.snapshot_after_bytes, size_bytes)
-    is_due = entries_due or bytes_due or bool(state.snapshots.requested_by)
-    if is_due and not _is_busy(state):
+    snapshot_index = state.snapshot.last_included.index if state.snapshot is not None else 0
+    snapshot_bytes = state.snapshot.size_bytes if state.snapshot is not None else 0
+    has_enough_entries = state.last_applied - snapshot_index >= state.config.snapshot_after_entries
+    has_enough_bytes = state.applied_bytes >= max(state.config.snapshot_after_bytes, snapshot_bytes)
+    is_needed = has_enough_entries or has_enough_bytes or bool(state.snapshots.requested_by)
+    if is_needed and not _is_busy(state):
         _take_snapshot(state)
 
 
 def _is_busy(state: State) -> bool:
-    work = state.snapshots
-    return work.taking is not None or work.recording is not None or work.needs_restore
+    """Return whether a snapshot is being taken, recorded or restored."""
+    snapshot_state = state.snapshots
+    return (
+        snapshot_state.taking is not None
+        or snapshot_state.recording is not None
+        or snapshot_state.needs_restore
+    )
 
 
 def _take_snapshot(state: State) -> None:
+    """Emit `TakeSnapshot` at the applied index, or reject the requests if that would be unsafe."""
     assert not state.applying_index, "§5.1: between two indexes the state machine is as of none"
     last_included = state.log.id_at(state.last_applied)
     configuration = state.configurations.as_of(state.last_applied)
     if not configuration.members:
-        # A newcomer may get the log from its beginning, which the founding configuration is
-        # not in: until the one that admits it is applied, it does not know what to name.
+        # The bootstrap configuration is not in the log. So a new node that replays the log from the
+        # start has no configuration for a snapshot until it has applied one.
         _reject_requests(state, Refusal.CONFIGURATION_UNKNOWN)
         return
     if configuration.member(state.node_id) is None and state.configurations.has_admitted(
         state.node_id, state.commit_index
     ):
-        # This node was removed. A snapshot would make its log forget that it ever was a member, and it
-        # would take the removal for an admission that was lost, and ask for another one.
+        # This node was removed. A snapshot would erase the evidence that it was ever a member, and
+        # it would then try to join again.
         _reject_requests(state, Refusal.NOT_A_MEMBER)
         return
     if configuration.splitting:
-        # Dividing members need the log's entries: see `leto.raft.split`.
+        # Splitting members need the log entries, not a snapshot; see `leto.raft.split`.
         _reject_requests(state, Refusal.SPLIT_PENDING)
         return
     state.snapshots.taking = OwnSnapshot(last_included, configuration)
@@ -101,119 +106,135 @@ def _take_snapshot(state: State) -> None:
 
 
 def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
-    """The content is durable beside the log: name it.
+    """Record the snapshot that the driver has written, unless a leader's snapshot superseded it.
 
     Raises:
-        EventOutOfOrder: no such snapshot was ordered.
+        EventOutOfOrder: No `TakeSnapshot` is pending for this entry.
     """
-    work = state.snapshots
-    taking = work.taking
+    snapshot_state = state.snapshots
+    taking = snapshot_state.taking
     if taking is None or taking.last_included != event.last_included:
         raise EventOutOfOrder(f"snapshot {event.last_included} was not ordered: {taking}")
-    work.taking = None
-    if work.recording is not None:
-        return  # a leader's snapshot overtakes ours: it answers the requests, once it counts
+    snapshot_state.taking = None
+    if snapshot_state.recording is not None:
+        return  # a leader's snapshot is being recorded, and will answer the requests
     if state.log.before_log.index > taking.last_included.index:
-        _complete_requests(state)  # a leader's snapshot has overtaken ours, and counts already
+        _complete_requests(state)  # a newer snapshot from the leader is already current
         return
-    mark = SnapshotMark(
+    snapshot = SnapshotMark(
         last_included=taking.last_included,
         configuration=taking.configuration,
         size_bytes=event.size_bytes,
         checksum=event.checksum,
         before_log=state.log.trailing_start(
             taking.last_included,
-            # A full disk needs the room more than a slow follower needs the entries.
+            # On a full disk, freeing space matters more than serving slow followers.
             entries_max=state.config.trailing_entries if state.has_disk_space else 0,
             bytes_max=state.config.trailing_bytes,
         ),
     )
-    record_snapshot(state, mark)
+    record_snapshot(state, snapshot)
 
 
 def record_snapshot(
-    state: State, mark: SnapshotMark, received_from: NodeId | None = None, transfer: int = 0
+    state: State, snapshot: SnapshotMark, received_from: NodeId | None = None, transfer: int = 0
 ) -> None:
-    """Write the mark of a content that is durable, or will be before this write is."""
+    """Queue the write of a snapshot's metadata. Its content must be durable before that write is.
+
+    For a snapshot from a leader, `received_from` and `transfer` identify what to acknowledge.
+    """
     assert state.snapshots.recording is None, "one snapshot is named at a time"
-    assert state.log.contains(mark.last_included), "§5.1: the log goes on where the snapshot ends"
-    state.write_queue.record_snapshot(mark)
+    assert state.log.contains(snapshot.last_included), (
+        "§5.1: the log goes on where the snapshot ends"
+    )
+    state.write_queue.record_snapshot(snapshot)
     state.snapshots.recording = SnapshotRecordWrite(
-        state.write_queue.latest_seq, mark, received_from, transfer
+        state.write_queue.latest_seq, snapshot, received_from, transfer
     )
 
 
 def on_snapshot_recorded(state: State) -> None:
-    """The write that names a snapshot is durable, so the snapshot counts."""
-    work = state.snapshots
-    naming = work.recording
-    if naming is None or state.write_queue.written_seq < naming.seq:
+    """Make the snapshot current and compact the in-memory log, if its metadata is now durable."""
+    snapshot_state = state.snapshots
+    recording = snapshot_state.recording
+    if recording is None or state.write_queue.written_seq < recording.seq:
         return
-    work.recording = None
-    state.snapshot = naming.snapshot
-    state.trace(SnapshotNamed, naming.snapshot.last_included)
+    snapshot_state.recording = None
+    state.snapshot = recording.snapshot
+    state.trace(SnapshotNamed, recording.snapshot.last_included)
     state.configurations.start_from(
-        naming.snapshot.last_included.index, naming.snapshot.configuration
+        recording.snapshot.last_included.index, recording.snapshot.configuration
     )
-    state.log.compact_to(naming.snapshot.before_log)
-    work.needs_compaction = True
-    if naming.received_from is not None:
-        work.to_restore = naming.snapshot
-        acknowledge_installed(state, naming.received_from, naming.transfer, naming.snapshot)
+    state.log.compact_to(recording.snapshot.before_log)
+    snapshot_state.needs_compaction = True
+    if recording.received_from is not None:
+        snapshot_state.to_restore = recording.snapshot
+        acknowledge_installed(
+            state, recording.received_from, recording.transfer, recording.snapshot
+        )
     _complete_requests(state)
 
 
-def acknowledge_installed(state: State, leader: NodeId, transfer: int, mark: SnapshotMark) -> None:
-    """Attest that the log is the leader's up to the snapshot, once it is durable."""
+def acknowledge_installed(
+    state: State, leader: NodeId, transfer_id: int, snapshot: SnapshotMark
+) -> None:
+    """Acknowledge the snapshot's last index to the leader, once all writes are durable."""
     response = InstallSnapshotResponse(
         term=state.current_term,
-        transfer=transfer,
-        next_offset=mark.size_bytes,
-        match_index=mark.last_included.index,
+        transfer=transfer_id,
+        next_offset=snapshot.size_bytes,
+        match_index=snapshot.last_included.index,
     )
     state.send_after(state.write_queue.latest_seq, leader, response)
 
 
 def _complete_requests(state: State) -> None:
+    """Answer all waiting snapshot requests with the current snapshot."""
     assert state.snapshot is not None, "one counts"
     done = SnapshotDone(state.snapshot.last_included)
-    work = state.snapshots
-    requests, work.requested_by = work.requested_by, []
-    for request_id in requests:
+    snapshot_state = state.snapshots
+    request_ids, snapshot_state.requested_by = snapshot_state.requested_by, []
+    for request_id in request_ids:
         state.actions.append(Answer(request_id, done))
 
 
 def _reject_requests(state: State, refusal: Refusal) -> None:
-    work = state.snapshots
-    requests, work.requested_by = work.requested_by, []
-    for request_id in requests:
+    """Reject all waiting snapshot requests."""
+    snapshot_state = state.snapshots
+    request_ids, snapshot_state.requested_by = snapshot_state.requested_by, []
+    for request_id in request_ids:
         state.actions.append(Answer(request_id, Refused(refusal, state.leader)))
 
 
 def compact_when_unused(state: State) -> None:
-    """Let go of what the latest snapshot replaces, as soon as nothing reads it.
+    """Emit `Compact` for what the current snapshot supersedes, unless some of it is still in use.
 
-    Asked when there is something `needs_compaction`.
+    This runs after each event while `needs_compaction` is set.
     """
-    work = state.snapshots
+    snapshot_state = state.snapshots
     assert state.snapshot is not None, "what is compacted is in a snapshot"
-    if work.taking is not None or work.recording is not None:
-        return  # what is being written beside the log has no name yet that would spare it
-    latest = state.snapshot.last_included
-    if any(read != latest for read in _snapshots_in_use(state)):
+    if snapshot_state.taking is not None or snapshot_state.recording is not None:
+        return  # `Compact` would also delete the new snapshot, which is not current yet
+    current = state.snapshot.last_included
+    if any(read != current for read in _snapshots_in_use(state)):
         return  # invariant 3
     before_log = state.snapshot.before_log
     if any(read.first.index <= before_log.index for read in state.entry_reads.values()):
         return  # invariant 3
-    work.needs_compaction = False
+    snapshot_state.needs_compaction = False
     state.trace(LogCompacted, before_log)
-    state.actions.append(Compact(before_log, latest))
+    state.actions.append(Compact(before_log, current))
 
 
 def _snapshots_in_use(state: State) -> list[EntryId]:
-    work = state.snapshots
-    restoring = [mark.last_included for mark in (work.restoring, work.to_restore) if mark]
-    return [*work.reading.values(), *restoring, *_snapshots_being_sent(state)]
+    """Return the `last_included` of each snapshot that is being read, restored or sent."""
+    snapshot_state = state.snapshots
+    restoring = [
+        snapshot.last_included
+        for snapshot in (snapshot_state.restoring, snapshot_state.to_restore)
+        if snapshot
+    ]
+    return [*snapshot_state.reading.values(), *restoring, *_snapshots_being_sent(state)]
 
 
 def _snapshots_being_sent(state: State) -> list[EntryId]:
@@ -227,19 +248,23 @@ def _snapshots_being_sent(state: State) -> list[EntryId]:
 
 
 def restore_when_idle(state: State) -> None:
-    """Order the state machine to become what the named snapshot holds."""
-    work = state.snapshots
-    if work.to_restore is None or state.applying_index or work.restoring is not None:
+    """Emit `RestoreSnapshot` if a snapshot must be loaded and the state machine is idle."""
+    snapshot_state = state.snapshots
+    if (
+        snapshot_state.to_restore is None
+        or state.applying_index
+        or snapshot_state.restoring is not None
+    ):
         return
-    work.restoring, work.to_restore = work.to_restore, None
-    state.actions.append(RestoreSnapshot(work.restoring))
+    snapshot_state.restoring, snapshot_state.to_restore = snapshot_state.to_restore, None
+    state.actions.append(RestoreSnapshot(snapshot_state.restoring))
 
 
 def on_snapshot_restored(state: State, event: SnapshotRestored) -> None:
-    """The state machine is as of the snapshot.
+    """Advance the applied index to the snapshot that the state machine has loaded.
 
     Raises:
-        EventOutOfOrder: it is not what was ordered.
+        EventOutOfOrder: No `RestoreSnapshot` is pending for this snapshot.
     """
     restoring, last_included = state.snapshots.restoring, event.last_included
     if restoring is None or restoring.last_included != last_included:
@@ -247,7 +272,7 @@ def on_snapshot_restored(state: State, event: SnapshotRestored) -> None:
     state.snapshots.restoring = None
     state.last_applied = last_included.index
     state.applied_bytes = 0
-    # A former leader's: committed, but what came of them is known where they were applied.
+    # The snapshot skipped these proposals from an earlier leadership, so their results are unknown.
     while state.proposals and state.proposals[0][0].index <= last_included.index:
         _, request_id = state.proposals.popleft()
         state.actions.append(Answer(request_id, Unknown(state.leader)))

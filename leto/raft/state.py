@@ -1,9 +1,8 @@
-"""All that a node knows: the one mutable value that the protocol's functions share.
+"""The mutable state of a node, shared by all protocol functions.
 
-Responsible for holding it, with the few questions that all of them ask of it.
-The rules are in the modules of the functions, each for one subject: `election`,
-`replication`, `commitment`, `snapshots`, `membership`, `transfer`, `reads`, `leases`,
-`recovery`.
+`State` has only accessors and helpers for timers, ids, tracing and sending. The protocol's rules
+are functions in `election`, `replication`, `commitment`, `snapshots`, `membership`, `transfer`,
+`reads`, `leases`, `forced_recovery` and related modules.
 """
 
 from collections import deque
@@ -26,53 +25,55 @@ from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Rng, Term
 from leto.raft.write_queue import WriteQueue
 
 Fields = ParamSpec("Fields")
-FAST_FAILOVER_TIMEOUT_MIN_US: Final = (
-    50_000  # some times as long as an election takes on busy nodes
-)
+# The range of campaign timeouts in a fast failover: several times as long as an election takes
+# on busy nodes.
+FAST_FAILOVER_TIMEOUT_MIN_US: Final = 50_000
 FAST_FAILOVER_TIMEOUT_MAX_US: Final = 150_000
 
 
 @attrs.define(kw_only=True)
 class State:
-    """A node's memory. Figure 3.1's names where it has them."""
+    """The complete state of one Raft node. Fields from figure 3.1 keep their names."""
 
     config: Config
     node_id: NodeId
     incarnation: int
     rng: Rng
     now: Micros
-    # Persisted (§3.8), through the lane.
+    # Persistent state (§3.8). Changes are written through `write_queue`.
     hard_state: HardState
     log: Log
     configurations: ConfigurationHistory
-    snapshot: SnapshotMark | None  # named and durable
+    snapshot: SnapshotMark | None  # the current snapshot, whose metadata is durable
     write_queue: WriteQueue
-    # Volatile.
+    # Volatile state.
     role: Role
     commit_index: Index
     last_applied: Index
-    applying_index: Index = 0  # the last index of the outstanding Apply, or 0
-    applied_bytes: int = 0  # since the last snapshot
+    applying_index: Index = 0  # the last index of the pending `Apply`, or 0
+    applied_bytes: int = 0  # the size of the entries applied since the last snapshot
+    # The requests for which this node appended an entry as leader, in log order. Each is answered
+    # when its entry is applied.
     proposals: deque[tuple[EntryId, RequestId]] = attrs.field(
         factory=deque[tuple[EntryId, RequestId]]
-    )  # in the log, to be answered when applied; of this node's own leadership
+    )
     snapshots: SnapshotState = attrs.field(factory=SnapshotState)
-    # The reads that were ordered and are not answered yet, by `ReadEntries.read`.
+    # The pending `ReadEntries` actions, by id.
     entry_reads: dict[int, ReadEntries] = attrs.field(factory=dict[int, ReadEntries])
     follower_reads: FollowerReads = attrs.field(factory=FollowerReads)
     reads_awaiting_apply: deque[ReadableAt] = attrs.field(factory=deque[ReadableAt])
     ids_issued: int = 0
-    fast_failover_until: Micros = 0  # until then campaigns are repeated soon: the leader is dead
-    promised_until: Micros = 0  # until then no vote is granted (§6.4.1)
-    disk_full_since: Micros | None = None  # None while there is room
-    has_disk_reserve: bool = False  # matters while there is none: for commands that make room
-    failed: bool = False  # its disk; it is silent for good
-    is_traced: bool = False  # the host listens to what is done, and why
+    fast_failover_until: Micros = 0  # campaigns use short timeouts until then: the leader died
+    promised_until: Micros = 0  # the lease promise: the node does not vote until then (§6.4.1)
+    disk_full_since: Micros | None = None  # None while the disk has free space
+    has_disk_reserve: bool = False  # commands that free space may use the reserve of a full disk
+    failed: bool = False  # a write failed, and the node has stopped permanently
+    is_traced: bool = False  # emit `Trace` actions
     actions: list[Action] = attrs.field(factory=list[Action])
 
     @property
     def current_term(self) -> Term:
-        """The latest term seen (figure 3.1)."""
+        """The latest term that this node has seen (figure 3.1)."""
         return self.hard_state.current_term
 
     @property
@@ -89,41 +90,45 @@ class State:
 
     @property
     def has_unapplied_entries(self) -> bool:
-        """Whether this node knows of committed entries that it has not applied.
+        """True if this node knows of committed entries that it has not applied.
 
-        As a leader it would take no commands before it has.
+        As leader, it could serve no commands until it had applied them.
         """
         return self.last_applied < self.commit_index
 
     @property
     def has_disk_space(self) -> bool:
-        """Whether the disk takes further commands."""
+        """True if the disk has space for more commands."""
         return self.disk_full_since is None
 
     @property
     def disk_has_hung(self) -> bool:
-        """Whether a write has been outstanding for longer than an election timeout."""
+        """True if a write has been pending for longer than the minimum election timeout."""
         return self.write_queue.has_hung(self.now, self.config.election_timeout_min_us)
 
     @property
     def was_admitted(self) -> bool:
-        """Whether a configuration that is committed for certain holds, or held, this node."""
+        """True if this node is, or ever was, in a configuration that is certainly committed."""
         return self.hard_state.was_admitted or self.configurations.has_admitted(
             self.node_id, self.commit_index
         )
 
     def election_timeout(self) -> Micros:
-        """A random one (§3.4); later by half a range for each step below the best priority."""
+        """Return a random election timeout (§3.4).
+
+        Half of the timeout range is added for each priority level above this node's, so that
+        preferred nodes tend to campaign first.
+        """
         config = self.config
         low = config.election_timeout_min_us
         spread = config.election_timeout_max_us - low
-        steps_below = self.configurations.effective.priorities_above(self.node_id)
-        return low + int(self.rng.random() * spread) + steps_below * spread // 2
+        levels_above = self.configurations.effective.priorities_above(self.node_id)
+        return low + int(self.rng.random() * spread) + levels_above * spread // 2
 
     def campaign_timeout(self) -> Micros:
-        """How long a campaign waits for grants or votes; not long while the leader is known dead.
+        """Return a random timeout for a pre-vote or an election; a short one in a fast failover.
 
-        Two survivors that campaign at once split the votes (§3.4): chance spreads them again.
+        The randomness separates two candidates that have split the vote (§3.4).
         """
         if self.now >= self.fast_failover_until:
             return self.election_timeout()
@@ -131,26 +136,26 @@ class State:
         return FAST_FAILOVER_TIMEOUT_MIN_US + int(self.rng.random() * spread)
 
     def new_id(self) -> int:
-        """A number that this node never issued before, in this life or an earlier one."""
+        """Return an id that this node has never used before, even before a restart."""
         self.ids_issued += 1
         return self.incarnation << 32 | self.ids_issued
 
     def trace(
         self, record: Callable[Fields, Record], *args: Fields.args, **kwargs: Fields.kwargs
     ) -> None:
-        """Say that a step was done, if the host listens; else nothing is even built."""
+        """Emit a `Trace` of `record(*args, **kwargs)`, if tracing is enabled."""
         if self.is_traced:
             self.actions.append(Trace(self.current_term, record(*args, **kwargs)))
 
     def send(self, to: NodeId, message: Message) -> None:
-        """Send what attests no more than the current term, once that is durable."""
+        """Send a message as soon as the current term and vote are durable (§3.8)."""
         if self.write_queue.hard_state_seq <= self.write_queue.written_seq:
             self.actions.append(Send(to, message))
         else:
             self.write_queue.delay_message(Send(to, message), self.write_queue.hard_state_seq)
 
     def send_after(self, seq: int, to: NodeId, message: Message) -> None:
-        """Send what attests what the write `seq` makes durable."""
+        """Send a message as soon as the write `seq` is durable."""
         if seq <= self.write_queue.written_seq:
             self.actions.append(Send(to, message))
         else:

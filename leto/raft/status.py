@@ -1,7 +1,6 @@
-"""What may be seen of a node from outside: a view, not a copy.
+"""A read-only view of a node, for drivers, metrics, status pages and checkers.
 
-Responsible for what metrics, pages, drivers and checkers read. Every property
-is computed when it is asked for, so that it costs nothing until then.
+Each property is computed from the live state when it is read, so an unused view costs nothing.
 """
 
 from collections.abc import Mapping
@@ -23,36 +22,36 @@ from leto.raft.types import EntryId, Index, Micros, NodeId, Term
 
 
 class FollowerView(Protocol):
-    """What may be looked at of a follower, as its leader sees it now."""
+    """A live, read-only view of the leader's replication state for one follower."""
 
     @property
     def match_index(self) -> Index:
-        """Up to where the leader knows the logs to match."""
+        """The last index known to be durable on the follower and to match the leader's log."""
         ...
 
     @property
     def next_index(self) -> Index:
-        """From where on entries are to be sent."""
+        """The index of the next entry to send."""
         ...
 
     @property
     def mode(self) -> Mode:
-        """How entries reach the follower."""
+        """The replication mode: probe, replicate or snapshot."""
         ...
 
     @property
     def acked_round(self) -> int:
-        """The latest round that the follower has acknowledged."""
+        """The latest heartbeat round that the follower has acknowledged."""
         ...
 
     @property
     def appends_in_flight(self) -> int:
-        """How many AppendEntries with entries are not acknowledged yet."""
+        """The number of unacknowledged AppendEntries messages that carry entries."""
         ...
 
     @property
     def bytes_in_flight(self) -> int:
-        """The bytes of their entries."""
+        """The total size of the unacknowledged entries."""
         ...
 
 
@@ -61,7 +60,19 @@ _NO_FOLLOWERS: Final[Mapping[NodeId, FollowerView]] = MappingProxyType({})
 
 @attrs.frozen(kw_only=True)
 class FollowerStatus:
-    """A follower as its leader sees it."""
+    """A copy of the leader's replication state for one follower.
+
+    Attributes:
+        node_id: The follower's id.
+        match_index: The last index known to be durable on the follower and to match the leader's
+            log.
+        next_index: The index of the next entry to send.
+        mode: The replication mode.
+        last_ack_at: The time of the follower's last response, by the leader's clock.
+        acked_round: The latest heartbeat round that the follower has acknowledged.
+        appends_in_flight: The number of unacknowledged AppendEntries messages that carry entries.
+        bytes_in_flight: The total size of those entries.
+    """
 
     node_id: NodeId
     match_index: Index
@@ -69,13 +80,19 @@ class FollowerStatus:
     mode: Mode
     last_ack_at: Micros
     acked_round: int = 0
-    appends_in_flight: int = 0  # AppendEntries with entries, not acknowledged yet
+    appends_in_flight: int = 0
     bytes_in_flight: int = 0
 
 
 @attrs.frozen
 class SnapshotProgress:
-    """A leader's snapshot, of which the first bytes are here."""
+    """The progress of a snapshot that this node is receiving.
+
+    Attributes:
+        last_included: The last entry that the snapshot covers.
+        received_bytes: The number of bytes received so far.
+        size_bytes: The total size of the snapshot.
+    """
 
     last_included: EntryId
     received_bytes: int
@@ -84,7 +101,7 @@ class SnapshotProgress:
 
 @attrs.frozen
 class Status:
-    """A read-only view of a node; it changes as the node does."""
+    """A live, read-only view of a node, as returned by `Node.status`."""
 
     _state: State
 
@@ -100,7 +117,7 @@ class Status:
 
     @property
     def summary(self) -> tuple[RoleName, Term, Index, Index]:
-        """Role, term, commit index and applied index, for programs that look after every event."""
+        """The role, term, commit index and applied index; cheap enough to poll often."""
         state = self._state
         return (
             state.role.name,
@@ -111,7 +128,7 @@ class Status:
 
     @property
     def hard_state(self) -> HardState:
-        """The state on the node's disk, once all writes are done (§3.8)."""
+        """The term and the vote, including changes that are not durable yet (§3.8)."""
         return self._state.hard_state
 
     @property
@@ -121,28 +138,28 @@ class Status:
 
     @property
     def voted_for(self) -> NodeId | None:
-        """The candidate that the node voted for in that term."""
+        """The candidate that the node voted for in the current term, or None."""
         return self._state.hard_state.voted_for
 
     @property
     def leader(self) -> NodeId | None:
-        """The leader of that term, if known."""
+        """The leader of the current term, or None if it is unknown."""
         return self._state.leader
 
     @property
     def is_without_quorum(self) -> bool:
-        """Whether the node has heard of no quorum for so long that an operator may give the quorum up."""
+        """True if the node has been without a leader for long enough to allow a forced recovery."""
         return without_quorum_since(self._state) is not None
 
     @property
     def leader_seen_at(self) -> Micros | None:
-        """When a follower last heard its leader, by the follower's clock; None without a live leader."""
+        """When this follower last saw its leader; None if it is not following a live leader."""
         role = self._state.role
         return role.leader_seen_at if isinstance(role, Follower) else None
 
     @property
     def is_ready(self) -> bool:
-        """Whether the node leads and has committed an entry of its own term."""
+        """True if the node is the leader and has committed an entry of its own term."""
         role = self._state.role
         return isinstance(role, Leader) and self._state.commit_index >= role.noop_index
 
@@ -158,29 +175,29 @@ class Status:
 
     @property
     def lag(self) -> int:
-        """How many entries the node knows to be committed, and has not applied yet."""
+        """The number of entries that are known to be committed but are not applied here yet."""
         role, state = self._state.role, self._state
-        told = role.leader_commit if isinstance(role, Follower) else 0
-        return max(told, state.commit_index) - state.last_applied
+        leader_commit = role.leader_commit if isinstance(role, Follower) else 0
+        return max(leader_commit, state.commit_index) - state.last_applied
 
     @property
     def last_log(self) -> EntryId:
-        """The last entry of its log."""
+        """The id of the last log entry."""
         return self._state.log.last
 
     @property
     def first_index(self) -> Index:
-        """The first index that its log still holds, or will."""
+        """The index of the first log entry, or of the next one if the log is empty."""
         return self._state.log.first_index
 
     @property
     def log_bytes(self) -> int:
-        """The size of the log."""
+        """The total size of the log's entries, whether in memory or only on disk."""
         return self._state.log.size_bytes
 
     @property
     def log_memory_bytes(self) -> int:
-        """The size of the entries in memory: all of them, unless `Config.log_memory_bytes` is set."""
+        """The size of the entries that are in memory; see `Config.log_memory_bytes`."""
         return self._state.log.memory_bytes
 
     @property
@@ -190,22 +207,22 @@ class Status:
 
     @property
     def writes_outstanding(self) -> int:
-        """How many writes are not durable yet."""
+        """The number of `Write` actions that are not durable yet."""
         return self._state.write_queue.issued_seq - self._state.write_queue.written_seq
 
     @property
     def snapshot(self) -> SnapshotMark | None:
-        """The snapshot that counts."""
+        """The metadata of the current snapshot, or None."""
         return self._state.snapshot
 
     @property
     def configuration(self) -> Configuration:
-        """The effective configuration."""
+        """The effective configuration: the latest in the log, whether or not it is committed."""
         return self._state.configurations.effective
 
     @property
     def configuration_index(self) -> Index:
-        """Where the effective configuration stands in the log; 0 if it founded the cluster."""
+        """The log index of the effective configuration; 0 for the bootstrap configuration."""
         return self._state.configurations.effective_index
 
     @property
@@ -215,23 +232,23 @@ class Status:
 
     @property
     def possible_members(self) -> Mapping[NodeId, Member]:
-        """All that may be members: the latest removals may be rolled back (§4.1)."""
+        """The members by id, including nodes whose removal could still be rolled back (§4.1)."""
         return self._state.configurations.possible_members(self._state.commit_index)
 
     @property
     def was_admitted(self) -> bool:
-        """Whether a configuration that is committed for certain holds, or held, this node."""
+        """True if this node is, or ever was, in a configuration that is certainly committed."""
         return self._state.was_admitted
 
     @property
     def followers_by_id(self) -> Mapping[NodeId, FollowerView]:
-        """A leader's own records of its followers. They change with the next event."""
+        """Live views of a leader's followers, by id; empty on other nodes."""
         role = self._state.role
         return role.progress if isinstance(role, Leader) else _NO_FOLLOWERS
 
     @property
     def followers(self) -> tuple[FollowerStatus, ...]:
-        """A copy of what a leader knows of its followers."""
+        """A copy of a leader's replication state for each follower; empty on other nodes."""
         role = self._state.role
         if not isinstance(role, Leader):
             return ()
@@ -251,7 +268,7 @@ class Status:
 
     @property
     def incarnation(self) -> int:
-        """The number of this start of the node."""
+        """The number that identifies this start of the node; see `Restored`."""
         return self._state.incarnation
 
     @property
@@ -263,31 +280,31 @@ class Status:
 
     @property
     def proposals_outstanding(self) -> int:
-        """How many proposals of its own clients are not answered yet."""
+        """The number of requests whose entries this node has appended but not answered yet."""
         return len(self._state.proposals)
 
     @property
     def reads_outstanding(self) -> int:
-        """How many reads of its own clients are not answered yet."""
+        """The number of unanswered local read requests."""
         return len(pending_read_ids(self._state))
 
     @property
     def transfer_target(self) -> NodeId | None:
-        """The node to which this leader hands leadership over at the moment."""
+        """The target of the leadership transfer in progress, or None."""
         role = self._state.role
-        hand_over = role.leadership_transfer if isinstance(role, Leader) else None
-        return None if hand_over is None else hand_over.to
+        transfer = role.leadership_transfer if isinstance(role, Leader) else None
+        return None if transfer is None else transfer.to
 
     @property
     def is_transferring_for_full_disk(self) -> bool:
-        """Whether the leader hands over by itself, because full disks prevent commits."""
+        """True if the leader has started a leadership transfer because full disks block commits."""
         role = self._state.role
-        hand_over = role.leadership_transfer if isinstance(role, Leader) else None
-        return hand_over is not None and hand_over.request_id is None
+        transfer = role.leadership_transfer if isinstance(role, Leader) else None
+        return transfer is not None and transfer.request_id is None
 
     @property
     def leased_until(self) -> Micros | None:
-        """Until when the leader may answer reads alone, by its own clock and its last calculation (§6.4.1)."""
+        """The expiry of the leader's lease as last computed, or None if it has none (§6.4.1)."""
         state, role = self._state, self._state.role
         if not isinstance(role, Leader) or role.has_sent_timeout_now:
             return None
@@ -295,37 +312,40 @@ class Status:
 
     @property
     def promised_until(self) -> Micros:
-        """Until when the node grants no vote, by its own clock (§6.4.1)."""
+        """The time until which the node has promised not to vote, by its own clock (§6.4.1)."""
         return self._state.promised_until
 
     @property
     def snapshot_arriving(self) -> SnapshotProgress | None:
-        """How far a leader's snapshot has arrived."""
+        """The progress of the snapshot that is being received, or None."""
         receiving = self._state.snapshots.receiving
         if receiving is None:
             return None
-        mark = receiving.snapshot
-        return SnapshotProgress(mark.last_included, receiving.next_offset, mark.size_bytes)
+        snapshot = receiving.snapshot
+        return SnapshotProgress(snapshot.last_included, receiving.next_offset, snapshot.size_bytes)
 
     @property
     def has_disk_space(self) -> bool:
-        """Whether its disk takes more commands."""
+        """True if the disk has space for more commands."""
         return self._state.has_disk_space
 
     @property
     def growth_refusal(self) -> Refusal | None:
-        """Why the leader takes only commands that make room; None if it takes all."""
+        """The reason why a leader rejects commands that add data (full disks), or None."""
         role = self._state.role
         return check_disk_space(self._state, role) if isinstance(role, Leader) else None
 
     @property
     def disk_has_hung(self) -> bool:
-        """Whether the node is silent because a write has taken too long, as of the last event."""
+        """True if, at the last event, a write had been pending for longer than an election timeout.
+
+        The node ignores all messages while that lasts.
+        """
         return self._state.disk_has_hung
 
     @property
     def has_failed(self) -> bool:
-        """Whether the disk has failed, so that the node is silent for good."""
+        """True if a write has failed and the node has stopped permanently."""
         return self._state.failed
 
     # Names from earlier releases.

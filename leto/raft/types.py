@@ -1,46 +1,44 @@
-"""The vocabulary of consensus: terms, indexes, time, and the ids of nodes.
-
-Responsible for the few scalar types that every other module of `leto.raft`
-shares. It holds no rule, with one exception: how two log positions compare
-(§3.6.1), because that *is* what an `EntryId` means.
-"""
+"""The basic types of `leto.raft`: terms, log indexes, times and ids."""
 
 from typing import Final, NewType, Protocol, TypeAlias
 
 import attrs
 
 Term: TypeAlias = int
-"""A term of office (§3.3). Counts from 1; 0 is "before any election"."""
+"""An election term (§3.3). Terms start at 1; 0 means that there has been no election."""
 
 Index: TypeAlias = int
-"""A position in the log. Counts from 1; 0 is "before the log"."""
+"""A position in the log. The first entry has index 1; 0 is the position before it."""
 
 Micros: TypeAlias = int
-"""Microseconds of a monotonic clock whose zero means nothing."""
+"""A duration, or a time of a monotonic clock with an arbitrary origin, in microseconds."""
 
 NodeId = NewType("NodeId", int)
-"""64 bits, born with a node's data and gone with it: a wiped node is a stranger."""
+"""A 64-bit node id. It is created with the node's data, so a wiped node gets a new id."""
 
 Seq: TypeAlias = int
-"""The number of a write in a node's one ordered write lane. Counts from 1."""
+"""The sequence number of a `Write`. It starts at 1 each time the node starts."""
 
 RequestId: TypeAlias = int
-"""What a caller names its request by; comes back in the request's one answer."""
+"""An id that the driver chooses for a request, and that the request's `Answer` repeats."""
 
 
 @attrs.define(order=False, unsafe_hash=True)
 class EntryId:
-    """Where an entry stands: the term that created it and its index.
+    """The identity of a log entry, printed as `index@term`.
 
-    The order is the one of §3.6.1: the later term is more up to date, and in
-    the same term the longer log. Never mutated; `define`, not `frozen`: constructed
-    for every entry.
+    Ids are ordered by term and then by index, which is the "up to date" comparison of §3.6.1. Treat
+    them as immutable; the class is not frozen only because that would slow down construction.
+
+    Attributes:
+        term: The term in which the entry was created.
+        index: The entry's position in the log.
     """
 
     term: Term
     index: Index
 
-    # Written out: what attrs generates looks the fields up by name, at three times the cost.
+    # These methods are handwritten, because those that attrs generates are three times as slow.
     def __lt__(self, other: "EntryId") -> bool:
         return (self.term, self.index) < (other.term, other.index)
 
@@ -61,14 +59,14 @@ BEFORE_LOG: Final = EntryId(term=0, index=0)
 
 
 class Rng(Protocol):
-    """The seeded generator that a caller passes in; `random.Random` is one."""
+    """A random number generator, such as a seeded `random.Random`."""
 
     def random(self) -> float:
-        """A number in [0, 1)."""
+        """Return a random number in [0, 1)."""
         ...
 
     def getrandbits(self, k: int, /) -> int:
-        """`k` random bits."""
+        """Return a non-negative integer with `k` random bits."""
         ...
 
 

@@ -1,14 +1,14 @@
-"""The one ordered lane of writes: what is durable, and what waits for it (§3.8).
+"""The queue of writes to stable storage, and the messages that wait for them (§3.8).
 
-Responsible for collecting what one call of `handle` has to persist into one
-`Write`, for knowing how far the log is durable, and for holding back messages
-until what they attest is durable. It performs nothing.
+All changes to persistent state in one call of `Node.handle` are combined into one `Write`. The
+queue tracks how much of the log is durable, and delays each message until the state that it reports
+is durable. The driver does the I/O.
 
 Invariants:
-    1. `seq` grows by one a write; `written <= issued`.
-    2. `durable_index` never counts an entry that a later write truncated.
-    3. A held message leaves only when the write that it waits for is durable.
-    4. At most `DELAYED_MESSAGES_MAX` messages are held; beyond that the newest are lost.
+    1. Writes have consecutive sequence numbers, and `written_seq <= issued_seq`.
+    2. `durable_index` never includes an entry that a later write truncates.
+    3. A delayed message is released only when the write that it waits for is durable.
+    4. At most `DELAYED_MESSAGES_MAX` messages are delayed; further ones are dropped.
 """
 
 from collections import deque
@@ -21,50 +21,55 @@ from leto.raft.errors import EventOutOfOrder
 from leto.raft.types import Index, Micros, Seq
 
 DELAYED_MESSAGES_MAX = 4096
-"""Messages that may wait for the disk: far more than peers cause in an election
-timeout, after which a node whose disk hangs listens to them no more."""
+"""The maximum number of messages that wait for a write.
+
+It is far more than accumulate in one election timeout, after which a node with a hung disk ignores
+incoming messages.
+"""
 
 
 @attrs.define
 class _OutstandingWrite:
+    """A write that was passed to the driver and is not durable yet."""
+
     seq: Seq
-    last_index: Index  # where the log ends once this write is durable
+    last_index: Index  # the last log index once this write is durable
     issued_at: Micros
 
 
 @attrs.define
 class WriteQueue:
-    """The lane. `durable_index` is the index up to which the log is durable."""
+    """The pending writes of a node. The log is durable up to `durable_index`."""
 
     durable_index: Index
     issued_seq: Seq = 0
     written_seq: Seq = 0
-    hard_state_seq: Seq = 0  # the write that made term and vote what they are
-    next_write: Write | None = None  # what is recorded, to be issued at the end of the event
+    hard_state_seq: Seq = 0  # the write that contains the current term and vote
+    next_write: Write | None = None  # the write being assembled for the current event
     _appended: list[Entry] = attrs.field(factory=list[Entry])
     _outstanding: deque[_OutstandingWrite] = attrs.field(factory=deque[_OutstandingWrite])
     _delayed_messages: deque[tuple[Seq, Send]] = attrs.field(factory=deque[tuple[Seq, Send]])
 
     @property
     def latest_seq(self) -> Seq:
-        """The write that makes everything durable that has been recorded so far."""
+        """The sequence number of the write that completes all changes recorded so far."""
         return self.issued_seq if self.next_write is None else self.next_write.seq
 
     def has_hung(self, now: Micros, timeout_us: Micros) -> bool:
-        """Whether the oldest write has been outstanding for longer than that."""
+        """Return whether the oldest write has been pending for longer than `timeout_us`."""
         return bool(self._outstanding) and now - self._outstanding[0].issued_at > timeout_us
 
     def record_hard_state(self, hard_state: HardState) -> None:
-        """Term and vote have changed."""
+        """Add a new term or vote to the next write. Later messages wait for that write."""
         self._ensure_next_write().hard_state = hard_state
         self.hard_state_seq = self._ensure_next_write().seq
 
     def record_admission(self, hard_state: HardState) -> None:
-        """The node has been admitted: term and vote are what they were, and nothing waits."""
+        """Add a change of `was_admitted` to the next write. Messages do not wait for it."""
         self._ensure_next_write().hard_state = hard_state
 
     def record_truncation(self, index: Index) -> None:
-        """The log loses its entries from `index` on, durable or not."""
+        """Add a truncation at `index` to the next write, and lower the durable index."""
         write = self._ensure_next_write()
         assert not self._appended, "one write truncates before it appends"
         assert write.truncate_from is None, "one write truncates once"
@@ -74,24 +79,27 @@ class WriteQueue:
             outstanding.last_index = min(outstanding.last_index, index - 1)
 
     def record_entries(self, entries: tuple[Entry, ...]) -> None:
-        """The log has grown."""
+        """Add appended log entries to the next write."""
         self._ensure_next_write()
         self._appended.extend(entries)
 
     def record_chunk(self, chunk: SnapshotChunk) -> None:
-        """A chunk of a snapshot has arrived."""
+        """Add a received snapshot chunk to the next write."""
         self._ensure_next_write().chunk = chunk
 
-    def record_snapshot(self, mark: SnapshotMark) -> None:
-        """A snapshot is to be named."""
-        self._ensure_next_write().snapshot = mark
+    def record_snapshot(self, snapshot: SnapshotMark) -> None:
+        """Add a snapshot's metadata to the next write."""
+        self._ensure_next_write().snapshot = snapshot
 
     def record_cluster(self, cluster_id: int) -> None:
-        """The log belongs to another cluster from now on."""
+        """Add a change of the cluster id to the next write."""
         self._ensure_next_write().cluster_id = cluster_id
 
     def issue(self, last_index: Index, now: Micros) -> Write | None:
-        """What has been recorded, as one write; None if nothing was."""
+        """Return the assembled write and mark it as pending; None if nothing was recorded.
+
+        `last_index` is the last index of the log after this write.
+        """
         write = self.next_write
         if write is None:
             return None
@@ -103,10 +111,10 @@ class WriteQueue:
         return write
 
     def complete(self, seq: Seq) -> list[Action]:
-        """Writes up to `seq` are durable: returns the messages that waited for them.
+        """Mark the writes up to `seq` as durable, and return the messages that waited.
 
         Raises:
-            EventOutOfOrder: no such write is outstanding.
+            EventOutOfOrder: The write `seq` is not pending.
         """
         if not self.written_seq < seq <= self.issued_seq:
             raise EventOutOfOrder(
@@ -121,16 +129,17 @@ class WriteQueue:
         return released
 
     def delay_message(self, send: Send, after: Seq) -> None:
-        """Keep the message until write `after`, and whatever is held already, is durable."""
+        """Queue a message until the write `after` is durable, preserving the message order."""
         if len(self._delayed_messages) >= DELAYED_MESSAGES_MAX:
-            return  # any message may be lost; its sender's or receiver's timer asks again
+            return  # Raft tolerates lost messages; a timer causes a retry
         assert after <= self.latest_seq, (
             f"write {after} may never come: {self.latest_seq} is the latest"
         )
-        behind = self._delayed_messages[-1][0] if self._delayed_messages else 0
-        self._delayed_messages.append((max(after, behind), send))
+        previous_seq = self._delayed_messages[-1][0] if self._delayed_messages else 0
+        self._delayed_messages.append((max(after, previous_seq), send))
 
     def _ensure_next_write(self) -> Write:
+        """Return the write that is being assembled, creating it if necessary."""
         if self.next_write is None:
             self.next_write = Write(seq=self.issued_seq + 1)
         return self.next_write

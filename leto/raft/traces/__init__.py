@@ -1,14 +1,13 @@
-"""What a node did and why: a record for each step of the protocol.
+"""Trace records: one for each step of the protocol, for logging and debugging.
 
-Responsible for the shape of the records, which is stable: names and fields only
-grow (`docs/reference/trace-records.md`). They are built for a `Node` that is traced,
-and for no other; the rules say when. Nothing in a record is to be performed.
+A `Node` created with `traced=True` returns them in `Trace` actions. The format is stable: records
+and fields are added, but never removed or renamed. Each record's docstring is also its row in
+`docs/reference/trace-records.md`. Fields that hold node ids have the type `NodeId`, so that a
+formatter can show names instead.
 
-A record is a past participle with what it is about; ids of nodes are typed as such,
-so that a program that shows a record may put names in their place.
-
-Reading order: `reasons`, `elections`, `log`, `reads`, `snapshots`, `cluster` say what
-there is, by subject; `record` is all of it, `rendering` shows it.
+The records are defined by subject in `elections`, `log`, `reads`, `snapshots` and `cluster`.
+`reasons` has the reasons that they cite, `record` has their union, and `rendering` converts them to
+text and JSON values.
 """
 
 from leto.raft.traces.reasons import Reason

@@ -1,4 +1,4 @@
-"""The cluster: its configurations (chapter 4), hand-overs of its leadership (§3.10), a node's end."""
+"""Trace records for membership (chapter 4), leadership transfers (§3.10) and disk failure."""
 
 from typing import TypeAlias
 
@@ -9,7 +9,7 @@ from leto.raft.types import Index, NodeId
 
 @attrs.define
 class ConfigurationAppended:
-    """A configuration is effective (§4.1); while it is joint, so is `outgoing` (§4.3)."""
+    """A configuration took effect (§4.1); if it is joint, `outgoing` has the old voters."""
 
     index: Index
     voters: tuple[NodeId, ...]
@@ -40,42 +40,42 @@ class MemberPromoted:
 
 @attrs.define
 class SurvivorsAsked:
-    """An operator named these survivors: this node asks only them, and needs all their votes."""
+    """A forced recovery started: this node requests the votes of all survivors, and no others."""
 
     survivors: tuple[NodeId, ...]
 
 
 @attrs.define
 class QuorumGivenUp:
-    """An operator's order makes these survivors the whole cluster."""
+    """A forced recovery made these survivors the whole cluster."""
 
     survivors: tuple[NodeId, ...]
 
 
 @attrs.define
 class TransferStarted:
-    """The leader wants `target` to lead, and holds new proposals back (§3.10)."""
+    """The leader started a transfer to `target`, and rejects new proposals meanwhile (§3.10)."""
 
     target: NodeId
 
 
 @attrs.define
 class TransferAsked:
-    """The target has the whole log; the leader asks it to start an election."""
+    """The target has the whole log, so the leader sent it TimeoutNow."""
 
     target: NodeId
 
 
 @attrs.define
 class TransferGivenUp:
-    """The target did not win in time; this leader keeps leading."""
+    """The transfer timed out; this node remains the leader."""
 
     target: NodeId
 
 
 @attrs.define
 class DiskFailed:
-    """The disk has failed; the node takes no further part in the cluster."""
+    """A write failed, and the node has stopped permanently."""
 
     cause: str
 

@@ -1,4 +1,4 @@
-"""Elections: campaigns, votes and leaders (§3.4, §9.6)."""
+"""Trace records for elections and role changes (§3.4, §9.6)."""
 
 from typing import TypeAlias
 
@@ -10,12 +10,12 @@ from leto.raft.types import EntryId, Index, Micros, NodeId
 
 @attrs.define
 class ElectionTimedOut:
-    """This node has heard no leader for an election timeout, and wants to campaign (§3.4)."""
+    """The election timeout expired, and this node starts a campaign (§3.4)."""
 
 
 @attrs.define
 class LeaderDied:
-    """The leader's process has died; this node campaigns at `campaign_at` of its own clock."""
+    """The leader's process died; this node will campaign at `campaign_at`, by its own clock."""
 
     leader: NodeId
     campaign_at: Micros
@@ -23,14 +23,14 @@ class LeaderDied:
 
 @attrs.define
 class CampaignPutOff:
-    """This node postpones its candidacy."""
+    """The election timeout expired, but this node postponed its campaign."""
 
     reason: Reason
 
 
 @attrs.define
 class PreVoteAsked:
-    """This node asks every voter whether the voter would vote for this node (§9.6)."""
+    """This node sent PreVote to the other voters (§9.6)."""
 
     last: EntryId
 
@@ -52,7 +52,7 @@ class PreVoteRefused:
 
 @attrs.define
 class PreVoteCounted:
-    """A voter would vote for this node; `grants` voters would so far, this node included."""
+    """A voter granted its pre-vote; `grants` is the total so far, including this node's own."""
 
     voter: NodeId
     grants: int
@@ -60,7 +60,7 @@ class PreVoteCounted:
 
 @attrs.define
 class VoteAsked:
-    """This node asks every voter for its vote, once its own vote is durable (§3.4)."""
+    """This node sends RequestVote to the other voters, once its own vote is durable (§3.4)."""
 
     last: EntryId
     is_transfer: bool
@@ -68,14 +68,14 @@ class VoteAsked:
 
 @attrs.define
 class VoteGranted:
-    """This node votes for the candidate; the answer leaves once the vote is durable."""
+    """This node voted for the candidate; the response is sent once the vote is durable."""
 
     candidate: NodeId
 
 
 @attrs.define
 class VoteRefused:
-    """This node does not vote for the candidate."""
+    """This node denied the candidate its vote."""
 
     candidate: NodeId
     reason: Reason
@@ -91,41 +91,41 @@ class VoteCounted:
 
 @attrs.define
 class BecameFollower:
-    """This node follows `leader`; None if the term has no leader yet."""
+    """This node became a follower of `leader`, which is None if no leader is known yet."""
 
     leader: NodeId | None
 
 
 @attrs.define
 class BecamePreCandidate:
-    """This node asks for pre-votes."""
+    """This node became a pre-candidate."""
 
 
 @attrs.define
 class BecameCandidate:
-    """This node is a candidate in the new term."""
+    """This node became a candidate in a new term."""
 
 
 @attrs.define
 class BecameLeader:
-    """This node leads the term, whose first entry is at `noop_index`."""
+    """This node became the leader; the first entry of its term is at `noop_index`."""
 
     noop_index: Index
 
 
 @attrs.define
 class SteppedDown:
-    """This node has stopped leading."""
+    """This node stepped down as leader."""
 
     reason: Reason
 
 
 @attrs.define
 class MessageIgnored:
-    """This node ignores a message and does not answer it."""
+    """This node ignored a message without responding."""
 
     sender: NodeId
-    message: str  # its type's name
+    message: str  # the name of the message's class
     reason: Reason
 
 

@@ -1,4 +1,4 @@
-"""The log: what is appended, dropped, agreed on, committed and applied."""
+"""Trace records for appending, truncating, replicating, committing and applying log entries."""
 
 from typing import TypeAlias
 
@@ -9,7 +9,7 @@ from leto.raft.types import EntryId, Index, NodeId
 
 @attrs.define
 class EntriesAppended:
-    """The entries `first` to `last` are in the log, durable or not."""
+    """The entries `first` to `last` were appended to the log; they may not be durable yet."""
 
     first: EntryId
     last: EntryId
@@ -17,14 +17,14 @@ class EntriesAppended:
 
 @attrs.define
 class LogTruncated:
-    """The entries from `first_dropped` on contradicted the leader's log and were removed."""
+    """The entries from `first_dropped` on conflicted with the leader's log and were removed."""
 
     first_dropped: Index
 
 
 @attrs.define
 class LogReplaced:
-    """The log now begins after a snapshot that a leader has sent."""
+    """A snapshot from the leader replaced the whole log."""
 
     last_included: EntryId
 
@@ -38,7 +38,7 @@ class LogCompacted:
 
 @attrs.define
 class EntriesRejected:
-    """The leader's entries do not fit: this node's log lacks or contradicts `prev`."""
+    """The consistency check failed: this node's log does not contain `prev`."""
 
     leader: NodeId
     prev: EntryId
@@ -47,7 +47,7 @@ class EntriesRejected:
 
 @attrs.define
 class FollowerMatched:
-    """The follower's log agrees with the leader's up to `match_index`."""
+    """The follower's log matches the leader's up to `match_index`."""
 
     follower: NodeId
     match_index: Index
@@ -55,7 +55,7 @@ class FollowerMatched:
 
 @attrs.define
 class FollowerBackedUp:
-    """The follower's log does not agree yet; the leader tries again at `next_index`."""
+    """The follower reported a conflict; the leader retries from `next_index`."""
 
     follower: NodeId
     next_index: Index

@@ -1,4 +1,4 @@
-"""Reads, and the leases that spare them a round (§6.4)."""
+"""Trace records for ReadIndex and leases (§6.4)."""
 
 from typing import TypeAlias
 
@@ -9,7 +9,7 @@ from leto.raft.types import Index, Micros, NodeId, RequestId
 
 @attrs.define
 class ReadsIssued:
-    """`reads` reads wait at `index` until a quorum acknowledges `round` (§6.4)."""
+    """The leader started heartbeat `round` to confirm `reads` reads at `index` (§6.4)."""
 
     round: int
     index: Index
@@ -18,7 +18,7 @@ class ReadsIssued:
 
 @attrs.define
 class ReadsConfirmed:
-    """A quorum has acknowledged `round`."""
+    """A quorum acknowledged `round`, which confirms the batch of reads."""
 
     round: int
     index: Index
@@ -35,7 +35,7 @@ class ReadReleased:
 
 @attrs.define
 class ReadIndexAsked:
-    """This node asks the leader for a read index, for `reads` reads."""
+    """This follower requested a read index from the leader, for a batch of `reads` reads."""
 
     leader: NodeId
     reads: int
@@ -43,14 +43,14 @@ class ReadIndexAsked:
 
 @attrs.define
 class LeaseExtended:
-    """Until then, by its own clock, this leader answers reads without asking others (§6.4.1)."""
+    """The leader's lease now lasts until `until`, by its own clock (§6.4.1)."""
 
     until: Micros
 
 
 @attrs.define
 class LeaseVoided:
-    """This leader asked another node to lead, and has no lease for the rest of the term."""
+    """The leader sent TimeoutNow, and has no lease for the rest of the term."""
 
 
 ReadStep: TypeAlias = (

@@ -1,10 +1,10 @@
-"""Why a step was not taken, or a leadership ended: the words for it."""
+"""The reasons that trace records cite."""
 
 from enum import Enum
 
 
 class Reason(Enum):
-    """Why something was refused, ignored, put off or given up."""
+    """The reason for a denied vote, an ignored message, a postponed campaign or a step-down."""
 
     LOG_BEHIND = "the log asked about is behind this one"
     VOTED_FOR_ANOTHER = "this term's vote is given"

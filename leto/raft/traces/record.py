@@ -1,4 +1,4 @@
-"""All the records there are."""
+"""The union of all trace record types."""
 
 from typing import TypeAlias
 

@@ -1,4 +1,4 @@
-"""A record as others take it: a step's name, values that fit JSON, a line for the eyes."""
+"""Conversion of trace records to step names, JSON values and lines of text."""
 
 import re
 from collections.abc import Callable
@@ -19,12 +19,15 @@ _NODE_TYPES: Final = (NodeId, NodeId | None, tuple[NodeId, ...])
 
 
 def step_of(record: Record) -> str:
-    """The step's stable name, such as `vote_refused`."""
+    """Return the record's stable name in snake case, such as `vote_refused`."""
     return re.sub(r"(?<!^)(?=[A-Z])", "_", type(record).__name__).lower()
 
 
 def fields_of(record: Record) -> dict[str, Value]:
-    """What it is about, as values that fit JSON: an entry is `index@term`, a reason its name."""
+    """Return the record's fields as JSON-compatible values.
+
+    An entry id becomes `index@term`, and a reason becomes its name in lower case.
+    """
     return {
         field.name: _to_json_value(getattr(record, field.name))
         for field in attrs.fields(type(record))
@@ -32,23 +35,25 @@ def fields_of(record: Record) -> dict[str, Value]:
 
 
 def describe(record: Record, name_of: NameOf) -> str:
-    """One line for the eyes."""
-    about = [
+    """Format the record as one human-readable line, using `name_of` to turn node ids into names."""
+    fields = [
         _format_field(field, getattr(record, field.name), name_of)
         for field in attrs.fields(type(record))
     ]
     step = step_of(record).replace("_", " ")
-    return f"{step}: {' '.join(about)}" if about else step
+    return f"{step}: {' '.join(fields)}" if fields else step
 
 
 def _format_field(field: "attrs.Attribute[_Field]", value: _Field, name_of: NameOf) -> str:
+    """Format one field as `name=value`, or a reason as its description."""
     if isinstance(value, Reason):
         return value.value
-    shown = _format_node_names(value, name_of) if field.type in _NODE_TYPES else value
-    return f"{field.name}={shown}"
+    formatted = _format_node_names(value, name_of) if field.type in _NODE_TYPES else value
+    return f"{field.name}={formatted}"
 
 
 def _format_node_names(value: _Field, name_of: NameOf) -> str:
+    """Format a node id or a tuple of ids as names; None and an empty tuple become "nobody"."""
     if isinstance(value, tuple):
         return ",".join(map(name_of, value)) or "nobody"
     return name_of(NodeId(value)) if isinstance(value, int) else "nobody"
@@ -61,6 +66,6 @@ def _to_json_value(value: _Field) -> Value:
         case Reason():
             return value.name.lower()
         case tuple():
-            return [int(number) for number in value]
+            return [int(node_id) for node_id in value]
         case _:
             return value

@@ -1,4 +1,4 @@
-"""Snapshots: taken, sent, received (chapter 5)."""
+"""Trace records for taking, sending and receiving snapshots (chapter 5)."""
 
 from typing import TypeAlias
 
@@ -9,14 +9,14 @@ from leto.raft.types import EntryId, NodeId
 
 @attrs.define
 class SnapshotOrdered:
-    """The state machine must write a snapshot as of this entry."""
+    """This node requested a snapshot of the state machine at `last_included`."""
 
     last_included: EntryId
 
 
 @attrs.define
 class SnapshotNamed:
-    """The write that names the snapshot is durable: from now on the snapshot counts."""
+    """The snapshot's metadata is durable, so it is now the current snapshot."""
 
     last_included: EntryId
 
@@ -39,7 +39,7 @@ class SnapshotSent:
 
 @attrs.define
 class SnapshotSendAbandoned:
-    """The leader stops sending this snapshot: entries or a newer snapshot will do better."""
+    """The transfer timed out and a newer snapshot exists, so the leader abandoned this one."""
 
     follower: NodeId
     last_included: EntryId
@@ -47,7 +47,7 @@ class SnapshotSendAbandoned:
 
 @attrs.define
 class SnapshotReceiveStarted:
-    """A leader sends a snapshot; this node already had the part up to `offset`."""
+    """This node started to receive a snapshot, of which it already had `offset` bytes."""
 
     leader: NodeId
     last_included: EntryId
@@ -56,7 +56,7 @@ class SnapshotReceiveStarted:
 
 @attrs.define
 class SnapshotSpoiled:
-    """The received snapshot has a wrong checksum; this node asks for the snapshot again."""
+    """The received snapshot has a wrong checksum, so the transfer starts over."""
 
     leader: NodeId
     last_included: EntryId
@@ -64,7 +64,7 @@ class SnapshotSpoiled:
 
 @attrs.define
 class SnapshotInstalled:
-    """The snapshot has arrived completely; it replaces the log once a durable write names it."""
+    """The snapshot was received completely; it replaces the log once its metadata is durable."""
 
     leader: NodeId
     last_included: EntryId
