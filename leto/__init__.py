@@ -1,12 +1,26 @@
-"""Leto: everything that can be computed.
+"""Leto's sans-IO core: Raft, and a replicated key-value server built on it.
 
-A Raft-replicated key-value server without a clock, dice, files, sockets or threads: whatever those would
-bring arrives as an event, and whatever they should do leaves as an action. `leto_sim` is a
-deterministic world for it, `leto_adapters` the real one; this package knows neither.
+This package uses no clock, global randomness, files, sockets or threads. Inputs arrive as events,
+and effects are returned as actions. `leto_sim` runs it in a deterministic simulator, and
+`leto_adapters` on a real operating system; it imports neither.
 
-Reading order, from the bottom up: `raft` is consensus, `resp` the Redis protocol, `wire` what
-nodes say as bytes, `wal` the log on disk as bytes, `kv` the commands, `server` a whole node.
-`machine` is what a state machine is, `replicated` makes one of a class with fields and commands,
-`sessions` wrap one, `steps` are how what takes long is done, `ropes` how long strings are joined, `checksums` how they are summed up,
-`recursion_limit` is what a command has of Python's, `control_commands` is what the log itself says to a machine, and `version` is Leto's number: these stand apart.
+The subpackages, from the bottom up:
+    - `raft`: the consensus algorithm.
+    - `resp`: the Redis protocol.
+    - `wire`: the encoding of messages between nodes.
+    - `wal`: the write-ahead log and the snapshot files.
+    - `kv`: the key-value state machine and its commands.
+    - `server`: a complete node.
+
+For applications that replicate their own state:
+    - `machine`: the state machine interface.
+    - `replicated`: builds a state machine from a class with fields and commands.
+    - `sessions`: exactly-once execution for any state machine.
+
+Utilities:
+    - `steps`: incremental execution of long operations.
+    - `ropes` and `checksums`: joining and checksumming large byte strings cheaply.
+    - `recursion_limit`: a recursion limit for commands that is the same on all nodes.
+    - `control_commands`: command levels, and the commands that the server itself logs.
+    - `version`: the version number.
 """

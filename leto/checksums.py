@@ -1,6 +1,8 @@
-"""CRC-32 of what has a long string in it: that is gone through once, however often it is sent and written.
+"""CRC-32 over lists of byte strings, reusing the checksums of large ones.
 
-The polynomials are those of zlib's `crc32`: the lowest power is the highest bit.
+A large value is scanned only once, however often it is sent or written: its checksum is combined
+with those of the surrounding bytes, as in zlib's `crc32_combine`. Polynomials use zlib's reflected
+bit order, in which the highest bit is the lowest power.
 """
 
 from collections.abc import Iterable
@@ -13,7 +15,7 @@ _BITS_PER_BYTE: Final = 8
 
 
 class Checksummed:
-    """A long string whose CRC-32 is known."""
+    """A large byte string together with its CRC-32."""
 
     __slots__ = ("checksum", "data")
 
@@ -29,7 +31,7 @@ Part: TypeAlias = bytes | Checksummed
 
 
 def crc32_of_parts(parts: Iterable[Part], checksum: int = 0) -> int:
-    """The CRC-32 of all of these, behind what has that `checksum`."""
+    """Return the CRC-32 of the concatenated parts, continuing from the running `checksum`."""
     for part in parts:
         if isinstance(part, Checksummed):
             checksum = crc32_combine(checksum, part.checksum, len(part))
@@ -39,33 +41,37 @@ def crc32_of_parts(parts: Iterable[Part], checksum: int = 0) -> int:
 
 
 def join_parts(parts: list[Part]) -> bytes:
-    """The string that short parts are together: only long ones are summed up before."""
+    """Concatenate parts, which must all be plain bytes. Only large parts are ever `Checksummed`."""
     return b"".join(cast("list[bytes]", parts))
 
 
 def raw_parts(parts: Iterable[Part]) -> list[bytes]:
-    """The parts themselves."""
+    """Return the bytes of each part, without any checksum."""
     return [part.data if isinstance(part, Checksummed) else part for part in parts]
 
 
-def crc32_combine(first: int, second: int, second_bytes: int) -> int:
-    """The CRC-32 of two strings, by those of each: the first one is moved up by the second's length."""
-    factor, power = _ONE, _ONE >> 1  # x to the power of 0, and of 1
+def crc32_combine(first_crc: int, second_crc: int, second_bytes: int) -> int:
+    """Return the CRC-32 of two concatenated strings, given the CRC-32 of each.
+
+    The result is `first_crc * x ** (8 * second_bytes) + second_crc` modulo the CRC polynomial. The
+    power is computed by repeated squaring.
+    """
+    factor, power = _ONE, _ONE >> 1  # the polynomials 1 and x
     bits = second_bytes * _BITS_PER_BYTE
     while bits:
         if bits & 1:
             factor = _multiply(factor, power)
         power = _multiply(power, power)
         bits >>= 1
-    return _multiply(factor, first) ^ second
+    return _multiply(factor, first_crc) ^ second_crc
 
 
-def _multiply(one: int, other: int) -> int:
-    """Multiply two polynomials, modulo that of CRC-32."""
+def _multiply(left: int, right: int) -> int:
+    """Multiply two polynomials over GF(2), modulo the CRC-32 polynomial."""
     product, bit = 0, _ONE
     while bit:
-        if one & bit:
-            product ^= other
-        other = other >> 1 ^ _POLYNOMIAL if other & 1 else other >> 1
+        if left & bit:
+            product ^= right
+        right = right >> 1 ^ _POLYNOMIAL if right & 1 else right >> 1
         bit >>= 1
     return product

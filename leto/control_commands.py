@@ -1,53 +1,59 @@
-"""What the log itself tells a state machine, between the requests of clients.
+"""Command levels, and the control commands that the server itself puts into the log.
 
-    DATABASE 0 LEVEL number            every node follows commands of that level
-    DATABASE 0 CLOCK milliseconds      from here on, Unix time is that much more than the log's stamps
+    DATABASE 0 LEVEL number          all nodes support this command level
+    DATABASE 0 CLOCK milliseconds    from here on, Unix time = log timestamp + milliseconds
 
-A node that does not know a request would skip it, and hold other data from then on. So every node says
-which command level it follows, and a leader takes a newer request only when all members follow its level.
+A *command level* is a version number for the behaviour of replicated commands. A node that skipped
+an unknown command would diverge from the others. So each node reports the level that it supports,
+and a leader accepts a command only if all members support that command's level.
 """
 
 from typing import Final
 
 COMMAND_LEVEL: Final = 6
-"""The level of this version: every command of `leto.kv`, as it is there.
+"""The command level of this version, which covers the current behaviour of all of `leto.kv`.
 
-A write that comes after a release begins a new level; so does an option of an older command
-(`leto.kv.required_command_level`), and whatever a write stores or answers otherwise.
+After a release, a new level is needed for a new write command, for a new option of an existing one
+(`leto.kv.required_command_level`), and for any change to what a write stores or replies.
 """
 
 CONTROL_COMMANDS_LEVEL: Final = 2
-"""The level of the nodes that know the requests which servers make: these words, `FORWARDED`, `AS`, transactions
-and the words of `leto.kv.machine`.
+"""The level that introduced the requests that servers generate.
+
+These are the control commands, `FORWARDED`, `AS`, transactions, and the internal commands of
+`leto.kv.machine`.
 """
 
 SHARDING_LEVEL: Final = 5
-"""The level of the nodes that know groups: see `leto.kv.sharding`."""
+"""The level that introduced shards; see `leto.kv.sharding`."""
 
 SESSION_OWNERS_LEVEL: Final = 6
-"""The level from which a session belongs to the user who opened it: see `leto.kv.requests.sessions`."""
+"""The level from which a session belongs to the user who opened it.
+
+See `leto.kv.requests.sessions`.
+"""
 
 EXACT_SESSION_REPLIES_LEVEL: Final = 6
 """The level from which replies in a session keep the digits that do not fit into a double."""
 
 PROGRAMS_LEVEL: Final = 4
-"""The last level that has changed something for the state machines of programs. Their logs need no higher one."""
+"""The last level that affects application state machines. Their logs need no higher level."""
 
 DATABASE: Final = b"DATABASE"
 LEVEL: Final = b"LEVEL"
 CLOCK: Final = b"CLOCK"
 
 
-def control_command(*words: bytes) -> tuple[bytes, ...]:
-    """A request of the server's own, which no client can send."""
-    return (DATABASE, b"0", *words)
+def control_command(*args: bytes) -> tuple[bytes, ...]:
+    """Build a control command from its arguments. Clients cannot send such a command."""
+    return (DATABASE, b"0", *args)
 
 
 def level_command(level: int) -> tuple[bytes, ...]:
-    """Say that every node follows this command level."""
+    """Build the control command that declares that all nodes support `level`."""
     return control_command(LEVEL, b"%d" % level)
 
 
 def clock_command(correction_ms: int) -> tuple[bytes, ...]:
-    """Say by how much Unix time is more than the stamps."""
+    """Build the control command that sets the offset from log timestamps to Unix time."""
     return control_command(CLOCK, b"%d" % correction_ms)

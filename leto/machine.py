@@ -1,42 +1,66 @@
-"""What a replicated state machine is: three methods, and a fourth for large ones.
+"""The interface of a replicated state machine.
 
-Responsible for the shape that every machine has. The core does not know it
-(`leto.raft` hands out entries); drivers, sessions and the simulator do.
+The Raft core (`leto.raft`) never calls a state machine: it only returns committed entries to its
+driver. Drivers, client sessions and the simulator use the protocols defined here.
 """
 
 from typing import Protocol, runtime_checkable
 
 
 class SnapshotUnreadable(ValueError):
-    """The bytes are not a snapshot, of another version, or not a whole one."""
+    """An error from `restore`: the snapshot is invalid, incomplete or of another version."""
 
 
 class StateMachine(Protocol):
-    """What is replicated: the same commands in the same order make the same machine.
+    """The application state that Raft replicates.
 
-    So it must not read a clock, throw dice, or depend on the order of a set.
+    Every node applies the same commands in the same order, and must reach the same state. An
+    implementation must therefore be deterministic: no clocks, no random numbers, no iteration over
+    sets.
     """
 
     def apply(self, command: bytes) -> bytes:
-        """Perform a committed command; return its result. Never raises on a client's bytes."""
+        """Execute a committed command.
+
+        Report an invalid command in the result. Do not raise an exception for bytes that a client
+        can send.
+
+        Args:
+            command: The bytes that were proposed.
+
+        Returns:
+            The result for the client that proposed the command.
+        """
         ...
 
     def snapshot(self) -> bytes:
-        """The content as it is now. Equal machines give equal bytes."""
+        """Serialize the current state.
+
+        Returns:
+            Bytes that `restore` accepts. Equal states must produce equal bytes.
+        """
         ...
 
     def restore(self, content: bytes) -> None:
-        """Replace the content by that of a snapshot."""
+        """Replace the current state with the state in a snapshot.
+
+        Args:
+            content: Bytes that `snapshot` returned, on this node or on another.
+
+        Raises:
+            SnapshotUnreadable: `content` is not a complete snapshot of a supported version.
+        """
         ...
 
 
 @runtime_checkable
 class UndoingMachine(StateMachine, Protocol):
-    """One that takes back itself what a command had changed when `apply` raised.
+    """A state machine that can roll back a command that raised an exception.
 
-    Any other machine is restored from a copy then, which takes the longer the more it holds.
+    A machine without `undo` is restored from a copy instead, which takes time proportional to the
+    size of its state.
     """
 
     def undo(self) -> None:
-        """Be what the machine was before the last `apply`, which has raised."""
+        """Roll back the changes of the last call to `apply`, which raised an exception."""
         ...

@@ -1,7 +1,7 @@
-"""How deep a command may go into Python's stack: as deep on every node.
+"""A recursion limit for commands that is the same on every node.
 
-Responsible for one case: what has raised `RecursionError` where it was called. How deep the stack was by then
-differs with what the node was doing, so another node may have done the same without an error.
+Whether a command raises `RecursionError` depends on how deep the stack already was, which differs
+between nodes. Retrying such a command with the full limit makes the outcome deterministic.
 """
 
 import sys
@@ -11,18 +11,18 @@ from typing import TypeVar
 ResultT = TypeVar("ResultT")
 
 
-def call_with_full_stack(do: Callable[[], ResultT]) -> ResultT:
-    """Do something with the stack that a new thread would have.
+def call_with_full_stack(function: Callable[[], ResultT]) -> ResultT:
+    """Call `function` with the whole recursion limit available, as if the stack were empty.
 
-    That is more than any node has left when a command comes. So what went through on one of them goes through
-    here, and what fails here has failed on all.
+    That is more than any node has left when it applies a command. So a call that succeeded on any
+    node succeeds here, and a call that fails here has failed on all nodes.
     """
-    frame, depth = sys._getframe(), 0  # noqa: SLF001 - there is no other way to count them
+    frame, depth = sys._getframe(), 0  # noqa: SLF001 - there is no other way to get the depth
     while (outer := frame.f_back) is not None:
         frame, depth = outer, depth + 1
     limit = sys.getrecursionlimit()
     sys.setrecursionlimit(depth + limit)
     try:
-        return do()
+        return function()
     finally:
         sys.setrecursionlimit(limit)

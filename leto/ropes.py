@@ -1,7 +1,7 @@
-"""Strings of many megabytes: copied as seldom as can be, and little by little.
+"""Handling of multi-megabyte byte strings with few copies, and without long pauses.
 
-Responsible for putting a long string together while others have their turn. To copy 32 MB at once
-takes up to 30 ms, most of it for memory that is new to the process.
+Copying 32 MB at once blocks the event loop for up to 30 ms, mostly for page faults. So large
+strings are passed around as ropes (lists of parts), and are joined incrementally if they must be.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,14 +13,14 @@ from leto.checksums import Checksummed
 from leto.steps import Steps
 
 LONG_BYTES: Final = 1 << 20
-"""A string with more of them is copied in steps, if at all."""
+"""The size above which a string is *long*: it is copied only if necessary, and then in steps."""
 
 _STEP_BYTES: Final = 512 << 10
-_PREALLOCATION_RATIO_MAX: Final = 64  # bytes for each that has come
+_PREALLOCATION_RATIO_MAX: Final = 64  # bytes allocated for each byte received
 
 
 class Rope:
-    """Strings, or ropes, that stand for what they are joined, and are not joined yet."""
+    """A byte string stored as a list of parts that have not been concatenated."""
 
     __slots__ = ("_size_bytes", "parts")
 
@@ -38,37 +38,38 @@ class Rope:
 
     @property
     def is_long(self) -> bool:
-        """Whether it is to be joined in steps."""
+        """True if the rope is so large that it should be joined in steps."""
         return self._size_bytes > LONG_BYTES
 
     def joined(self) -> bytes:
-        """The string."""
+        """Concatenate the parts in a single step."""
         return b"".join(self.parts)
 
     def join_in_steps(self) -> Steps[Checksummed]:
-        """Join the parts of a long string in steps, and compute its checksum."""
-        growing = FixedSizeBuffer(self._size_bytes)
-        checksum = taken_bytes = 0  # of these in this step
+        """Concatenate the parts and compute their CRC-32, yielding after every `_STEP_BYTES`."""
+        buffer = FixedSizeBuffer(self._size_bytes)
+        checksum = step_bytes = 0
         for part in self.parts:
-            for at in range(0, len(part), _STEP_BYTES):
-                piece = part[at : at + _STEP_BYTES] if len(part) > _STEP_BYTES else part
-                growing.add(piece)
-                checksum = crc32(piece, checksum)
-                taken_bytes += len(piece)
-                if taken_bytes >= _STEP_BYTES:
-                    taken_bytes = 0
+            for offset in range(0, len(part), _STEP_BYTES):
+                chunk = part[offset : offset + _STEP_BYTES] if len(part) > _STEP_BYTES else part
+                buffer.add(chunk)
+                checksum = crc32(chunk, checksum)
+                step_bytes += len(chunk)
+                if step_bytes >= _STEP_BYTES:
+                    step_bytes = 0
                     yield
-        return Checksummed(growing.getvalue(), checksum)
+        return Checksummed(buffer.getvalue(), checksum)
 
 
 Body: TypeAlias = bytes | Rope
-"""Some bytes; if there are many, perhaps in parts."""
+"""A byte string, either contiguous or as a rope."""
 
 
 class FixedSizeBuffer:
-    """A string of a known length that comes in pieces: each is copied once, as it comes.
+    """A buffer for a string of known size that arrives in chunks. Each chunk is copied once.
 
-    The memory for all of it is asked for when a small part is there: so a sender cannot take it by only announcing a size.
+    The full size is allocated only after a fraction of it has arrived, so that a peer cannot
+    exhaust memory just by announcing a large size.
     """
 
     __slots__ = ("_buffer", "_early_chunks", "_size_bytes", "missing_bytes")
@@ -81,11 +82,11 @@ class FixedSizeBuffer:
 
     @property
     def received_bytes(self) -> int:
-        """How many of its bytes have come."""
+        """The number of bytes received so far."""
         return self._size_bytes - self.missing_bytes
 
     def consume(self, data: bytes) -> bytes:
-        """Take in what of this belongs to the string; return what comes behind it."""
+        """Append as much of `data` as fits, and return the rest."""
         missing_bytes = self.missing_bytes
         if len(data) <= missing_bytes:
             self.add(data)
@@ -93,39 +94,39 @@ class FixedSizeBuffer:
         self.add(data[:missing_bytes])
         return data[missing_bytes:]
 
-    def add(self, piece: bytes) -> None:
-        """Take in the next piece; it must not have more than is missing."""
-        self.missing_bytes -= len(piece)
+    def add(self, chunk: bytes) -> None:
+        """Append a chunk, which must not be larger than `missing_bytes`."""
+        self.missing_bytes -= len(chunk)
         if self._buffer is not None:
-            self._buffer.write(piece)
+            self._buffer.write(chunk)
             return
-        self._early_chunks.append(piece)
+        self._early_chunks.append(chunk)
         if self.received_bytes * _PREALLOCATION_RATIO_MAX >= self._size_bytes:
-            # Zeros take no memory before something is written over them. `BytesIO` does so in
-            # place, since no other object refers to them, and hands out the very object in the end.
+            # Zeroed pages take no physical memory until they are written. `BytesIO` holds the only
+            # reference to these bytes, so it writes in place, and `getvalue` does not copy them.
             self._buffer = BytesIO(bytes(self._size_bytes))
             self._buffer.writelines(self._early_chunks)
             self._early_chunks.clear()
 
     def getvalue(self) -> bytes:
-        """The string, when nothing is missing."""
+        """Return the string, which must be complete."""
         assert self._buffer is not None, "all of it has come"
         return self._buffer.getvalue()
 
 
 def join_short(bodies: Sequence[Body]) -> list[bytes]:
-    """Join the short bodies between long strings; the long strings stay parts of their own."""
-    if len(bodies) == 1 and isinstance(bodies[0], bytes):  # as most often
+    """Concatenate each run of short parts, and leave long parts separate to avoid copying them."""
+    if len(bodies) == 1 and isinstance(bodies[0], bytes):  # the most common case
         return [bodies[0]]
     rope = Rope(bodies)
     if not rope.is_long:
         return [rope.joined()]
     joined: list[bytes] = []
-    short: list[bytes] = []
+    short_run: list[bytes] = []
     for part in rope.parts:
         if len(part) <= LONG_BYTES:
-            short.append(part)
+            short_run.append(part)
             continue
-        joined += (b"".join(short), part) if short else (part,)
-        short = []
-    return [*joined, b"".join(short)] if short else joined
+        joined += (b"".join(short_run), part) if short_run else (part,)
+        short_run = []
+    return [*joined, b"".join(short_run)] if short_run else joined

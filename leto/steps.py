@@ -1,7 +1,7 @@
-"""Work that takes long, done in steps: what else has happened is looked at between two of them.
+"""Incremental execution of long operations, so that they do not block the event loop.
 
-Responsible for what a step is. Steps are cut by counts of elements, never by a clock: so the same
-work has the same steps wherever it is done.
+An operation is a generator that yields between *steps*, at which points the server can handle other
+events. Steps are bounded by element counts, never by a clock, so they are deterministic.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 try:
     from ctypes import py_object, pythonapi
-except ImportError:  # not every Python has it
+except ImportError:  # ctypes is optional
     _gc_untrack: Callable[[object], None] | None = None
 else:
     _gc_untrack = pythonapi.PyObject_GC_UnTrack
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from _typeshed import SupportsRichComparison
 
 ELEMENTS_AT_ONCE: Final = 2_000
-"""Arguments, keys, or elements of a value or of a reply: with more of them, work is done in steps."""
+"""The most arguments, keys or elements that an operation processes without yielding."""
 
 ELEMENTS_PER_STEP: Final = 500
-"""As many as go into a set or a sorted set, or out of it, in up to 5 ms."""
+"""The step size for sets and sorted sets: adding or removing this many takes up to 5 ms."""
 
-_SORTED_AT_ONCE: Final = 5_000  # the fewer runs there are, the less it takes to merge them
+_SORTED_AT_ONCE: Final = 5_000  # the size of a sorted run; fewer runs are faster to merge
 
 Result = TypeVar("Result")
 Element = TypeVar("Element")
@@ -36,22 +36,23 @@ Sortable = TypeVar("Sortable", bound="SupportsRichComparison")
 Container = TypeVar("Container", bound=list[Any] | tuple[Any, ...])
 
 Steps: TypeAlias = Generator[None, None, Result]
-"""Ends with the result; what it yields in between means nothing.
+"""A generator that yields None between steps, and returns its result.
 
-Python needs microseconds to evaluate `Steps[...]`, so inner functions of frequent commands put it in quotes.
+Evaluating `Steps[...]` takes microseconds, so nested functions in frequent commands quote the
+annotation.
 """
 
 
 class EarlyResult(Exception):
-    """Raised in steps, or by what they call: ends them with this result."""
+    """An exception that ends an `Incremental` operation early, with `result` as its result."""
 
-    def __init__(self, result: Any) -> None:  # noqa: ANN401 - `except` cannot tell which type
+    def __init__(self, result: Any) -> None:  # noqa: ANN401 - `except` loses the type anyway
         super().__init__(result)
         self.result = result
 
 
 class Incremental(Generic[Result]):
-    """Stands for a result that takes several steps more."""
+    """A result that is not available yet: running `steps` to the end produces it."""
 
     __slots__ = ("steps",)
 
@@ -60,6 +61,7 @@ class Incremental(Generic[Result]):
 
 
 def _with_early_result(steps: Steps[Result]) -> Steps[Result]:
+    """Run `steps`, and turn an `EarlyResult` exception into a normal return value."""
     try:
         return (yield from steps)
     except EarlyResult as early:
@@ -68,9 +70,10 @@ def _with_early_result(steps: Steps[Result]) -> Steps[Result]:
 
 
 def untrack_gc(container: Container) -> Container:
-    """Hide a container from Python's garbage collector, and return the container.
+    """Exclude a container from Python's cyclic garbage collector, and return the container.
 
-    That takes up to 100 ms for a million elements, each time. None of them may lead back to it.
+    Each collection would otherwise take up to 100 ms to scan a million elements. The container must
+    not be part of a reference cycle.
     """
     if _gc_untrack is not None:
         _gc_untrack(container)
@@ -78,7 +81,7 @@ def untrack_gc(container: Container) -> Container:
 
 
 def run_steps(steps: Generator[object, None, Result]) -> Result:
-    """Take all steps at once."""
+    """Run all steps without pausing, and return the result."""
     while True:
         try:
             next(steps)
@@ -88,12 +91,12 @@ def run_steps(steps: Generator[object, None, Result]) -> Result:
 
 
 def run_to_end(result: Result | Incremental[Result]) -> Result:
-    """Take all steps at once, if there are any."""
+    """Return the final result, running the remaining steps first if it is `Incremental`."""
     return run_steps(result.steps) if isinstance(result, Incremental) else result
 
 
 def start_steps(steps: Steps[Result]) -> Result | Incremental[Result]:
-    """The result, if it takes a single step."""
+    """Run the first step; return the result if that was the last, or else an `Incremental`."""
     try:
         next(steps)
     except StopIteration as end:
@@ -102,21 +105,21 @@ def start_steps(steps: Steps[Result]) -> Result | Incremental[Result]:
     return Incremental(steps)
 
 
-def run_or_defer(steps: Steps[Result], count: int) -> Result | Incremental[Result]:
-    """The result of steps that go through so many elements, unless that would take long."""
-    return run_steps(steps) if count <= ELEMENTS_AT_ONCE else Incremental(steps)
+def run_or_defer(steps: Steps[Result], element_count: int) -> Result | Incremental[Result]:
+    """Run the steps now if `element_count` is small; otherwise return them as an `Incremental`."""
+    return run_steps(steps) if element_count <= ELEMENTS_AT_ONCE else Incremental(steps)
 
 
 def sort_in_steps(elements: Iterable[Sortable]) -> Steps[list[Sortable]]:
-    """Bring elements into their order."""
+    """Sort elements incrementally."""
     return (yield from sort_chunks(iter_chunks(elements)))
 
 
-def sort_chunks(parts: Iterable[list[Sortable]]) -> Steps[list[Sortable]]:
-    """Bring the elements of all parts into their order."""
+def sort_chunks(chunks: Iterable[list[Sortable]]) -> Steps[list[Sortable]]:
+    """Sort the elements of all chunks incrementally, by sorting runs and then merging them."""
     runs: list[list[Sortable]] = [untrack_gc([])]
-    for part in parts:
-        runs[-1] += part
+    for chunk in chunks:
+        runs[-1] += chunk
         if len(runs[-1]) >= _SORTED_AT_ONCE:
             runs[-1].sort()
             runs.append(untrack_gc([]))
@@ -126,43 +129,43 @@ def sort_chunks(parts: Iterable[list[Sortable]]) -> Steps[list[Sortable]]:
 
 
 def release(elements: list[Element]) -> Iterator[Element]:
-    """List elements, and forget each: to free a million of them at once takes long."""
+    """Yield the elements in order while emptying the list, so that they are freed gradually."""
     elements.reverse()
     while elements:
         yield elements.pop()
 
 
 def iter_result_chunks(steps: Steps[list[Element]]) -> Iterator[list[Element]]:
-    """List what steps result in, so many elements at a time; before that, nothing in each step."""
-    found: list[Element] | None = None
-    while found is None:
+    """Run `steps`, yielding an empty chunk for each; then yield their result in chunks."""
+    elements: list[Element] | None = None
+    while elements is None:
         try:
             next(steps)
         except StopIteration as end:
-            found = end.value
+            elements = end.value
         else:
             yield []
-    yield from iter_chunks(release(found))
+    yield from iter_chunks(release(elements))
 
 
 def iter_chunks(
     elements: Iterable[Element], size: int = ELEMENTS_AT_ONCE
 ) -> Iterator[list[Element]]:
-    """Cut elements, so many for a step."""
-    rest = iter(elements)
-    while piece := list(islice(rest, size)):
-        yield piece
+    """Split elements into lists of at most `size`, one for each step."""
+    iterator = iter(elements)
+    while chunk := list(islice(iterator, size)):
+        yield chunk
 
 
 def iter_small_chunks(elements: Iterable[Element]) -> Iterator[list[Element]]:
-    """Cut elements into the smaller pieces that a set or a sorted set handles in one step."""
+    """Split elements into the smaller chunks that a set or a sorted set handles in one step."""
     return iter_chunks(elements, ELEMENTS_PER_STEP)
 
 
 def collect(elements: Iterable[Element]) -> Steps[list[Element]]:
-    """List elements each of which takes a moment to be made."""
+    """Collect elements into a list incrementally, one chunk for each step."""
     collected: list[Element] = untrack_gc([])
-    for piece in iter_chunks(elements):
-        collected += piece
+    for chunk in iter_chunks(elements):
+        collected += chunk
         yield
     return collected

@@ -1,6 +1,6 @@
-"""The number of Leto's version, and nothing else: what builds Leto reads this file alone.
+"""Leto's version number. The build reads this file by itself, so it must contain nothing else.
 
-It is that of the last release, or of the next one with `.dev0` while that is being made.
+Between releases, the number is that of the next release, followed by `.dev0`.
 """
 
 from typing import Final
