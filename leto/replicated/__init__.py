@@ -1,12 +1,16 @@
-"""A machine that is a class: its fields are what is replicated, and its commands change them.
+"""State machines written as Python classes, with replicated fields and `@command` methods.
 
-Reading order:
-- `machine`, the base class of a program's own, with its `commands`, `fields` and `contents` (dicts, lists
-  and sets that only commands change)
-- `values`, the rules for types: `codec`, `converters` and `tagged` turn a value into plain data, `encoding`
-  turns plain data into bytes, and `exceptions` does both for exceptions
-- `changes` undoes a command that fails, and `side_effects` finds changes that are not replicated
-- `state` (the fields as bytes), `calls` (a call and its answer as bytes), `bytes_adapter` (a machine that takes bytes)
+Modules, in reading order:
+
+- `machine` is the base class. `commands` and `fields` define its commands and fields, and
+  `contents` has the dict, list and set types that track changes.
+- `values` has the rules for supported types. `codec`, `converters` and `tagged` convert values to
+  plain data (JSON types and bytes), `encoding` serializes plain data, and `exceptions` serializes
+  exceptions.
+- `changes` rolls back a command that raises, and `side_effects` detects changes to state that is
+  not replicated.
+- `state` serializes the fields for snapshots, `calls` encodes and executes calls, and
+  `bytes_adapter` wraps a `Machine` as a `StateMachine`.
 """
 
 from leto.replicated.bytes_adapter import BytesAdapter

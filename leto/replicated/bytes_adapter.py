@@ -1,7 +1,7 @@
-"""A program's `Machine` in the shape of a machine of bytes.
+"""An adapter from `Machine` to the byte-level `StateMachine` interface.
 
-Responsible for that shape: the simulator, and drivers of one's own, know no other. A command is a call
-(`encode_call`), a result its answer (`answer_of`).
+The simulator and custom drivers need that interface. Build commands with `encode_call`, and decode
+their results with `decode_response`.
 """
 
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ _SIZE: Final = Struct(">I")
 
 
 class BytesAdapter:
-    """A `StateMachine` of a `Machine`, which is changed through it alone from now on."""
+    """A `StateMachine` that wraps a `Machine`. From then on, only `apply` may change the fields."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
@@ -25,27 +25,27 @@ class BytesAdapter:
         context_of(machine).undo_log.commit()
 
     def apply(self, command: bytes) -> bytes:
-        """Do a call; its answer.
+        """Execute an encoded call, and return its encoded result or exception.
 
         Raises:
-            ReadOnly: the program is wrong: the command changes what is not a field.
+            ReadOnly: The command changed state that is not a field, which is a bug in the program.
         """
         return self.commands.perform(command, ReadOnly)
 
     def snapshot(self) -> bytes:
-        """All its fields."""
+        """Serialize all fields, as a sequence of length-prefixed lines."""
         return b"".join([_SIZE.pack(len(line)) + line for line in self.snapshot_lines()])
 
     def snapshot_lines(self) -> Iterable[bytes]:
-        """What a snapshot consists of."""
+        """Return the lines of a snapshot of the current fields."""
         return encode_lines(freeze(self.machine))
 
     def restore(self, content: bytes) -> None:
-        """Have its fields hold what a snapshot said."""
+        """Replace all fields with the contents of a snapshot."""
         reader = StateReader(self.machine)
-        at = 0
-        while at < len(content):
-            (size,) = _SIZE.unpack_from(content, at)
-            at += _SIZE.size + size
-            reader.read(content[at - size : at])
+        offset = 0
+        while offset < len(content):
+            (size,) = _SIZE.unpack_from(content, offset)
+            offset += _SIZE.size + size
+            reader.read(content[offset - size : offset])
         reader.finish()

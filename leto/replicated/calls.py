@@ -1,10 +1,10 @@
-"""A call of a command as bytes, what does it on every node, and its answer.
+"""Encoding and execution of calls to a machine's commands.
 
-Responsible for what a call comes to: a result, or the exception that the command has raised, which is the
-caller's answer too. Then nothing has changed.
+The response to a call is the command's result or the exception that it raised. If it raised, its
+changes are rolled back. Both are serialized with `encoding`:
 
-    call    [name, [arguments], {arguments by name}]      JSON; the last only if there are any
-    answer  [result], or of an exception what `raised` writes
+    call      [name, [positional arguments], {keyword arguments, if any}]
+    response  [result], or an object in the format of `exceptions`
 """
 
 from collections.abc import Callable, Mapping
@@ -25,12 +25,12 @@ from leto.replicated.values import codec_of, describe_unknown_type, substitute_t
 
 
 class UnknownCommand(Exception):
-    """The log has a command that this program does not know: it is older than the others."""
+    """The error for a logged command that this version of the program does not define."""
 
 
 @attrs.frozen
 class Call:
-    """A command that is to be done."""
+    """An encoded call, with its command's name and the program version that introduced it."""
 
     name: str
     since: int
@@ -39,7 +39,7 @@ class Call:
 
 @attrs.frozen
 class Codecs:
-    """How the arguments and the result of a command are written."""
+    """The codecs for one command's arguments and result."""
 
     positional: tuple[Codec, ...]
     by_name: Mapping[str, Codec]
@@ -49,21 +49,21 @@ class Codecs:
     def from_signature(
         cls, signature: Signature, variables: Mapping[Any, Type], level: int
     ) -> "Codecs":
-        """Those of a level.
+        """Build the codecs for a signature at a command level, resolving its type `variables`.
 
         Raises:
-            NotPlain: some cannot be written.
+            NotPlain: A parameter or the result has an unsupported type.
         """
         return cls(
             tuple(
                 [
-                    codec_of(substitute_type_variables(kind, variables), level)
-                    for kind in signature.positional
+                    codec_of(substitute_type_variables(annotation, variables), level)
+                    for annotation in signature.positional
                 ]
             ),
             {
-                name: codec_of(substitute_type_variables(kind, variables), level)
-                for name, kind in signature.by_name.items()
+                name: codec_of(substitute_type_variables(annotation, variables), level)
+                for name, annotation in signature.by_name.items()
             },
             codec_of(substitute_type_variables(signature.result, variables), level),
         )
@@ -71,21 +71,21 @@ class Codecs:
 
 @attrs.frozen(kw_only=True)
 class CommandEntry:
-    """A command of one machine."""
+    """A command bound to its machine, with everything needed to validate and execute calls."""
 
     owner: Machine
     function: Callable[..., object]
     check: Callable[[tuple[object, ...], Mapping[str, object]], None]
     since: int
-    codecs: Mapping[int, Codecs]  # by level
-    external_variables: list[Variable]  # what it could change, and must not
+    codecs: Mapping[int, Codecs]  # by command level
+    external_variables: list[Variable]  # unreplicated state that it must not change
 
     @classmethod
     def from_command(cls, owner: Machine, command: Command[Any, Any, Any]) -> "CommandEntry":
-        """Find out how its arguments and its result are written.
+        """Build the entry for a command of `owner`: its codecs and the variables it can reach.
 
         Raises:
-            NotPlain: they cannot be.
+            NotPlain: A parameter or the result has an unsupported or unresolvable type.
         """
         name = command.function.__qualname__
         try:
@@ -110,7 +110,7 @@ class CommandEntry:
 
 
 class CommandTable:
-    """The commands of a machine, and of the machines in it, by name."""
+    """The commands of a machine and its nested machines, by dotted name."""
 
     def __init__(self, machine: Machine) -> None:
         self._context = context_of(machine)
@@ -124,78 +124,89 @@ class CommandTable:
 
     @property
     def version(self) -> int:
-        """Of the program: the greatest `since` of its commands."""
+        """The program's version, which is the highest `since` of its commands."""
         return max((entry.since for entry in self._entries.values()), default=1)
 
     def names(self, since: int | None = None) -> list[str]:
-        """The commands that a version of the program has; without one, all."""
+        """Return the names of the commands in program version `since`, or of all commands."""
         return [
             name for name, entry in self._entries.items() if since is None or entry.since <= since
         ]
 
     def parameters(self, name: str) -> Mapping[str, Type]:
-        """What a command takes: the type of each parameter, by its name."""
+        """Return the type of each parameter of the command `name`."""
         return {
             key: codec.kind
             for key, codec in self._entries[name].codecs[CURRENT_LEVEL].by_name.items()
         }
 
     def build_call(
-        self, name: str, arguments: tuple[object, ...], by_name: Mapping[str, object]
+        self, name: str, arguments: tuple[object, ...], keywords: Mapping[str, object]
     ) -> Call:
-        """Write a call down.
+        """Validate and encode a call to the command `name`.
 
         Raises:
-            TypeError: the command does not take that; `NotPlain` if it cannot be written.
+            TypeError: The arguments do not match the command's signature.
+            NotPlain: An argument cannot be encoded.
         """
         entry = self._entries[name]
-        entry.check(arguments, by_name)
+        entry.check(arguments, keywords)
         codecs = entry.codecs[self._context.level]
         try:
-            placed = [
+            encoded_args = [
                 codec.encode(value)
                 for codec, value in zip(codecs.positional, arguments, strict=False)
             ]
-            rest = {key: codecs.by_name[key].encode(value) for key, value in by_name.items()}
+            encoded_kwargs = {
+                key: codecs.by_name[key].encode(value) for key, value in keywords.items()
+            }
         except NotPlain as error:
             raise NotPlain(f"{name}: {error}") from error
-        return Call(name, entry.since, encode_call(name, placed, rest))
+        return Call(name, entry.since, encode_call(name, encoded_args, encoded_kwargs))
 
-    def perform(self, body: bytes, raises: type[Exception] = UnknownCommand) -> bytes:
-        """Do a call; its answer.
+    def perform(self, body: bytes, propagated_error: type[Exception] = UnknownCommand) -> bytes:
+        """Execute an encoded call atomically, and return the encoded response.
+
+        If the command raises, its changes are rolled back and the exception becomes the response.
+        After a `RecursionError`, the call is retried with the full stack, so that the outcome does
+        not depend on this node's stack depth.
 
         Raises:
-            UnknownCommand: nothing has been done.
-            Exception: the same, of the kind that is not an answer to this caller.
+            UnknownCommand: The command is not defined.
+            Exception: The command raised an instance of `propagated_error`.
         """
-        changes = self._context.undo_log
-        changes.begin()
+        undo_log = self._context.undo_log
+        undo_log.begin()
         try:
             try:
-                answer = self._execute(body)
+                response = self._execute(body)
             except RecursionError:
-                changes.roll_back()
-                changes.begin()
-                answer = call_with_full_stack(lambda: self._execute(body))
-        except (UnknownCommand, raises):
-            changes.roll_back()
+                undo_log.roll_back()
+                undo_log.begin()
+                response = call_with_full_stack(lambda: self._execute(body))
+        except (UnknownCommand, propagated_error):
+            undo_log.roll_back()
             raise
-        except Exception as error:  # noqa: BLE001 - the caller's answer
-            changes.roll_back()
+        except Exception as error:  # noqa: BLE001 - returned to the caller as the response
+            undo_log.roll_back()
             return encode_exception(error, self._context.level)
-        changes.commit()
-        return answer
+        undo_log.commit()
+        return response
 
-    def decode_result(self, name: str, answer: bytes) -> Any:  # noqa: ANN401 - of the command's type
-        """What the caller gets.
+    def decode_result(self, name: str, response: bytes) -> Any:  # noqa: ANN401 - any result
+        """Decode the response to the command `name`, and return its result.
 
         Raises:
-            Exception: what the command raised.
+            Exception: The exception that the command raised.
         """
-        return self._entries[name].codecs[CURRENT_LEVEL].result.decode(decode_response(answer))
+        return self._entries[name].codecs[CURRENT_LEVEL].result.decode(decode_response(response))
 
     def _execute(self, body: bytes) -> bytes:
-        name, placed, *rest = from_bytes(body)
+        """Decode a call, run its command, and return the encoded result.
+
+        Raise `ReadOnly` if the command changed a variable that is not replicated.
+        """
+        name, encoded_args, *encoded_kwargs = from_bytes(body)
         entry = self._entries.get(name)
         if entry is None:
             raise UnknownCommand(
@@ -205,42 +216,48 @@ class CommandTable:
             )
         codecs = entry.codecs[self._context.level]
         arguments = [
-            codec.decode(one) for codec, one in zip(codecs.positional, placed, strict=False)
+            codec.decode(value)
+            for codec, value in zip(codecs.positional, encoded_args, strict=False)
         ]
-        by_name = (
-            {key: codecs.by_name[key].decode(one) for key, one in rest[0].items()} if rest else {}
+        keywords = (
+            {key: codecs.by_name[key].decode(value) for key, value in encoded_kwargs[0].items()}
+            if encoded_kwargs
+            else {}
         )
-        # Earlier releases do not look: this one does the same until all nodes have it.
-        kept = (
+        # Earlier releases lack this check, so skip it until all nodes are upgraded.
+        saved_values = (
             side_effects.save_values(entry.external_variables)
             if self._context.level >= CURRENT_LEVEL
             else []
         )
         try:
-            result = entry.function(entry.owner, *arguments, **by_name)
+            result = entry.function(entry.owner, *arguments, **keywords)
         finally:
-            changed = side_effects.restore_values(kept)
+            changed = side_effects.restore_values(saved_values)
         side_effects.raise_if_changed(changed, type(entry.owner).__name__)
         return to_bytes([codecs.result.encode(result)])
 
 
 def encode_call(name: str, arguments: list[object], by_name: Mapping[str, object]) -> bytes:
-    """The bytes of a call, of which the arguments are JSON already."""
+    """Serialize a call whose arguments are already plain data."""
     return to_bytes([name, arguments, dict(by_name)] if by_name else [name, arguments])
 
 
 def comparable_outcome(answer: bytes) -> bytes:
-    """What is the same on every node: of an exception its class alone, since texts differ with Python."""
+    """Return the part of a response that must be equal on all nodes.
+
+    For an exception, that is only its class name, because messages vary between Python versions.
+    """
     return answer if answer.startswith(b"[") else cast("str", from_bytes(answer)["raised"]).encode()
 
 
 def decode_response(answer: bytes) -> object:
-    """The result in an answer, as plain data.
+    """Return the result in an encoded response, as plain data.
 
     Raises:
-        Exception: what the command raised; see `raised`.
+        Exception: The exception that the command raised; see `exceptions`.
     """
-    said = from_bytes(answer)
-    if isinstance(said, list):
-        return cast("object", said[0])
-    raise decode_exception(said)
+    decoded = from_bytes(answer)
+    if isinstance(decoded, list):
+        return cast("object", decoded[0])
+    raise decode_exception(decoded)

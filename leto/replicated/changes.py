@@ -1,7 +1,7 @@
-"""What a command has changed so far, and how it is taken back.
+"""The undo log that makes commands atomic.
 
-Responsible for one rule: a machine changes in its commands alone, and a command that raises has
-changed nothing. That costs as much as the changes do, however much the machine holds.
+A machine changes only inside commands, and a command that raises is rolled back. The cost is
+proportional to the changes, not to the size of the machine.
 """
 
 from collections.abc import Callable
@@ -11,39 +11,39 @@ Undo: TypeAlias = Callable[..., object]
 
 
 class ReadOnly(TypeError):
-    """A machine was changed outside its commands: that would change one node alone."""
+    """The error for a change that would not be replicated, such as one outside a command."""
 
 
 class UndoLog:
-    """Those of one machine, and of the machines in it."""
+    """The undo operations of the current command, shared by a machine and its nested machines."""
 
     __slots__ = ("_undo", "is_open")
 
     def __init__(self) -> None:
-        self.is_open = True  # while it is made, or a command works on it
+        self.is_open = True  # changes are allowed: during construction, or in a command
         self._undo: list[tuple[Undo, tuple[object, ...]]] = []
 
     def record(self, undo: Undo, *arguments: object) -> None:
-        """Something changes now, and `undo` takes it back.
+        """Record that `undo(*arguments)` reverts the change that is about to be made.
 
         Raises:
-            ReadOnly: no command is at work.
+            ReadOnly: No command is running.
         """
         if not self.is_open:
             raise ReadOnly("only a @command may change a machine: here one node alone would change")
         self._undo.append((undo, arguments))
 
     def begin(self) -> None:
-        """A command begins."""
+        """Allow changes, at the start of a command."""
         self.is_open = True
 
     def commit(self) -> None:
-        """The command has returned: its changes stay."""
+        """Keep the command's changes, and forbid further ones."""
         self.is_open = False
         self._undo.clear()
 
     def roll_back(self) -> None:
-        """The command has raised: undo all its changes."""
+        """Revert the command's changes in reverse order, and forbid further ones."""
         while self._undo:
             undo, arguments = self._undo.pop()
             undo(*arguments)

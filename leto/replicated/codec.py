@@ -1,6 +1,6 @@
-"""What a codec is, and the types that JSON has.
+"""The `Codec` type, validators for JSON's scalar types, and helpers for type annotations.
 
-Responsible for the words in which the rest of the package speaks of types.
+*Plain data* means JSON values and `bytes`.
 """
 
 from collections.abc import Callable
@@ -14,39 +14,43 @@ Convert: TypeAlias = Callable[[Any], Any]
 Structure: TypeAlias = Callable[[Any, Type], Any]
 
 
-INT_BITS_MAX: Final = 8_192  # Python writes no number of more than 4,300 digits
+INT_BITS_MAX: Final = 8_192  # Python cannot convert integers of over 4,300 digits to text
 
 
 class NotPlain(TypeError):
-    """A value that cannot be written down, or a type of which no value can."""
+    """The error for a value or type that cannot be serialized for replication."""
 
 
 @attrs.frozen
 class Codec:
-    """How values of one type are written, and read again."""
+    """The conversions between values of one type and plain data."""
 
     kind: Type
     encode: Convert  # to plain data; raises NotPlain
-    encode_unchecked: Convert  # like `encode`, for a value that `normalize` has returned
-    decode: Convert  # and back; raises NotPlain
-    normalize: Convert  # what a field holds afterwards: as if it had been written and read again
+    encode_unchecked: Convert  # like `encode`, but only for values that `normalize` returned
+    decode: Convert  # from plain data; raises NotPlain
+    normalize: Convert  # returns the value as it would be after encoding and decoding
 
 
-def format_type(kind: Type) -> str:
-    """A type as its author has written it."""
-    return kind.__name__ if isinstance(kind, type) else str(kind).replace("typing.", "")
+def format_type(annotation: Type) -> str:
+    """Format a type annotation as it would be written in source code."""
+    return (
+        annotation.__name__
+        if isinstance(annotation, type)
+        else str(annotation).replace("typing.", "")
+    )
 
 
 def format_value(value: object) -> str:
-    """A value for a message; of one that looks like another type's, the type as well."""
+    """Format a value for an error message, naming its type if it subclasses a builtin scalar."""
     text = f"{value!r:.100}"
-    is_disguised = isinstance(value, str | int | float) and type(value) not in SCALARS
-    return f"{text}, a {type(value).__name__}," if is_disguised else text
+    is_scalar_subclass = isinstance(value, str | int | float) and type(value) not in SCALARS
+    return f"{text}, a {type(value).__name__}," if is_scalar_subclass else text
 
 
-def origin_of(kind: Type) -> Any:  # noqa: ANN401 - a class, or what typing has for one
-    """`dict` of `dict[str, int]`; a class itself."""
-    return cast("Convert", get_origin)(kind) or kind
+def origin_of(annotation: Type) -> Any:  # noqa: ANN401 - any type
+    """Return the origin of a generic type (`dict` for `dict[str, int]`), or the type itself."""
+    return cast("Convert", get_origin)(annotation) or annotation
 
 
 def _check_int(value: object) -> int:
@@ -60,13 +64,15 @@ def _check_int(value: object) -> int:
 def _check_float(value: object) -> float:
     if type(value) not in (int, float):
         raise NotPlain(f"{format_value(value)} is not a float")
-    return float(value)  # type: ignore[arg-type]  # it is one of both
+    return float(value)  # type: ignore[arg-type]  # checked above
 
 
-def _exact_type_checker(kind: type) -> Convert:
+def _exact_type_checker(expected_type: type) -> Convert:
+    """Return a validator that accepts only instances of exactly `expected_type`, not subclasses."""
+
     def check(value: object) -> object:
-        if type(value) is not kind:
-            raise NotPlain(f"{format_value(value)} is not of type {kind.__name__}")
+        if type(value) is not expected_type:
+            raise NotPlain(f"{format_value(value)} is not of type {expected_type.__name__}")
         return value
 
     return check
@@ -80,4 +86,4 @@ SCALARS: Final[dict[Type, Convert]] = {
     NoneType: _exact_type_checker(NoneType),
     None: _exact_type_checker(NoneType),
 }
-"""What JSON has, and how it is checked."""
+"""The validator for each scalar type of JSON."""

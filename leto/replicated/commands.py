@@ -1,7 +1,7 @@
-"""What a machine can be told to do: methods marked with `@command`.
+"""The `@command` decorator, which marks the methods that change a machine.
 
-Responsible for what a command is to its callers and to the type checkers. Outside, it is awaited: the
-call is replicated, and done by every node. What does it is the method as it was written.
+Calling a command returns an awaitable: the call is appended to the log, and every node then runs
+the original method. This module defines that interface for callers and for type checkers.
 """
 
 import inspect
@@ -36,7 +36,7 @@ _POSITIONAL_KINDS = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 
 
 class Caller(Protocol):
-    """What has commands replicated."""
+    """The interface through which a machine submits calls for replication."""
 
     def submit(
         self,
@@ -45,18 +45,21 @@ class Caller(Protocol):
         named: Mapping[str, object],
         call: str | None = None,
     ) -> object:
-        """Have the command of that name replicated; what is awaited for its result.
+        """Submit a call to the command `name`, and return an awaitable for its result.
 
-        Without arguments: ask what became of the call of that name.
+        `call` is an optional idempotency key. If `arguments` is None, look up the outcome of the
+        earlier call with that key instead.
         """
         ...
 
 
 class Command(Generic[S, P, R]):
-    """A method that every node performs.
+    """The descriptor that `@command` creates for a method.
 
     Attributes:
-        since: the first version of the program that has it.
+        function: The original method.
+        since: The first version of the program that has this command.
+        name: The command's name in its class.
     """
 
     def __init__(self, function: Callable[Concatenate[S, P], R], since: int = 1) -> None:
@@ -85,27 +88,33 @@ class Command(Generic[S, P, R]):
 
     @cached_property
     def signature(self) -> "Signature":
-        """What it takes and returns."""
+        """The types of the command's parameters and result."""
         return Signature(self.function)
 
 
 @attrs.define(eq=False, repr=False)
 class BoundCommand(Generic[P, R]):
-    """A command of a machine that is replicated, as its callers see it."""
+    """A command bound to a machine. Calling it replicates the call."""
 
     _machine: Machine
     _name: str
 
     def __call__(self, *arguments: P.args, **named: P.kwargs) -> Coroutine[Any, Any, R]:
-        """Have it done, once, and be told its result."""
+        """Execute the command once on every node; await this for its result or exception."""
         return cast(
             "Coroutine[Any, Any, R]", submit_command(self._machine, self._name, arguments, named)
         )
 
     def once(self, call: str, /, *arguments: P.args, **named: P.kwargs) -> Coroutine[Any, Any, R]:
-        """Call the command under a name: another call with that name gets the first result.
+        """Execute the command with an idempotency key.
 
-        So a program that has died before it was told the result may call again.
+        A later call with the same key returns the first call's result. So a program that crashed
+        before it received the result can safely call again.
+
+        Args:
+            call: The idempotency key.
+            *arguments: The command's positional arguments.
+            **named: The command's keyword arguments.
         """
         return cast(
             "Coroutine[Any, Any, R]",
@@ -113,17 +122,20 @@ class BoundCommand(Generic[P, R]):
         )
 
     def outcome(self, call: str, /) -> Coroutine[Any, Any, R]:
-        """What a call of that name has come to. If it was not done, it never will be."""
+        """Return the result of the earlier `once` call with the idempotency key `call`.
+
+        If that call has not been executed, it never will be, and awaiting this raises `GivenUp`.
+        """
         return cast(
             "Coroutine[Any, Any, R]", submit_command(self._machine, self._name, None, {}, call)
         )
 
 
 class Signature:
-    """The types of a command's parameters, by place and by name, and of its result.
+    """The types of a command's parameters, by position and by name, and of its result.
 
     Raises:
-        TypeError: it takes any number of arguments.
+        TypeError: The command takes `*args` or `**kwargs`.
     """
 
     def __init__(self, function: Callable[..., object]) -> None:
@@ -137,13 +149,13 @@ class Signature:
                 raise TypeError(
                     f"{function.__qualname__} takes any number of arguments: let it take a list"
                 )
-            kind = self.by_name[name] = hints.get(name, Any)
+            annotation = self.by_name[name] = hints.get(name, Any)
             if parameter.kind in _POSITIONAL_KINDS:
-                self.positional.append(kind)
+                self.positional.append(annotation)
 
-    def check(self, arguments: tuple[object, ...], named: Mapping[str, object]) -> None:
-        """Raise the TypeError that a call with these would raise."""
-        self._signature.bind(None, *arguments, **named)
+    def check(self, arguments: tuple[object, ...], keywords: Mapping[str, object]) -> None:
+        """Raise `TypeError` if these arguments do not match the command's parameters."""
+        self._signature.bind(None, *arguments, **keywords)
 
 
 @overload
@@ -153,13 +165,22 @@ def command(*, since: int) -> Callable[[Callable[Concatenate[S, P], R]], Command
 def command(
     function: Callable[Concatenate[S, P], R] | None = None, /, *, since: int = 1
 ) -> Command[S, P, R] | Callable[[Callable[Concatenate[S, P], R]], Command[S, P, R]]:
-    """Mark a method of a `Machine` that every node performs.
+    """Mark a method of a `Machine` as a command, which every node executes.
+
+    Use it as `@command` or `@command(since=2)`. Callers await the command. If it raises an
+    exception, its changes are rolled back and the caller gets that exception.
 
     Args:
-        function: the method. Like all that is replicated it must not read a clock (`self.now_ms`
-            is the log's time), throw dice, or do anything but change the machine.
-        since: the version of the program that brings it. It is refused until every node runs
-            that version.
+        function: The method. It must be deterministic and change only the machine's fields: no I/O,
+            no random numbers and no clocks. Use `self.now_ms` for the log's time.
+        since: The version of your program that introduces the command. Calls are rejected until
+            every node runs at least that version.
+
+    Returns:
+        The command, or a decorator if `function` is omitted.
+
+    Raises:
+        TypeError: The method is async or a generator, or `since` is not a positive integer.
     """
     if function is None:
         return lambda function: Command(function, since)

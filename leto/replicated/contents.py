@@ -1,11 +1,13 @@
-"""Dicts, lists and sets that stand in a machine's fields: as ever to read, and changed by commands alone.
+"""The dict, list and set types of a machine's fields, which only commands may change.
 
-Responsible for noting each change before it is made. What is put in is kept as if it had been written
-and read again (`Codec.normalize`), and never changes from then on.
+Each change is recorded in the undo log before it is made. Inserted values are immutable, and are
+normalized (`Codec.normalize`) to the form that they would have after restoring a snapshot.
 
-A set keeps the order in which its elements came: that of Python's sets differs from node to node.
-What a failed command had deleted comes back where it was; in a dict or set of more than `ORDERED_UNDO_ELEMENTS_MAX`
-elements it comes back as the last one, since to note all places would take longer than the command.
+Sets keep insertion order, because the order of Python's sets differs between nodes.
+
+A rollback returns a deleted element to its original position. In a dict or set with more than
+`ORDERED_UNDO_ELEMENTS_MAX` elements, it returns at the end instead, because saving the order would
+cost more than the command.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSet
@@ -19,12 +21,12 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 Normalize = Callable[[Any], Any]
-ORDERED_UNDO_ELEMENTS_MAX: Final = 1_000  # copied in a few microseconds
+ORDERED_UNDO_ELEMENTS_MAX: Final = 1_000  # a copy of this size takes a few microseconds
 _MISSING: Final = object()
 
 
 class SharedDict(dict[K, V]):
-    """A dict in a field."""
+    """A dict field that normalizes its entries and records changes in the undo log."""
 
     __slots__ = ("_normalize_key", "_normalize_value", "_undo_log")
 
@@ -46,6 +48,7 @@ class SharedDict(dict[K, V]):
         super().__setitem__(key, value)
 
     def __delitem__(self, key: K) -> None:
+        """Delete a key. If the dict is small, save a copy so that a rollback keeps its order."""
         value = self[key]
         if len(self) > ORDERED_UNDO_ELEMENTS_MAX or next(reversed(self)) == key:
             self._undo_log.record(dict.__setitem__, self, key, value)
@@ -58,13 +61,14 @@ class SharedDict(dict[K, V]):
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle and copy as an ordinary dict."""
         return dict, (dict(self),)
 
     def clear(self) -> None:
         self._undo_log.record(dict.update, self, dict(self))
         super().clear()
 
-    def pop(self, key: K, default: Any = _MISSING) -> Any:  # noqa: ANN401 - as of a dict
+    def pop(self, key: K, default: Any = _MISSING) -> Any:  # noqa: ANN401 - same as `dict`
         if key not in self and default is not _MISSING:
             return default
         value = self[key]
@@ -77,18 +81,18 @@ class SharedDict(dict[K, V]):
         key = next(reversed(self))
         return key, self.pop(key)
 
-    def setdefault(self, key: K, default: Any = None) -> Any:  # noqa: ANN401 - as of a dict
+    def setdefault(self, key: K, default: Any = None) -> Any:  # noqa: ANN401 - same as `dict`
         if key not in self:
             self[key] = default
         return self[key]
 
-    def update(self, *others: Any, **named: Any) -> None:  # noqa: ANN401 - as of a dict
-        for key, value in dict(*others, **named).items():
+    def update(self, *others: Any, **keywords: Any) -> None:  # noqa: ANN401 - same as `dict`
+        for key, value in dict(*others, **keywords).items():
             self[key] = value
 
 
 class SharedList(list[T]):
-    """A list in a field."""
+    """A list field that normalizes its elements and records changes in the undo log."""
 
     __slots__ = ("_normalize", "_undo_log")
 
@@ -97,18 +101,18 @@ class SharedList(list[T]):
         self._undo_log = undo_log
         self._normalize = normalize
 
-    def __setitem__(self, at: Any, value: Any) -> None:  # noqa: ANN401 - one, or several
-        if isinstance(at, slice):
+    def __setitem__(self, index: Any, value: Any) -> None:  # noqa: ANN401 - an index or a slice
+        if isinstance(index, slice):
             self._record_full_copy()
-            super().__setitem__(at, map(self._normalize, value))
+            super().__setitem__(index, map(self._normalize, value))
             return
-        fitting = self._normalize(value)
-        self._undo_log.record(list.__setitem__, self, at, self[at])
-        super().__setitem__(at, fitting)
+        normalized = self._normalize(value)
+        self._undo_log.record(list.__setitem__, self, index, self[index])
+        super().__setitem__(index, normalized)
 
-    def __delitem__(self, at: SupportsIndex | slice) -> None:
+    def __delitem__(self, index: SupportsIndex | slice) -> None:
         self._record_full_copy()
-        super().__delitem__(at)
+        super().__delitem__(index)
 
     def __iadd__(self, values: Iterable[T]) -> "SharedList[T]":  # type: ignore[override, misc]
         self.extend(values)
@@ -120,28 +124,29 @@ class SharedList(list[T]):
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle and copy as an ordinary list."""
         return list, (list(self),)
 
     def append(self, value: T) -> None:
-        fitting = self._normalize(value)
+        normalized = self._normalize(value)
         self._undo_log.record(list.pop, self)
-        super().append(fitting)
+        super().append(normalized)
 
     def extend(self, values: Iterable[T]) -> None:
         for value in list(values):
             self.append(value)
 
-    def insert(self, at: SupportsIndex, value: T) -> None:
-        fitting = self._normalize(value)
+    def insert(self, index: SupportsIndex, value: T) -> None:
+        normalized = self._normalize(value)
         self._record_full_copy()
-        super().insert(at, fitting)
+        super().insert(index, normalized)
 
-    def pop(self, at: SupportsIndex = -1) -> T:
-        if at == -1 and self:
+    def pop(self, index: SupportsIndex = -1) -> T:
+        if index == -1 and self:
             self._undo_log.record(list.append, self, self[-1])
         else:
             self._record_full_copy()
-        return super().pop(at)
+        return super().pop(index)
 
     def remove(self, value: T) -> None:
         self._record_full_copy()
@@ -155,17 +160,17 @@ class SharedList(list[T]):
         self._record_full_copy()
         super().reverse()
 
-    def sort(self, *, key: Any = None, reverse: bool = False) -> None:  # noqa: ANN401 - as of a list
+    def sort(self, *, key: Any = None, reverse: bool = False) -> None:  # noqa: ANN401 - same as `list`
         self._record_full_copy()
         super().sort(key=key, reverse=reverse)
 
     def _record_full_copy(self) -> None:
-        """Note it whole: what follows takes as long anyway."""
+        """Save a copy of the whole list for rollback, before an operation that is O(n) anyway."""
         self._undo_log.record(list.__setitem__, self, slice(None), list(self))
 
 
 class SharedSet(MutableSet[T]):
-    """A set in a field, in the order in which its elements came."""
+    """A set that keeps insertion order. In a field, its backing `SharedDict` records changes."""
 
     __slots__ = ("_elements",)
 
@@ -186,21 +191,21 @@ class SharedSet(MutableSet[T]):
 
     @classmethod
     def _from_iterable(cls, elements: Iterable[Any]) -> "SharedSet[Any]":
-        """Make what `&`, `|` and `-` return: it stands in no field."""
+        """Build the result of `&`, `|` or `-`, which is an ordered set that tracks no changes."""
         return SharedSet(dict.fromkeys(elements))
 
-    def __or__(self, other: Any) -> Any:  # noqa: ANN401 - as of a set
+    def __or__(self, other: Any) -> Any:  # noqa: ANN401 - any set
         return super().__or__(_in_deterministic_order(other))
 
-    def __xor__(self, other: Any) -> Any:  # noqa: ANN401 - the same
+    def __xor__(self, other: Any) -> Any:  # noqa: ANN401 - any set
         return super().__xor__(_in_deterministic_order(other))
 
     __ror__, __rxor__ = __or__, __xor__
 
-    def __ior__(self, other: Any) -> Self:  # noqa: ANN401 - the same
+    def __ior__(self, other: Any) -> Self:  # noqa: ANN401 - any set
         return super().__ior__(_in_deterministic_order(other))
 
-    def __ixor__(self, other: Any) -> Self:  # noqa: ANN401 - the same
+    def __ixor__(self, other: Any) -> Self:  # noqa: ANN401 - any set
         return super().__ixor__(_in_deterministic_order(other))
 
     def add(self, element: T) -> None:
@@ -213,7 +218,7 @@ class SharedSet(MutableSet[T]):
     def clear(self) -> None:
         self._elements.clear()
 
-    # What sets have by name, too.
+    # The named methods of `set` that `MutableSet` lacks.
 
     def update(self, *others: Iterable[T]) -> None:
         for other in others:
@@ -239,10 +244,12 @@ class SharedSet(MutableSet[T]):
         return result
 
     def intersection(self, *others: Iterable[Any]) -> "SharedSet[T]":
-        wanted = [
+        containers = [
             other if isinstance(other, AbstractSet | Mapping) else list(other) for other in others
         ]
-        return self._from_iterable(one for one in self if all(one in other for other in wanted))
+        return self._from_iterable(
+            element for element in self if all(element in other for other in containers)
+        )
 
     def issubset(self, other: Iterable[Any]) -> bool:
         return len(self.intersection(other)) == len(self)
@@ -252,20 +259,21 @@ class SharedSet(MutableSet[T]):
 
 
 def _in_deterministic_order(elements: Any) -> Any:  # noqa: ANN401 - anything that sets take
-    """Elements of one of Python's sets in an order that all nodes have."""
-    is_pythons = isinstance(elements, set | frozenset)
-    return SharedSet(dict.fromkeys(sorted(elements, key=repr))) if is_pythons else elements
+    """Sort a builtin set into an order that is equal on all nodes; return others unchanged."""
+    is_builtin_set = isinstance(elements, set | frozenset)
+    return SharedSet(dict.fromkeys(sorted(elements, key=repr))) if is_builtin_set else elements
 
 
-def _restore_dict(content: dict[K, V], earlier: dict[K, V]) -> None:
-    dict.clear(content)
-    dict.update(content, earlier)
+def _restore_dict(target: dict[K, V], saved: dict[K, V]) -> None:
+    """Reset `target` to a saved copy, including its order, without recording the change."""
+    dict.clear(target)
+    dict.update(target, saved)
 
 
-def shallow_copy(content: object) -> object:
-    """A content as it is now: what it holds does not change, so that a shallow copy is enough."""
-    if isinstance(content, dict):
-        return dict(content)
-    if isinstance(content, SharedSet):
-        return list(cast("SharedSet[object]", content))
-    return list(content) if isinstance(content, list) else content
+def shallow_copy(value: object) -> object:
+    """Copy a field's value for a snapshot. A shallow copy suffices, as elements are immutable."""
+    if isinstance(value, dict):
+        return dict(value)
+    if isinstance(value, SharedSet):
+        return list(cast("SharedSet[object]", value))
+    return list(value) if isinstance(value, list) else value

@@ -1,11 +1,11 @@
-"""How values of each type become plain data, and values again. cattrs does the work.
+"""The cattrs converters between values and plain data.
 
-Responsible for the types that cattrs does not know, or takes for others: of a member of an enum that is a
-text, too, cattrs makes a plain text.
+The hooks here cover the types that cattrs does not support, or would not restore exactly. For
+example, it would turn a member of a string enum into a plain string.
 
-There are two levels, as of commands (`leto.control_commands`). At `EARLIER`, values are written and read as by
-the releases that know no other: their nodes take part, and have to come to the same results. What was written
-then can be read at both levels.
+There is one converter per command level (see `leto.control_commands`). At `LEGACY_LEVEL`, values
+are converted exactly as in earlier releases, so that a cluster with old nodes computes the same
+results everywhere. Data written at that level can be read at both levels.
 """
 
 import ipaddress
@@ -30,7 +30,7 @@ from leto.replicated.codec import SCALARS, Convert, Structure, Type, origin_of
 LEGACY_LEVEL: Final = 3
 CURRENT_LEVEL: Final = 4
 
-# Values of these types are written as text, and constructed from that text.
+# Values of these types are encoded with `str`, and decoded by calling the type.
 _TYPES_ENCODED_AS_TEXT: Final = (
     Decimal,
     Fraction,
@@ -45,114 +45,120 @@ _TYPES_ENCODED_AS_TEXT: Final = (
 )
 
 
-# --- mappings: JSON has texts alone for keys, pairs may have any -----------------------------
+# --- mappings: encoded as pairs, because JSON objects allow only string keys -----------------
 
 
-def _is_mapping(kind: Type) -> bool:
-    return origin_of(kind) in (dict, Mapping, MutableMapping)
+def _is_mapping(annotation: Type) -> bool:
+    return origin_of(annotation) in (dict, Mapping, MutableMapping)
 
 
-def _is_dict_subclass(kind: Type) -> bool:
-    return origin_of(kind) in (OrderedDict, defaultdict, Counter)
+def _is_dict_subclass(annotation: Type) -> bool:
+    return origin_of(annotation) in (OrderedDict, defaultdict, Counter)
 
 
-def _key_and_value_types(kind: Type) -> tuple[Type, Type]:
-    of_key, *of_value = get_args(kind) or (Any, Any)
-    return of_key, of_value[0] if of_value else int  # a Counter
+def _key_and_value_types(annotation: Type) -> tuple[Type, Type]:
+    """Return the key and value types of a mapping annotation, defaulting to `Any`."""
+    key_type, *value_types = get_args(annotation) or (Any, Any)
+    return key_type, value_types[0] if value_types else int  # `Counter[K]` has int values
 
 
-def _write_mapping(kind: Type, converter: Converter) -> Convert:
-    write_key, write_value = map(converter.get_unstructure_hook, _key_and_value_types(kind))
-    return lambda value: [[write_key(key), write_value(one)] for key, one in value.items()]
+def _write_mapping(annotation: Type, converter: Converter) -> Convert:
+    """Return a cattrs hook that encodes a mapping as a list of [key, value] pairs."""
+    write_key, write_value = map(converter.get_unstructure_hook, _key_and_value_types(annotation))
+    return lambda mapping: [[write_key(key), write_value(item)] for key, item in mapping.items()]
 
 
-def _read_mapping(kind: Type, converter: Converter) -> Structure:
-    of_key, of_value = _key_and_value_types(kind)
-    read_key, read_value = map(converter.get_structure_hook, (of_key, of_value))
-    origin = origin_of(kind)
+def _read_mapping(annotation: Type, converter: Converter) -> Structure:
+    """Return a cattrs hook that decodes [key, value] pairs into the annotated mapping type."""
+    key_type, value_type = _key_and_value_types(annotation)
+    read_key, read_value = map(converter.get_structure_hook, (key_type, value_type))
+    origin = origin_of(annotation)
 
-    def read(plain: Any, _: Type) -> Any:  # noqa: ANN401 - JSON, and a mapping
-        pairs = plain.items() if isinstance(plain, dict) else plain  # as it was written earlier
-        content = {read_key(key, of_key): read_value(one, of_value) for key, one in pairs}
+    def read(plain: Any, _: Type) -> Any:  # noqa: ANN401 - plain data to a mapping
+        pairs = plain.items() if isinstance(plain, dict) else plain  # older data is a JSON object
+        mapping = {read_key(key, key_type): read_value(value, value_type) for key, value in pairs}
         if origin is defaultdict:
-            return defaultdict(origin_of(of_value), content)
-        return origin(content) if _is_dict_subclass(kind) else content
+            return defaultdict(origin_of(value_type), mapping)
+        return origin(mapping) if _is_dict_subclass(annotation) else mapping
 
     return read
 
 
-# --- time ------------------------------------------------------------------------------------
+# --- dates and times -------------------------------------------------------------------------
 
 
 def _write_datetime(value: datetime | time) -> str:
-    """As in ISO 8601, and behind it what that leaves out: the name of a time zone, as in RFC 9557."""
+    """Encode in ISO 8601, with bracketed suffixes for the time zone name (RFC 9557) and fold."""
     text = value.isoformat()
     if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
         text += f"[{value.tzinfo.key}]"
     return f"{text}[fold=1]" if value.fold else text
 
 
-def _read_datetime(text: str, kind: Type) -> Any:  # noqa: ANN401 - a datetime, or a time
-    text, *marks = text.replace("]", "").split("[")
-    moment = kind.fromisoformat(text)
-    for mark in marks:
-        moment = (
-            moment.replace(fold=1) if mark == "fold=1" else moment.replace(tzinfo=ZoneInfo(mark))
+def _read_datetime(text: str, cls: Type) -> Any:  # noqa: ANN401 - a datetime, or a time
+    """Decode the output of `_write_datetime` into an instance of `cls`."""
+    text, *suffixes = text.replace("]", "").split("[")
+    value = cls.fromisoformat(text)
+    for suffix in suffixes:
+        value = (
+            value.replace(fold=1) if suffix == "fold=1" else value.replace(tzinfo=ZoneInfo(suffix))
         )
-    return moment
+    return value
 
 
-# --- all together ----------------------------------------------------------------------------
+# --- the converter ---------------------------------------------------------------------------
 
 
-def _read_bytes(plain: Any, _: Type) -> bytes:  # noqa: ANN401 - what was written
+def _read_bytes(plain: Any, _: Type) -> bytes:  # noqa: ANN401 - bytes or text
+    """Decode bytes, which the legacy level encodes as base85 text."""
     return plain if type(plain) is bytes else b85decode(plain)
 
 
 def create_converter(level: int) -> Converter:
-    """What converts at that level; `tagged` has the rest."""
+    """Create the cattrs converter for a command level. `tagged` adds unions and classes."""
     converter = make_converter()
     converter.register_unstructure_hook_factory(_is_mapping, _write_mapping)
     converter.register_structure_hook_factory(_is_mapping, _read_mapping)
-    for kind in (int, float, str, bool, NoneType):
-        _register_scalar(converter, kind)
+    for cls in (int, float, str, bool, NoneType):
+        _register_scalar(converter, cls)
     converter.register_structure_hook(bytes, _read_bytes)
     converter.register_structure_hook(datetime, _read_datetime)
     if level < CURRENT_LEVEL:
         return converter
-    for text in _TYPES_ENCODED_AS_TEXT:
-        converter.register_unstructure_hook(text, str)
-        converter.register_structure_hook(text, lambda plain, kind: kind(plain))
+    for text_type in _TYPES_ENCODED_AS_TEXT:
+        converter.register_unstructure_hook(text_type, str)
+        converter.register_structure_hook(text_type, lambda plain, cls: cls(plain))
     converter.register_unstructure_hook(
         timedelta, lambda value: [value.days, value.seconds, value.microseconds]
     )
     converter.register_structure_hook(timedelta, lambda plain, _: timedelta(*plain))
-    for moment in (datetime, time):
-        converter.register_unstructure_hook(moment, _write_datetime)
-        converter.register_structure_hook(moment, _read_datetime)
+    for time_type in (datetime, time):
+        converter.register_unstructure_hook(time_type, _write_datetime)
+        converter.register_structure_hook(time_type, _read_datetime)
     converter.register_unstructure_hook(bytes, lambda value: value)
     converter.register_unstructure_hook_factory(_is_dict_subclass, _write_mapping)
     converter.register_structure_hook_factory(_is_dict_subclass, _read_mapping)
     return converter
 
 
-def _register_scalar(converter: Converter, kind: type) -> None:
-    check = SCALARS[kind]
-    converter.register_structure_hook(kind, lambda value, _: check(value))
+def _register_scalar(converter: Converter, scalar_type: type) -> None:
+    """Make the converter validate a scalar type strictly, instead of coercing values to it."""
+    check = SCALARS[scalar_type]
+    converter.register_structure_hook(scalar_type, lambda value, _: check(value))
 
 
-def register_scalar_subclass(converter: Converter, kind: type) -> None:
-    """Let a text or number of a class of the program's own stay one."""
-    plain: type = next(one for one in (str, int, float, bytes) if issubclass(kind, one))
-    converter.register_unstructure_hook(kind, plain)
-    converter.register_structure_hook(kind, lambda value, _: kind(value))
+def register_scalar_subclass(converter: Converter, cls: type) -> None:
+    """Register hooks so that a subclass of str, int, float or bytes keeps its type."""
+    base_type: type = next(base for base in (str, int, float, bytes) if issubclass(cls, base))
+    converter.register_unstructure_hook(cls, base_type)
+    converter.register_structure_hook(cls, lambda value, _: cls(value))
 
 
-def register_enum(converter: Converter, kind: type[Enum]) -> None:
-    """Let members stay members, whatever else they are. One whose value is not plain is known by its name."""
-    if issubclass(kind, Flag) or all(type(member.value) in SCALARS for member in kind):
-        converter.register_unstructure_hook(kind, lambda member: kind(member).value)
-        converter.register_structure_hook(kind, lambda value, _: kind(value))
+def register_enum(converter: Converter, enum_type: type[Enum]) -> None:
+    """Register hooks that encode enum members by value, or by name if a value is not scalar."""
+    if issubclass(enum_type, Flag) or all(type(member.value) in SCALARS for member in enum_type):
+        converter.register_unstructure_hook(enum_type, lambda member: enum_type(member).value)
+        converter.register_structure_hook(enum_type, lambda value, _: enum_type(value))
     else:
-        converter.register_unstructure_hook(kind, lambda member: member.name)
-        converter.register_structure_hook(kind, lambda name, _: kind[name])
+        converter.register_unstructure_hook(enum_type, lambda member: member.name)
+        converter.register_structure_hook(enum_type, lambda name, _: enum_type[name])

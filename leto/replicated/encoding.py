@@ -1,20 +1,18 @@
-r"""Plain data as bytes: JSON, with `bytes` behind it.
+r"""Serialization of plain data: JSON, with any `bytes` values appended after it.
 
-Responsible for one thing: bytes cost as little as text. JSON has no bytes, and all ways to write them as
-text take long and much room.
-
-    JSON                                        without any bytes
-    JSON, a zero, the bytes one after the other  where each stood, the JSON has {"\0": their length}
+JSON has no binary type, and encodings such as base64 are slow and large. So data with bytes is
+written as the JSON, a zero byte, and then all bytes values in order. In the JSON, each of them is
+replaced by the placeholder `{"\0": length}`. Data without bytes is just JSON.
 """
 
 import json
 from typing import Any, Final
 
-_BYTES_PLACEHOLDER: Final = "\0"  # JSON escapes it, so the first zero ends the JSON
+_BYTES_PLACEHOLDER: Final = "\0"  # JSON escapes it, so the first zero byte ends the JSON
 
 
 class _HasBytes(Exception):
-    """The data cannot be written as JSON alone."""
+    """The signal that data has a value that JSON cannot encode, so the slow path is needed."""
 
 
 def _raise_has_bytes(_value: object) -> object:
@@ -28,10 +26,10 @@ _DECODER: Final = json.JSONDecoder()
 
 
 def to_bytes(plain: object) -> bytes:
-    """Write plain data; half of a surrogate pair is a text as any other.
+    """Serialize plain data. Strings may contain lone surrogates.
 
     Raises:
-        TypeError: it is not plain.
+        TypeError: The data contains something other than JSON values and bytes.
     """
     try:
         return _ENCODER.encode(plain).encode("utf-8", "surrogatepass")
@@ -39,32 +37,37 @@ def to_bytes(plain: object) -> bytes:
         return _encode_with_bytes(plain)
 
 
-def from_bytes(data: bytes) -> Any:  # noqa: ANN401 - what JSON has
-    """Undo `to_bytes`."""
-    end = data.find(0)
-    if end < 0:
+def from_bytes(data: bytes) -> Any:  # noqa: ANN401 - plain data
+    """Deserialize the output of `to_bytes`, replacing each placeholder with its bytes."""
+    json_end = data.find(0)
+    if json_end < 0:
         return _DECODER.decode(data.decode("utf-8", "surrogatepass"))
-    at = end + 1
+    offset = json_end + 1
 
-    def put_back(found: dict[str, Any]) -> object:
-        nonlocal at
-        if _BYTES_PLACEHOLDER not in found:
-            return found
-        begin, at = at, at + found[_BYTES_PLACEHOLDER]
-        return data[begin:at]
+    def resolve_placeholder(json_object: dict[str, Any]) -> object:
+        nonlocal offset
+        if _BYTES_PLACEHOLDER not in json_object:
+            return json_object
+        start, offset = offset, offset + json_object[_BYTES_PLACEHOLDER]
+        return data[start:offset]
 
-    return json.loads(data[:end].decode("utf-8", "surrogatepass"), object_hook=put_back)
+    return json.loads(
+        data[:json_end].decode("utf-8", "surrogatepass"), object_hook=resolve_placeholder
+    )
 
 
 def _encode_with_bytes(plain: object) -> bytes:
-    parts: list[bytes] = []
+    """Serialize data as JSON with placeholders, followed by a zero byte and the bytes values."""
+    blobs: list[bytes] = []
 
-    def take_out(value: object) -> object:
+    def replace_with_placeholder(value: object) -> object:
         if type(value) is not bytes:
             raise TypeError(f"{type(value).__name__} is not plain data")
-        parts.append(value)
+        blobs.append(value)
         return {_BYTES_PLACEHOLDER: len(value)}
 
-    encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=take_out)
+    encoder = json.JSONEncoder(
+        ensure_ascii=False, separators=(",", ":"), default=replace_with_placeholder
+    )
     text = encoder.encode(plain).encode("utf-8", "surrogatepass")
-    return b"".join((text, b"\0", *parts)) if parts else text
+    return b"".join((text, b"\0", *blobs)) if blobs else text

@@ -1,11 +1,13 @@
-"""An exception as an answer, and as it was again.
+"""Serialization of the exception that a command raised, so that its caller can re-raise it.
 
-Responsible for its class, its text and its attributes. No constructor of its own is called: what that wants
-is not known. Python's own exceptions keep some values elsewhere than in attributes (`FileNotFoundError` its
-file), and are made of what their `__reduce__` names.
+The class, message and attributes are preserved. The class's own constructor is bypassed, because
+its parameters are unknown. Builtin exceptions keep some values outside their attributes, such as
+the file name of `FileNotFoundError`, so these are rebuilt from the result of `__reduce__`.
 
-    {"raised": class, "module": ..., "arguments": [...], "text": ...,          all that earlier releases know
-     "made_of": [arguments, {attribute: value}, [attributes that could not be written]]}
+    {"raised": class, "module": ..., "arguments": [...], "text": ...,
+     "made_of": [arguments, {attribute: value}, [names of attributes that were lost]]}
+
+Earlier releases write and read only the first line.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,45 +21,46 @@ from leto.replicated.values import codec_of
 
 _ANY_CODEC: Final = codec_of(Any)
 _LEGACY_ARGS_CODEC: Final = codec_of(list[str | int | float | bool | None], LEGACY_LEVEL)
-# In what an exception is made of: an exception, the one around it, and other values.
+# Tags of encoded values. `_AROUND` is a reference to an enclosing exception.
 _ERROR, _AROUND, _LIST, _TUPLE, _DICT, _VALUE = "error", "around", "list", "tuple", "dict", "value"
 
 
 def encode_exception(error: Exception, level: int) -> bytes:
-    """An exception as an answer."""
+    """Serialize an exception as a command's response, in a form that `level` can read."""
     text = _safe_str(error)
     try:
         arguments = _LEGACY_ARGS_CODEC.encode(list(error.args))
     except NotPlain:
         arguments = [text]
-    kind = type(error)
-    said = {
-        "raised": kind.__qualname__,
-        "module": kind.__module__,
+    error_type = type(error)
+    legacy_fields = {
+        "raised": error_type.__qualname__,
+        "module": error_type.__module__,
         "arguments": arguments,
         "text": text,
     }
-    answer = to_bytes(said | {"made_of": _encode_state(error, ())})
-    is_known = level > LEGACY_LEVEL or b"\0" not in answer  # earlier releases read JSON alone
-    return answer if is_known else to_bytes(said)
+    response = to_bytes(legacy_fields | {"made_of": _encode_state(error, ())})
+    # Earlier releases cannot read appended bytes.
+    is_readable = level > LEGACY_LEVEL or b"\0" not in response
+    return response if is_readable else to_bytes(legacy_fields)
 
 
-def decode_exception(said: Mapping[str, Any]) -> Exception:
-    """The exception in an answer; a RuntimeError that says it, if its class is not known here."""
-    module, name, text = said["module"], said["raised"], said["text"]
-    kind = _find_exception_class(module, name)
-    if kind is not None:
+def decode_exception(fields: Mapping[str, Any]) -> Exception:
+    """Rebuild a serialized exception, or return a `RuntimeError` with its text if that fails."""
+    module, name, text = fields["module"], fields["raised"], fields["text"]
+    error_type = _find_exception_class(module, name)
+    if error_type is not None:
         try:
-            if "made_of" in said:
-                return _add_text_note(_rebuild_exception(kind, said["made_of"], ()), text)
-            return _rebuild_legacy_exception(kind, said["arguments"], text)
-        except Exception:  # noqa: BLE001, S110 - its class does something else
+            if "made_of" in fields:
+                return _add_text_note(_rebuild_exception(error_type, fields["made_of"], ()), text)
+            return _rebuild_legacy_exception(error_type, fields["arguments"], text)
+        except Exception:  # noqa: BLE001, S110 - fall back to RuntimeError
             pass
     return RuntimeError(f"{name}: {text}")
 
 
 def _add_text_note(error: Exception, text: str) -> Exception:
-    """Keep the text in a note, if `str` needs an attribute that has not arrived."""
+    """Attach the original message as a note if `str(error)` lost it with a missing attribute."""
     if text and not _safe_str(error):
         error.add_note(f"its text was: {text}")
     return error
@@ -66,46 +69,65 @@ def _add_text_note(error: Exception, text: str) -> Exception:
 def _safe_str(error: Exception) -> str:
     try:
         return str(error)
-    except Exception:  # noqa: BLE001 - its own
+    except Exception:  # noqa: BLE001 - a custom `__str__` may raise anything
         return ""
 
 
-# --- written ---------------------------------------------------------------------------------
+# --- encoding --------------------------------------------------------------------------------
 
 
-def _encode_state(error: Exception, around: tuple[Exception, ...]) -> list[Any]:
+def _encode_state(error: Exception, enclosing: tuple[Exception, ...]) -> list[Any]:
+    """Encode an exception as [arguments, attributes, names of attributes that cannot be encoded].
+
+    `enclosing` holds the exceptions that contain this one, to detect reference cycles.
+    """
     _, arguments, *state = cast("tuple[Any, ...]", _builtin_base(type(error)).__reduce__(error))
-    found = cast("Any", object).__getstate__(error)  # a pair if the class has __slots__
+    object_state = cast("Any", object).__getstate__(error)  # a pair if it has __slots__
     attributes: dict[str, object] = {}
-    for some in (*state[:1], *(found if isinstance(found, tuple) else (found,))):
-        attributes |= some or {}
-    around = (*around, error)
-    kept: dict[str, Any] = {}
-    lost: list[str] = []
+    for attribute_dict in (
+        *state[:1],
+        *(object_state if isinstance(object_state, tuple) else (object_state,)),
+    ):
+        attributes |= attribute_dict or {}
+    enclosing = (*enclosing, error)
+    encoded: dict[str, Any] = {}
+    lost_names: list[str] = []
     for name, value in attributes.items():
         try:
-            kept[name] = _encode_value(value, around)
+            encoded[name] = _encode_value(value, enclosing)
         except NotPlain:
-            lost.append(name)
-    return [[_encode_or_repr(one, around) for one in arguments], kept, lost]
+            lost_names.append(name)
+    return [[_encode_or_repr(argument, enclosing) for argument in arguments], encoded, lost_names]
 
 
-def _encode_value(value: Any, around: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
+def _encode_value(value: Any, enclosing: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
+    """Encode an exception's argument or attribute as `{tag: content}`, or raise `NotPlain`.
+
+    A reference to one of the `enclosing` exceptions is encoded as its index.
+    """
     if isinstance(value, Exception):
-        for place, one in enumerate(around):
-            if one is value:  # as Django's ValidationError holds itself
-                return {_AROUND: place}
-        kind = type(value)
-        return {_ERROR: [kind.__module__, kind.__qualname__, _encode_state(value, around)]}
+        for index, item in enumerate(enclosing):
+            if item is value:  # a cycle, as in Django's ValidationError
+                return {_AROUND: index}
+        error_type = type(value)
+        return {
+            _ERROR: [
+                error_type.__module__,
+                error_type.__qualname__,
+                _encode_state(value, enclosing),
+            ]
+        }
     if type(value) in (list, tuple):
         return {
-            _LIST if type(value) is list else _TUPLE: [_encode_value(one, around) for one in value]
+            _LIST if type(value) is list else _TUPLE: [
+                _encode_value(item, enclosing) for item in value
+            ]
         }
     if type(value) is dict:
         return {
             _DICT: [
-                [_encode_value(key, around), _encode_value(one, around)]
-                for key, one in value.items()
+                [_encode_value(key, enclosing), _encode_value(item, enclosing)]
+                for key, item in value.items()
             ]
         }
     try:
@@ -117,89 +139,110 @@ def _encode_value(value: Any, around: tuple[Exception, ...]) -> Any:  # noqa: AN
 
 
 def _is_lazy_text(value: object) -> bool:
-    """Whether an object takes the place of a text, like a result of Django's `gettext_lazy`."""
+    """Return whether an object is a lazy string, such as a result of Django's `gettext_lazy`."""
     try:
         return repr(value) == repr(str(value))
     except Exception:  # noqa: BLE001 - raised by the object's own methods
         return False
 
 
-def _encode_or_repr(value: Any, around: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
+def _encode_or_repr(value: Any, enclosing: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
+    """Encode an exception's argument, falling back to its `repr` if it cannot be encoded."""
     try:
-        return _encode_value(value, around)
+        return _encode_value(value, enclosing)
     except NotPlain:
         return {_VALUE: repr(value)}
 
 
-# --- and read --------------------------------------------------------------------------------
+# --- decoding --------------------------------------------------------------------------------
 
 
 def _rebuild_exception(
-    kind: type[Exception], parts: Sequence[Any], around: tuple[Exception, ...]
+    error_type: type[Exception], state: Sequence[Any], enclosing: tuple[Exception, ...]
 ) -> Exception:
-    arguments, attributes, lost = parts
-    # One that holds itself among its arguments is not made: it would have to be there before.
-    native, values = _builtin_base(kind), [_decode_value(one, around) for one in arguments]
-    error = native.__new__(kind, *values)
-    native.__init__(error, *values)
+    """Rebuild an exception from the output of `_encode_state`, bypassing its own constructor."""
+    arguments, attributes, lost_names = state
+    # This fails if the exception is among its own arguments, since it does not exist yet.
+    builtin_base, values = (
+        _builtin_base(error_type),
+        [_decode_value(argument, enclosing) for argument in arguments],
+    )
+    error = builtin_base.__new__(error_type, *values)
+    builtin_base.__init__(error, *values)
     for name, value in attributes.items():
-        object.__setattr__(error, name, _decode_value(value, (*around, error)))
-    for name in lost:
+        object.__setattr__(error, name, _decode_value(value, (*enclosing, error)))
+    for name in lost_names:
         error.add_note(f"its attribute {name!r} could not be replicated")
     return error
 
 
-def _decode_value(plain: Mapping[str, Any], around: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
-    ((sort, content),) = plain.items()
-    match sort:
+def _decode_value(plain: Mapping[str, Any], enclosing: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
+    """Decode the output of `_encode_value`. `enclosing` resolves references to outer exceptions."""
+    ((tag, content),) = plain.items()
+    match tag:
         case "error":
-            module, name, parts = content
-            kind = _find_exception_class(module, name)
-            return RuntimeError(name) if kind is None else _rebuild_exception(kind, parts, around)
+            module, name, state = content
+            error_type = _find_exception_class(module, name)
+            return (
+                RuntimeError(name)
+                if error_type is None
+                else _rebuild_exception(error_type, state, enclosing)
+            )
         case "around":
-            return around[content]
+            return enclosing[content]
         case "list":
-            return [_decode_value(one, around) for one in content]
+            return [_decode_value(item, enclosing) for item in content]
         case "tuple":
-            return tuple(_decode_value(one, around) for one in content)
+            return tuple(_decode_value(item, enclosing) for item in content)
         case "dict":
-            return {_decode_value(key, around): _decode_value(one, around) for key, one in content}
+            return {
+                _decode_value(key, enclosing): _decode_value(item, enclosing)
+                for key, item in content
+            }
         case _:
             return _ANY_CODEC.decode(content)
 
 
-def _rebuild_legacy_exception(kind: type[Exception], arguments: list[Any], text: str) -> Exception:
-    """Make one of what earlier releases have written: nothing tells of its attributes."""
+def _rebuild_legacy_exception(
+    error_type: type[Exception], arguments: list[Any], text: str
+) -> Exception:
+    """Rebuild an exception from an earlier release's format, which has no attributes.
+
+    Use its constructor if that reproduces the message, and bypass the constructor otherwise.
+    """
     try:
-        error = kind(*arguments)
+        error = error_type(*arguments)
         if str(error) == text:
             return error
-    except Exception:  # noqa: BLE001, S110 - its constructor wants something else
+    except Exception:  # noqa: BLE001, S110 - the constructor takes other arguments
         pass
-    error = _rebuild_exception(kind, [[{_VALUE: one} for one in arguments], {}, []], ())
-    str(error)  # raises if the text needs an attribute
+    error = _rebuild_exception(
+        error_type, [[{_VALUE: argument} for argument in arguments], {}, []], ()
+    )
+    str(error)  # raises if the message depends on a missing attribute
     return error
 
 
-def _builtin_base(kind: type[Exception]) -> type[Exception]:
-    """The nearest class that is Python's own: it knows what an exception is made of."""
-    return next(base for base in kind.__mro__ if base.__module__ == "builtins")
+def _builtin_base(error_type: type[Exception]) -> type[Exception]:
+    """Return the nearest builtin base class of an exception class."""
+    return next(base for base in error_type.__mro__ if base.__module__ == "builtins")
 
 
 def _find_exception_class(module: str, name: str) -> type[Exception] | None:
+    """Return the loaded exception class with this module and qualified name, or None."""
     try:
-        kind = find_class(module, name)
-    except NotPlain:  # a class in a function, as tests have
-        same = [
-            one
-            for one in _all_subclasses(Exception)
-            if (one.__module__, one.__qualname__) == (module, name)
+        cls = find_class(module, name)
+    except NotPlain:  # it may be defined inside a function, as in tests
+        matches = [
+            subclass
+            for subclass in _all_subclasses(Exception)
+            if (subclass.__module__, subclass.__qualname__) == (module, name)
         ]
-        return same[-1] if same else None
-    return kind if issubclass(kind, Exception) else None
+        return matches[-1] if matches else None
+    return cls if issubclass(cls, Exception) else None
 
 
-def _all_subclasses(kind: type[Exception]) -> Iterator[type[Exception]]:
-    for below in kind.__subclasses__():
-        yield below
-        yield from _all_subclasses(below)
+def _all_subclasses(cls: type[Exception]) -> Iterator[type[Exception]]:
+    for subclass in cls.__subclasses__():
+        yield subclass
+        yield from _all_subclasses(subclass)

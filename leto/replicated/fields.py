@@ -1,7 +1,7 @@
-"""The fields of a machine: its annotated attributes, which are all that a snapshot holds.
+"""The fields of a machine: its annotated attributes, which make up its snapshot.
 
-Responsible for what each begins as, for what may be put into it, and for how it is written: whole, or a
-piece at a time where it is a dict, a list or a set.
+A field object knows the field's initial value, validates assignments, and serializes the value.
+Dicts, lists and sets are serialized in chunks.
 """
 
 import copy
@@ -38,90 +38,95 @@ from leto.replicated.values import (
 )
 
 CHUNK_ELEMENTS: Final = 100
-CHUNK_BYTES: Final = 64 << 10  # larger elements are written one by one
+CHUNK_BYTES: Final = 64 << 10  # a larger chunk is split into single elements
 _NO_DEFAULT: Final = object()
 _TYPES_WITH_EMPTY_DEFAULT: Final = (int, float, str, bool, bytes, Decimal, timedelta)
 
 
 @attrs.frozen(kw_only=True)
 class Field:
-    """One value."""
+    """A field that holds one immutable value, and the base class of collection fields."""
 
     name: str
     codec: Codec
     default: object
 
-    def initial_value(self, changes: UndoLog) -> object:
-        """What it holds in a new machine."""
-        return self.to_stored(self.default, changes)
+    def initial_value(self, undo_log: UndoLog) -> object:
+        """Return the field's value in a new machine."""
+        return self.to_stored(self.default, undo_log)
 
-    def to_stored(self, value: object, _changes: UndoLog) -> object:
-        """What it holds once this has been put into it."""
+    def to_stored(self, value: object, _undo_log: UndoLog) -> object:
+        """Validate an assigned value, and return the form in which the field stores it."""
         return self.codec.normalize(value)
 
-    def convert(self, content: object, other: "Field", changes: UndoLog) -> object:
-        """What it holds once this has been the content of a field of another level."""
-        converted = self.empty_value(changes)
-        if other.is_level_independent:
-            return self.fill(converted, shallow_copy(content))
-        for piece in other.encode_chunks(shallow_copy(content)):
-            converted = self.add_chunk(converted, from_bytes(to_bytes(piece)))
+    def convert(self, stored: object, old_field: "Field", undo_log: UndoLog) -> object:
+        """Convert a value that `old_field` stored at another command level to this level."""
+        converted = self.empty_value(undo_log)
+        if old_field.is_level_independent:
+            return self.fill(converted, shallow_copy(stored))
+        for chunk in old_field.encode_chunks(shallow_copy(stored)):
+            converted = self.add_chunk(converted, from_bytes(to_bytes(chunk)))
         return converted
 
     @property
     def is_level_independent(self) -> bool:
-        """Whether its values are the same at all levels."""
+        """True if the field's values are the same at all command levels."""
         return is_level_independent(self.codec.kind)
 
-    def empty_value(self, _changes: UndoLog) -> object:
-        """The content before the first piece of it is read."""
+    def empty_value(self, _undo_log: UndoLog) -> object:
+        """Return the value to which `add_chunk` adds the first chunk."""
         return None
 
-    def encode_chunks(self, content: object) -> Iterator[object]:
-        """A frozen content as JSON has it, in pieces that `add_chunk` takes."""
-        yield self.codec.encode_unchecked(content)
+    def encode_chunks(self, stored: object) -> Iterator[object]:
+        """Yield a copy of the field's value as chunks of plain data, which `add_chunk` decodes."""
+        yield self.codec.encode_unchecked(stored)
 
-    def add_chunk(self, content: object, piece: Any) -> object:  # noqa: ANN401 - what JSON has
-        """The content with that piece."""
-        return self.fill(content, self.codec.decode(piece))
+    def add_chunk(self, stored: object, chunk: Any) -> object:  # noqa: ANN401 - plain data
+        """Decode a chunk, add it to the partly restored value `stored`, and return the result."""
+        return self.fill(stored, self.codec.decode(chunk))
 
-    def fill(self, _content: Any, values: Any) -> object:  # noqa: ANN401 - of this field
-        """The content with these values, which it may hold."""
+    def fill(self, _stored: Any, values: Any) -> object:  # noqa: ANN401 - depends on the field
+        """Add decoded `values` to a stored value without undo records, and return the result.
+
+        A single-value field has nothing to add to, so `values` replaces its value.
+        """
         return values
 
 
 @attrs.frozen(kw_only=True)
 class DictField(Field):
-    """A dict of values by value; `codec` is that of its values."""
+    """A field that holds a dict. `key` is the codec of its keys, and `codec` of its values."""
 
     key: Codec
 
-    def empty_value(self, changes: UndoLog) -> object:
-        return self.to_stored({}, changes)
+    def empty_value(self, undo_log: UndoLog) -> object:
+        return self.to_stored({}, undo_log)
 
-    def to_stored(self, value: object, changes: UndoLog) -> object:
-        content = SharedDict[Any, Any](changes, self.key.normalize, self.codec.normalize)
-        for one, its_value in _require_instance(value, Mapping, self.name).items():
-            dict.__setitem__(content, self.key.normalize(one), self.codec.normalize(its_value))
-        return content
+    def to_stored(self, value: object, undo_log: UndoLog) -> object:
+        """Copy a mapping into a new `SharedDict`, normalizing its keys and values."""
+        stored = SharedDict[Any, Any](undo_log, self.key.normalize, self.codec.normalize)
+        for key, item in _require_instance(value, Mapping, self.name).items():
+            dict.__setitem__(stored, self.key.normalize(key), self.codec.normalize(item))
+        return stored
 
-    def encode_chunks(self, content: Any) -> Iterator[object]:  # noqa: ANN401 - a frozen one
-        write_key, write = self.key.encode_unchecked, self.codec.encode_unchecked
-        kinds = self.key.kind, self.codec.kind
-        rest = iter(content.items())
-        while piece := [
-            [write_key(key), write(value)] for key, value in islice(rest, CHUNK_ELEMENTS)
+    def encode_chunks(self, stored: Any) -> Iterator[object]:  # noqa: ANN401 - a dict
+        """Yield the entries as lists of encoded [key, value] pairs, limited in count and size."""
+        encode_key, encode_value = self.key.encode_unchecked, self.codec.encode_unchecked
+        types = self.key.kind, self.codec.kind
+        entries = iter(stored.items())
+        while chunk := [
+            [encode_key(key), encode_value(value)] for key, value in islice(entries, CHUNK_ELEMENTS)
         ]:
-            size = sum(map(_estimate_bytes, zip(*piece, strict=True), kinds))
-            yield from [piece] if size <= CHUNK_BYTES else ([one] for one in piece)
+            size_bytes = sum(map(_estimate_bytes, zip(*chunk, strict=True), types))
+            yield from [chunk] if size_bytes <= CHUNK_BYTES else ([pair] for pair in chunk)
 
-    def add_chunk(self, content: Any, piece: Any) -> object:  # noqa: ANN401 - a SharedDict, and JSON
-        read_key, read = self.key.decode, self.codec.decode
-        return self.fill(content, [(read_key(key), read(value)) for key, value in piece])
+    def add_chunk(self, stored: Any, chunk: Any) -> object:  # noqa: ANN401 - a SharedDict, and JSON
+        decode_key, decode_value = self.key.decode, self.codec.decode
+        return self.fill(stored, [(decode_key(key), decode_value(value)) for key, value in chunk])
 
-    def fill(self, content: Any, values: Any) -> object:  # noqa: ANN401 - a SharedDict, and pairs
-        dict.update(content, values)
-        return content
+    def fill(self, stored: Any, values: Any) -> object:  # noqa: ANN401 - a SharedDict, and pairs
+        dict.update(stored, values)
+        return stored
 
     @property
     def is_level_independent(self) -> bool:
@@ -130,64 +135,67 @@ class DictField(Field):
 
 @attrs.frozen(kw_only=True)
 class ListField(Field):
-    """A list of values."""
+    """A field that holds a list. `codec` is the codec of its elements."""
 
-    def empty_value(self, changes: UndoLog) -> object:
-        return self.to_stored([], changes)
+    def empty_value(self, undo_log: UndoLog) -> object:
+        return self.to_stored([], undo_log)
 
-    def to_stored(self, value: object, changes: UndoLog) -> object:
-        content = SharedList[Any](changes, self.codec.normalize)
+    def to_stored(self, value: object, undo_log: UndoLog) -> object:
+        """Copy a list or tuple into a new `SharedList`, normalizing its elements."""
+        stored = SharedList[Any](undo_log, self.codec.normalize)
         list.extend(
-            content, map(self.codec.normalize, _require_instance(value, list | tuple, self.name))
+            stored, map(self.codec.normalize, _require_instance(value, list | tuple, self.name))
         )
-        return content
+        return stored
 
-    def encode_chunks(self, content: Any) -> Iterator[object]:  # noqa: ANN401 - a frozen one
-        rest = iter(content)
-        while piece := [
-            self.codec.encode_unchecked(value) for value in islice(rest, CHUNK_ELEMENTS)
+    def encode_chunks(self, stored: Any) -> Iterator[object]:  # noqa: ANN401 - a list
+        """Yield the elements as lists of encoded values, limited in count and size."""
+        elements = iter(stored)
+        while chunk := [
+            self.codec.encode_unchecked(value) for value in islice(elements, CHUNK_ELEMENTS)
         ]:
-            is_small = _estimate_bytes(piece, self.codec.kind) <= CHUNK_BYTES
-            yield from [piece] if is_small else ([one] for one in piece)
+            is_small = _estimate_bytes(chunk, self.codec.kind) <= CHUNK_BYTES
+            yield from [chunk] if is_small else ([element] for element in chunk)
 
-    def add_chunk(self, content: Any, piece: Any) -> object:  # noqa: ANN401 - a SharedList, and JSON
-        return self.fill(content, map(self.codec.decode, piece))
+    def add_chunk(self, stored: Any, chunk: Any) -> object:  # noqa: ANN401 - a SharedList, and JSON
+        return self.fill(stored, map(self.codec.decode, chunk))
 
-    def fill(self, content: Any, values: Any) -> object:  # noqa: ANN401 - a SharedList, and a list
-        list.extend(content, values)
-        return content
+    def fill(self, stored: Any, values: Any) -> object:  # noqa: ANN401 - a SharedList, and a list
+        list.extend(stored, values)
+        return stored
 
 
 @attrs.frozen(kw_only=True)
 class SetField(ListField):
-    """A set of values."""
+    """A field that holds a set, in insertion order. It is serialized like a list."""
 
-    def empty_value(self, changes: UndoLog) -> object:
-        return self.to_stored(set(), changes)
+    def empty_value(self, undo_log: UndoLog) -> object:
+        return self.to_stored(set(), undo_log)
 
-    def to_stored(self, value: object, changes: UndoLog) -> object:
-        elements = SharedDict[Any, None](changes, self.codec.normalize, lambda _: None)
-        came = _require_instance(value, set | frozenset | SharedSet, self.name)
-        if not isinstance(came, SharedSet):  # Python's have another order on each node
-            came = sorted(came, key=lambda element: to_bytes(self.codec.encode(element)))
-        for element in came:
+    def to_stored(self, value: object, undo_log: UndoLog) -> object:
+        """Copy a set into a new `SharedSet`, in an order that is the same on all nodes."""
+        elements = SharedDict[Any, None](undo_log, self.codec.normalize, lambda _: None)
+        source = _require_instance(value, set | frozenset | SharedSet, self.name)
+        if not isinstance(source, SharedSet):  # a builtin set's order differs between nodes
+            source = sorted(source, key=lambda element: to_bytes(self.codec.encode(element)))
+        for element in source:
             dict.__setitem__(elements, self.codec.normalize(element), None)
         return SharedSet(elements)
 
-    def fill(self, content: Any, values: Any) -> object:  # noqa: ANN401 - a SharedSet, and a list
-        dict.update(content._elements, dict.fromkeys(values))  # noqa: SLF001
-        return content
+    def fill(self, stored: Any, values: Any) -> object:  # noqa: ANN401 - a SharedSet, and a list
+        dict.update(stored._elements, dict.fromkeys(values))  # noqa: SLF001
+        return stored
 
 
-def _estimate_bytes(plain: Any, kind: Type) -> int:  # noqa: ANN401 - several of that type
-    """How many bytes they will have, about."""
-    if kind in (int, float, bool):
+def _estimate_bytes(encoded_values: Any, value_type: Type) -> int:  # noqa: ANN401 - an iterable
+    """Estimate the serialized size of values of one type, counting only strings and bytes."""
+    if value_type in (int, float, bool):
         return 0
-    return sum(map(len if kind in (str, bytes) else _string_bytes, plain))
+    return sum(map(len if value_type in (str, bytes) else _string_bytes, encoded_values))
 
 
 def _string_bytes(plain: object) -> int:
-    """How many bytes the texts and bytes in plain data have."""
+    """Return the total length of all strings and bytes in plain data."""
     if isinstance(plain, str | bytes):
         return len(plain)
     if isinstance(plain, dict):
@@ -197,7 +205,7 @@ def _string_bytes(plain: object) -> int:
 
 @attrs.frozen
 class NestedMachine:
-    """A machine in a machine."""
+    """A field that holds another machine: its name, class and type variables."""
 
     name: str
     kind: type[Any]
@@ -207,16 +215,16 @@ class NestedMachine:
 def fields_of(
     owner: type[Any], root: type[Any], variables: Mapping[Any, Type], level: int
 ) -> dict[str, Field | NestedMachine]:
-    """The fields of a class, those of its base classes first.
+    """Return a machine class's fields by name, starting with those of its base classes.
 
     Args:
-        owner: the class.
-        root: what all machines inherit from.
-        variables: what the class's type variables stand for.
-        level: see `converters`.
+        owner: The machine class.
+        root: The base class of all machines, by which nested machines are recognized.
+        variables: The types that the class's type variables stand for.
+        level: The command level; see `converters`.
 
     Raises:
-        NotPlain: a field cannot be replicated; the message says why.
+        NotPlain: A field cannot be replicated. The message gives the reason.
     """
     try:
         hints = typing.get_type_hints(owner)
@@ -230,63 +238,69 @@ def fields_of(
             raise NotPlain(
                 f"{owner.__name__}.{name}: a machine has a method of that name: choose another"
             )
-        kind = substitute_type_variables(hint, variables)
+        annotation = substitute_type_variables(hint, variables)
         default = getattr(owner, name, _NO_DEFAULT)
         try:
-            fields[name] = _create_field(name, kind, default, root, level)
+            fields[name] = _create_field(name, annotation, default, root, level)
         except TypeError as error:
-            raise NotPlain(f"{owner.__name__}.{name}: {format_type(kind)}: {error}") from error
+            raise NotPlain(
+                f"{owner.__name__}.{name}: {format_type(annotation)}: {error}"
+            ) from error
     return fields
 
 
-def _is_method(found: object) -> bool:
-    return isinstance(found, property | FunctionType)
+def _is_method(attribute: object) -> bool:
+    return isinstance(attribute, property | FunctionType)
 
 
-def type_variables_of(kind: Type) -> dict[Any, Type]:
-    """What type variables stand for in `Queue[str]`, or in a class that inherits from it."""
-    origin = origin_of(kind)
-    if origin is not kind:
-        return dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
-    found: dict[Any, Type] = {}
-    for base in getattr(kind, "__orig_bases__", ()):
-        found |= type_variables_of(base)
-    return found
+def type_variables_of(annotation: Type) -> dict[Any, Type]:
+    """Map type variables to types, for an alias such as `Queue[str]` or a subclass of one."""
+    origin = origin_of(annotation)
+    if origin is not annotation:
+        return dict(zip(getattr(origin, "__parameters__", ()), get_args(annotation), strict=False))
+    variables: dict[Any, Type] = {}
+    for base in getattr(annotation, "__orig_bases__", ()):
+        variables |= type_variables_of(base)
+    return variables
 
 
 def _create_field(
     name: str,
-    kind: Type,
+    annotation: Type,
     default: Any,  # noqa: ANN401 - anything
     root: type[Any],
     level: int,
 ) -> Field | NestedMachine:
-    origin, parts = origin_of(kind), get_args(kind)
+    """Create the field object for an annotation, or raise `NotPlain` if it is unsupported.
+
+    `root` is the base class of all machines, by which a nested machine is recognized.
+    """
+    origin, type_args = origin_of(annotation), get_args(annotation)
     if isinstance(origin, type) and issubclass(origin, root):
         if default is not _NO_DEFAULT:
             raise NotPlain("a machine in a machine begins as a new one: leave the default out")
-        return NestedMachine(name, origin, type_variables_of(kind))
+        return NestedMachine(name, origin, type_variables_of(annotation))
     if origin not in _COLLECTION_FIELDS:
         if origin in _SUGGESTED_TYPES:
             raise NotPlain(f"a {origin.__name__} may change: write {_SUGGESTED_TYPES[origin]}")
-        if reason := check_immutable(kind):
+        if reason := check_immutable(annotation):
             raise NotPlain(reason)
         if default is _NO_DEFAULT:
-            default = _implicit_default(kind)
-        codec = codec_of(kind, level)
+            default = _implicit_default(annotation)
+        codec = codec_of(annotation, level)
         return Field(name=name, codec=codec, default=codec.normalize(default))
-    for part in parts:
-        if reason := check_immutable(part):
+    for type_arg in type_args:
+        if reason := check_immutable(type_arg):
             raise NotPlain(f"its values must not change, but {reason}")
-    codecs = [codec_of(part, level) for part in parts] or [codec_of(Any, level)] * 2
-    made, make = _COLLECTION_FIELDS[origin]
-    default = made() if default is _NO_DEFAULT else copy.copy(default)
-    if make is DictField:
+    codecs = [codec_of(type_arg, level) for type_arg in type_args] or [codec_of(Any, level)] * 2
+    collection_type, field_class = _COLLECTION_FIELDS[origin]
+    default = collection_type() if default is _NO_DEFAULT else copy.copy(default)
+    if field_class is DictField:
         return DictField(name=name, key=codecs[0], codec=codecs[1], default=default)
-    return make(name=name, codec=codecs[0], default=default)
+    return field_class(name=name, codec=codecs[0], default=default)
 
 
-# What collections begin as, and their fields.
+# The type of the empty default, and the field class, for each collection annotation.
 _COLLECTION_FIELDS: Final[Mapping[Any, tuple[type[Any], Callable[..., Field]]]] = {
     dict: (dict, DictField),
     Mapping: (dict, DictField),
@@ -304,18 +318,21 @@ _SUGGESTED_TYPES: Final[Mapping[Any, str]] = {
 }
 
 
-def _implicit_default(kind: Type) -> object:
-    """What a field begins as that was given no default."""
-    if kind in _TYPES_WITH_EMPTY_DEFAULT:
-        return kind()
-    if kind in (None, NoneType) or (is_union(kind) and NoneType in get_args(kind)):
+def _implicit_default(annotation: Type) -> object:
+    """Return the empty value for a field without a default; raise `NotPlain` if it has none."""
+    if annotation in _TYPES_WITH_EMPTY_DEFAULT:
+        return annotation()
+    if annotation in (None, NoneType) or (
+        is_union(annotation) and NoneType in get_args(annotation)
+    ):
         return None
-    if origin_of(kind) is tuple and get_args(kind)[-1] is Ellipsis:
+    if origin_of(annotation) is tuple and get_args(annotation)[-1] is Ellipsis:
         return ()
     raise NotPlain("it needs a default")
 
 
-def _require_instance(value: Any, kind: Any, name: str) -> Any:  # noqa: ANN401 - of that kind
-    if not isinstance(value, kind):
+def _require_instance(value: Any, expected_type: Any, name: str) -> Any:  # noqa: ANN401 - any
+    """Return `value` if it is an instance of `expected_type`, otherwise raise `NotPlain`."""
+    if not isinstance(value, expected_type):
         raise NotPlain(f"{name} cannot become {value!r:.100}")
     return value

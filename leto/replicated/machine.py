@@ -1,10 +1,10 @@
-"""A machine whose fields are what is replicated, and whose commands change them.
+"""The sans-IO base class of replicated machines.
 
-Responsible for the base class of a program's own: it begins with what its fields say, and refuses changes
-outside commands. How a command comes to all nodes is known to what runs it (`MachineContext.caller`).
+`Machine` initializes the annotated fields, and rejects changes outside commands. Replication is up
+to the driver, which sets `MachineContext.caller`.
 
-A machine may stand in another one's field: it shares `MachineContext` with it, and its commands have its name
-in front.
+A machine can be a field of another machine. It then shares the outer `MachineContext`, and the
+names of its commands and fields get the field's name as a dotted prefix.
 """
 
 import reprlib
@@ -23,60 +23,62 @@ _raw_setattr: Final = object.__setattr__
 
 
 class MachineContext:
-    """What a machine and those in it have in common. Written by what runs them."""
+    """The state shared by a machine and its nested machines, which the driver updates."""
 
     def __init__(self) -> None:
         self.undo_log = UndoLog()
         self.now_ms = 0  # the log's time
-        self.version = 0  # of the program, that every node has
-        self.level = CURRENT_LEVEL  # of how values are written and read; see `converters`
-        self.caller: Caller | None = None  # has commands replicated
+        self.version = 0  # the program version that every node supports
+        self.level = CURRENT_LEVEL  # selects the encoding of values; see `converters`
+        self.caller: Caller | None = None  # submits calls; None until replicated
 
 
 class Machine:
-    """What is replicated: annotated attributes are its content, `@command` marks what changes it.
+    """A state machine whose annotated attributes are replicated, and changed by `@command` methods.
 
-    An attribute holds a value that never changes (numbers, texts, bytes, tuples, frozen attrs
-    values), or a dict, list or set of such, or a machine. Without a default it begins empty.
+    A field holds an immutable value (a number, string, bytes, tuple or frozen attrs instance), a
+    dict, list or set of such values, or another machine. A field without a default starts empty.
 
-    Every node makes it alike. Outside its commands it can be read, as this node knows it, and not changed.
+    Every node must construct the machine identically. Code outside commands can read this node's
+    copy of the fields, but cannot change them.
     """
 
     def __new__(cls, *_: object, **__: object) -> Self:
-        """Let it begin with what its fields say: a class may have an `__init__` of its own."""
+        """Initialize the fields here, so that a subclass's `__init__` need not call `super`."""
         machine = super().__new__(cls)
         _initialize(machine, MachineContext(), "", type_variables_of(cls))
         return machine
 
     @property
     def now_ms(self) -> int:
-        """The log's time, in milliseconds since 1970: that of the last command, on every node."""
+        """The log's time in Unix milliseconds: the last command's timestamp, equal on all nodes."""
         return context_of(self).now_ms
 
     def __setattr__(self, name: str, value: object) -> None:
-        if name == "__orig_class__":  # as Python tells what `Queue[str]()` is
+        """Assign a field and record the old value for rollback; reject changes outside commands."""
+        if name == "__orig_class__":  # set by `typing` after a call such as `Queue[str]()`
             _initialize(self, context_of(self), self.__dict__["_path"], type_variables_of(value))
             return
         field = self.__dict__["_fields"].get(name)
         if isinstance(field, NestedMachine):
             raise NotPlain(f"{name} is a machine of its own: change what it holds")
         if field is None:
-            kind = type(self).__name__
-            raise AttributeError(f"{kind} has no field {name!r}: annotate it in the class")
-        changes = context_of(self).undo_log
-        if not changes.is_open:
+            class_name = type(self).__name__
+            raise AttributeError(f"{class_name} has no field {name!r}: annotate it in the class")
+        undo_log = context_of(self).undo_log
+        if not undo_log.is_open:
             raise ReadOnly(f"only a @command may change {name}: here one node alone would change")
-        content = field.to_stored(value, changes)
-        changes.record(_raw_setattr, self, name, self.__dict__[name])
-        _raw_setattr(self, name, content)
+        stored = field.to_stored(value, undo_log)
+        undo_log.record(_raw_setattr, self, name, self.__dict__[name])
+        _raw_setattr(self, name, stored)
 
     def __repr__(self) -> str:
-        shown = [
+        field_texts = [
             f"{name}={reprlib.repr(self.__dict__[name])}"
             for name in self.__dict__["_fields"]
             if not name.startswith("_")
         ]
-        return f"{type(self).__name__}({', '.join(shown)})"
+        return f"{type(self).__name__}({', '.join(field_texts)})"
 
     def __delattr__(self, name: str) -> None:
         raise ReadOnly(f"{name} is a field: it cannot be deleted")
@@ -86,7 +88,7 @@ MachineT = TypeVar("MachineT", bound=Machine)
 
 
 def context_of(machine: Machine) -> MachineContext:
-    """What it shares with the machines in it."""
+    """Return the context that a machine shares with its nested machines."""
     return cast("MachineContext", machine.__dict__["_common"])
 
 
@@ -94,41 +96,43 @@ def submit_command(
     machine: Machine,
     name: str,
     arguments: tuple[object, ...] | None,
-    named: Mapping[str, object],
-    call: str | None = None,
+    keywords: Mapping[str, object],
+    idempotency_key: str | None = None,
 ) -> object:
-    """Have a command replicated: what a command does when it is called.
+    """Submit a call to one of the machine's commands, and return an awaitable for its result.
+
+    See `Caller.submit` for the arguments.
 
     Raises:
-        TypeError: the machine is not replicated, or a command is at work.
+        TypeError: The machine is not replicated yet, or another command is running.
     """
     caller, path = context_of(machine).caller, machine.__dict__["_path"]
     if caller is None:
         raise TypeError(
             f"{name} is a command: call it once the machine is replicated, and in no other command"
         )
-    return caller.submit(path + name, arguments, named, call)
+    return caller.submit(path + name, arguments, keywords, idempotency_key)
 
 
 def clone_machine(machine: MachineT) -> MachineT:
-    """Another machine that begins like this one."""
-    twin = object.__new__(type(machine))
-    _initialize(twin, MachineContext(), "", machine_type_variables(machine))
-    for (_, owner, field), (_, other, _) in zip(
-        walk_fields(machine), walk_fields(twin), strict=True
+    """Return an unreplicated copy of a machine, with the same field values."""
+    clone = object.__new__(type(machine))
+    _initialize(clone, MachineContext(), "", machine_type_variables(machine))
+    for (_, owner, field), (_, clone_owner, _) in zip(
+        walk_fields(machine), walk_fields(clone), strict=True
     ):
-        content = owner.__dict__[field.name]
-        _raw_setattr(other, field.name, field.to_stored(content, context_of(twin).undo_log))
-    return twin
+        value = owner.__dict__[field.name]
+        _raw_setattr(clone_owner, field.name, field.to_stored(value, context_of(clone).undo_log))
+    return clone
 
 
 def machine_type_variables(machine: Machine) -> Mapping[Any, Any]:
-    """What the type variables of its class stand for."""
+    """Return the types that the type variables of the machine's class stand for."""
     return cast("Mapping[Any, Any]", machine.__dict__["_variables"])
 
 
 def walk_fields(machine: Machine) -> Iterator[tuple[str, Machine, Field]]:
-    """All fields, of the machines in it too: the path of each, whose it is, and what it is."""
+    """Yield (dotted path, owning machine, field) for all fields, including nested machines'."""
     path = machine.__dict__["_path"]
     for name, field in machine.__dict__["_fields"].items():
         if isinstance(field, NestedMachine):
@@ -138,7 +142,7 @@ def walk_fields(machine: Machine) -> Iterator[tuple[str, Machine, Field]]:
 
 
 def walk_machines(machine: Machine) -> Iterator[tuple[str, Machine]]:
-    """The machine and all machines in it, each with the prefix of the names of its commands."""
+    """Yield (name prefix, machine) for this machine and all machines nested in it."""
     yield machine.__dict__["_path"], machine
     for name, field in machine.__dict__["_fields"].items():
         if isinstance(field, NestedMachine):
@@ -146,39 +150,40 @@ def walk_machines(machine: Machine) -> Iterator[tuple[str, Machine]]:
 
 
 def convert_to_level(machine: Machine, level: int) -> None:
-    """Have the machine, and those in it, hold and exchange values as nodes of that level do."""
-    common = context_of(machine)
-    if common.level == level:
+    """Switch a machine and its nested machines to a command level, converting their fields."""
+    context = context_of(machine)
+    if context.level == level:
         return
-    common.level = level
+    context.level = level
     for _, owner in list(walk_machines(machine)):
-        earlier, variables = owner.__dict__["_fields"], machine_type_variables(owner)
+        old_fields, variables = owner.__dict__["_fields"], machine_type_variables(owner)
         fields = fields_of(type(owner), Machine, variables, level)
         for name, field in fields.items():
             if isinstance(field, Field):
-                content = field.convert(owner.__dict__[name], earlier[name], common.undo_log)
-                _raw_setattr(owner, name, content)
+                value = field.convert(owner.__dict__[name], old_fields[name], context.undo_log)
+                _raw_setattr(owner, name, value)
         _raw_setattr(owner, "_fields", fields)
 
 
-def restore_field(machine: Machine, name: str, content: object) -> None:
-    """Have a field hold what a snapshot said."""
-    _raw_setattr(machine, name, content)
+def restore_field(machine: Machine, name: str, value: object) -> None:
+    """Set a field to a value from a snapshot, bypassing validation and the undo log."""
+    _raw_setattr(machine, name, value)
 
 
 def _initialize(
-    machine: Machine, common: MachineContext, path: str, variables: Mapping[Any, Any]
+    machine: Machine, context: MachineContext, path: str, variables: Mapping[Any, Any]
 ) -> None:
-    fields = fields_of(type(machine), Machine, variables, common.level)
-    _raw_setattr(machine, "_common", common)
+    """Give a machine its context, name prefix and initial field values, and build nested ones."""
+    fields = fields_of(type(machine), Machine, variables, context.level)
+    _raw_setattr(machine, "_common", context)
     _raw_setattr(machine, "_path", path)
     _raw_setattr(machine, "_fields", fields)
     _raw_setattr(machine, "_variables", variables)
     for name, field in fields.items():
         if isinstance(field, NestedMachine):
-            part = cast("Machine", object.__new__(field.kind))
-            _initialize(part, common, f"{path}{name}.", field.variables)
-            part.__init__()  # type: ignore[misc]  # as if it had been made here
-            _raw_setattr(machine, name, part)
+            nested = cast("Machine", object.__new__(field.kind))
+            _initialize(nested, context, f"{path}{name}.", field.variables)
+            nested.__init__()  # type: ignore[misc]  # `object.__new__` did not call it
+            _raw_setattr(machine, name, nested)
         else:
-            _raw_setattr(machine, name, field.initial_value(common.undo_log))
+            _raw_setattr(machine, name, field.initial_value(context.undo_log))

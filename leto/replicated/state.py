@@ -1,10 +1,10 @@
-"""The fields of a machine as bytes: frozen at once, written and read a piece at a time.
+"""Snapshots of a machine's fields: copied at once, then serialized and restored in chunks.
 
-Responsible for what a snapshot of one version of a program is to another one. A field that the snapshot
-does not have begins as in a new machine. One that the program does not have must hold what it began as, else
-something would be lost.
+Each line is `[path, chunk]`, or `[path, chunk, true]` if the field has its default value.
 
-    a line each: [path, piece] or, if the field holds what it began as, [path, piece, true]; JSON
+A snapshot can be restored by another version of the program. A field that is missing from the
+snapshot gets its initial value. A field that is missing from the program must have its default
+value in the snapshot, because data would be lost otherwise.
 """
 
 from collections.abc import Iterator
@@ -17,14 +17,14 @@ from leto.replicated.machine import Machine, context_of, restore_field, walk_fie
 
 
 class UnknownField(ValueError):
-    """A snapshot holds something for which the program has no field."""
+    """The error for a snapshot with data for a field that the program does not define."""
 
 
 FrozenFields = list[tuple[str, Field, object]]
 
 
 def freeze(machine: Machine) -> FrozenFields:
-    """Its fields as they are now: some 5 ms for a dict of 500,000 elements."""
+    """Return a point-in-time copy of all fields. A dict of 500,000 entries takes about 5 ms."""
     return [
         (path, field, shallow_copy(owner.__dict__[field.name]))
         for path, owner, field in walk_fields(machine)
@@ -32,19 +32,19 @@ def freeze(machine: Machine) -> FrozenFields:
 
 
 def encode_lines(fields: FrozenFields) -> Iterator[bytes]:
-    """What was frozen, a few elements at a time."""
-    for path, field, content in fields:
-        is_first = True
-        is_default = type(content) is type(field.default) and content == field.default
-        for piece in field.encode_chunks(content):
-            yield to_bytes([path, piece, True] if is_default else [path, piece]) + b"\n"
-            is_first = False
-        if is_first and field.default:  # it is empty, and began with something
+    """Serialize frozen fields lazily, one chunk per line."""
+    for path, field, value in fields:
+        has_no_chunks = True
+        is_default = type(value) is type(field.default) and value == field.default
+        for chunk in field.encode_chunks(value):
+            yield to_bytes([path, chunk, True] if is_default else [path, chunk]) + b"\n"
+            has_no_chunks = False
+        if has_no_chunks and field.default:  # record that a non-empty default was emptied
             yield to_bytes([path, []]) + b"\n"
 
 
 class StateReader:
-    """Fills a machine from such lines, as they come; it stays as it was until `finish`."""
+    """An incremental snapshot loader. The machine does not change until `finish`."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -52,31 +52,33 @@ class StateReader:
         self._contents: dict[str, Any] = {}
 
     def read(self, line: bytes) -> None:
-        """Take in the next line.
+        """Decode the next line of the snapshot, and add its chunk to the field's new value.
 
         Raises:
-            UnknownField: the program has no such field, and something would be lost.
-            NotPlain: the field is of another type by now.
+            UnknownField: The line has non-default data for a field that the program lacks.
+            NotPlain: The data does not fit the field's current type.
         """
-        path, piece, *is_default = from_bytes(line)
+        path, chunk, *is_default = from_bytes(line)
         if path not in self._fields:
             if is_default:
                 return
-            kind = type(self._machine).__name__
+            class_name = type(self._machine).__name__
             raise UnknownField(
-                f"{kind} has no field {path!r}, which holds something: run the version of the"
+                f"{class_name} has no field {path!r}, which holds something: run the version of the"
                 " program that has it, or let a command empty it first"
             )
         _, field = self._fields[path]
         if path not in self._contents:
             self._contents[path] = field.empty_value(context_of(self._machine).undo_log)
-        self._contents[path] = field.add_chunk(self._contents[path], piece)
+        self._contents[path] = field.add_chunk(self._contents[path], chunk)
 
     def finish(self) -> None:
-        """Have the machine hold all that was read, and nothing else."""
+        """Install the restored values, and reset the fields that the snapshot lacks."""
         for path, (owner, field) in self._fields.items():
-            changes = context_of(owner).undo_log
-            content = (
-                self._contents.pop(path) if path in self._contents else field.initial_value(changes)
+            undo_log = context_of(owner).undo_log
+            value = (
+                self._contents.pop(path)
+                if path in self._contents
+                else field.initial_value(undo_log)
             )
-            restore_field(owner, field.name, content)
+            restore_field(owner, field.name, value)

@@ -1,10 +1,11 @@
-"""Values of which the annotation does not say enough: unions, subclasses, `Any`.
+"""Type tags for values whose annotation is ambiguous: unions, subclasses and `Any`.
 
-Responsible for what is written beside them, so that each is read as what it was:
+The tag lets the decoder restore the original type:
 
-    a union     the value, if JSON has it; else {number of its type in the union: the value}
-    a class     its fields by name; an instance of a subclass as {"module:name": its fields}
-    Any         the value, if JSON has it; else {"module:name": the value}, or {"tuple": ...} and {"dict": ...}
+    union   a JSON scalar as it is; otherwise {index of its type in the union: value}
+    class   its fields by name; an instance of a subclass as {"module:name": fields}
+    Any     a scalar or list as it is; otherwise {"module:name": value}, {"tuple": ...} or
+            {"dict": ...}
 """
 
 import sys
@@ -32,106 +33,117 @@ _UNTAGGED_TYPES: Final = {*SCALARS, bytes}
 
 
 def register_tagged(
-    converter: Converter, earlier: Converter, codec_of: Callable[[Type], Codec]
+    converter: Converter, legacy_converter: Converter, codec_of: Callable[[Type], Codec]
 ) -> None:
-    """Have a converter write tags; it reads unions without one as the `earlier` one does."""
+    """Register the cattrs hooks that write and read tags for `Any`, classes and unions.
+
+    `legacy_converter` decodes the untagged unions that earlier releases wrote.
+    """
 
     def write_any(value: Any) -> Any:  # noqa: ANN401 - anything
-        kind = type(value)
-        if kind in _UNTAGGED_TYPES:
-            return codec_of(kind).encode(value)
+        """Encode a value annotated as `Any`, tagged with its type unless JSON preserves that."""
+        value_type = type(value)
+        if value_type in _UNTAGGED_TYPES:
+            return codec_of(value_type).encode(value)
         if isinstance(value, list):
-            return [write_any(one) for one in value]
-        if kind is tuple:
-            return {_TUPLE: [write_any(one) for one in value]}
+            return [write_any(item) for item in value]
+        if value_type is tuple:
+            return {_TUPLE: [write_any(item) for item in value]}
         if isinstance(value, dict):
-            return {_DICT: [[write_any(key), write_any(one)] for key, one in value.items()]}
-        if kind is object:
+            return {_DICT: [[write_any(key), write_any(item)] for key, item in value.items()]}
+        if value_type is object:
             raise NotPlain("it has no content")
-        return {f"{kind.__module__}:{kind.__qualname__}": codec_of(kind).encode(value)}
+        return {
+            f"{value_type.__module__}:{value_type.__qualname__}": codec_of(value_type).encode(value)
+        }
 
     def read_any(plain: Any, _: Type = Any) -> Any:  # noqa: ANN401 - anything
+        """Decode the output of `write_any`."""
         if isinstance(plain, list):
-            return [read_any(one) for one in plain]
+            return [read_any(item) for item in plain]
         if not isinstance(plain, dict):
             return plain
         ((tag, content),) = plain.items()
         if tag == _TUPLE:
             return tuple(map(read_any, content))
         if tag == _DICT:
-            return {read_any(key): read_any(one) for key, one in content}
+            return {read_any(key): read_any(item) for key, item in content}
         return codec_of(find_class(*tag.split(":"))).decode(content)
 
-    def write_class(kind: Type) -> Convert:
-        origin = origin_of(kind)
+    def write_class(annotation: Type) -> Convert:
+        # The hook encodes a class's fields, and tags instances of its subclasses.
+        origin = origin_of(annotation)
         write = (
             _write_model
             if is_pydantic_model(origin)
-            else converter.gen_unstructure_attrs_fromdict(kind)
+            else converter.gen_unstructure_attrs_fromdict(annotation)
         )
 
-        def write_it(value: Any) -> Any:  # noqa: ANN401 - of that class, it is hoped
+        def write_instance(value: Any) -> Any:  # noqa: ANN401 - checked below
             if type(value) is origin:
                 return write(value)
             if not isinstance(value, origin):
-                raise NotPlain(f"{value!r:.100} is not of type {format_type(kind)}")
+                raise NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
             return write_any(value)
 
-        return write_it
+        return write_instance
 
-    def read_class(kind: Type) -> Structure:
-        origin = origin_of(kind)
+    def read_class(annotation: Type) -> Structure:
+        # The hook decodes an instance of a class, or a tagged instance of a subclass.
+        origin = origin_of(annotation)
         read = (
             _read_model
             if is_pydantic_model(origin)
-            else converter.gen_structure_attrs_fromdict(kind)
+            else converter.gen_structure_attrs_fromdict(annotation)
         )
 
-        def read_it(plain: Any, _: Type) -> Any:  # noqa: ANN401 - of that class
+        def read_instance(plain: Any, _: Type) -> Any:  # noqa: ANN401 - any instance
             is_tagged = isinstance(plain, dict) and len(plain) == 1 and ":" in next(iter(plain))
-            return read_any(plain) if is_tagged else read(plain, kind)
+            return read_any(plain) if is_tagged else read(plain, annotation)
 
-        return read_it
+        return read_instance
 
-    def write_union(kind: Type) -> Convert:
-        kinds = get_args(kind)
+    def write_union(annotation: Type) -> Convert:
+        # The hook tags a value with the index of the first union member that fits.
+        member_types = get_args(annotation)
 
-        def write_it(value: Any) -> Any:  # noqa: ANN401 - of one of them, it is hoped
-            if type(value) in kinds and type(value) in SCALARS:
+        def write_member(value: Any) -> Any:  # noqa: ANN401 - any member of the union
+            if type(value) in member_types and type(value) in SCALARS:
                 return codec_of(type(value)).encode(value)
-            for number, one in enumerate(kinds):
+            for index, item in enumerate(member_types):
                 try:
-                    return {str(number): codec_of(one).encode(value)}
+                    return {str(index): codec_of(item).encode(value)}
                 except NotPlain:
                     continue
-            raise NotPlain(f"{value!r:.100} is not of type {format_type(kind)}")
+            raise NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
 
-        return write_it
+        return write_member
 
-    def read_union(kind: Type) -> Structure:
-        kinds = get_args(kind)
+    def read_union(annotation: Type) -> Structure:
+        # The hook decodes a union's value, with or without a tag.
+        member_types = get_args(annotation)
 
-        def read_it(plain: Any, _: Type) -> Any:  # noqa: ANN401 - of one of them
-            if type(plain) in kinds and type(plain) in SCALARS:
+        def read_member(plain: Any, _: Type) -> Any:  # noqa: ANN401 - any member of the union
+            if type(plain) in member_types and type(plain) in SCALARS:
                 return plain
             if isinstance(plain, dict) and len(plain) == 1 and next(iter(plain)).isdecimal():
-                ((number, content),) = plain.items()
-                return codec_of(kinds[int(number)]).decode(content)
-            rest = [one for one in kinds if one is not NoneType]
+                ((index, content),) = plain.items()
+                return codec_of(member_types[int(index)]).decode(content)
+            non_null_types = [item for item in member_types if item is not NoneType]
             return (
-                codec_of(rest[0]).decode(plain)
-                if len(rest) == 1
-                else earlier.structure(plain, kind)
+                codec_of(non_null_types[0]).decode(plain)
+                if len(non_null_types) == 1
+                else legacy_converter.structure(plain, annotation)
             )
 
-        return read_it
+        return read_member
 
-    for concerns, write, read in (
+    for predicate, write, read in (
         (_has_fields, write_class, read_class),
         (is_union, write_union, read_union),
     ):
-        converter.register_unstructure_hook_factory(concerns, write)
-        converter.register_structure_hook_factory(concerns, read)
+        converter.register_unstructure_hook_factory(predicate, write)
+        converter.register_structure_hook_factory(predicate, read)
     converter.register_structure_hook_func(_is_list_of_any, lambda plain, _: read_any(plain))
     converter.register_structure_hook_func(
         _is_tuple_of_any, lambda plain, _: tuple(map(read_any, plain))
@@ -141,53 +153,54 @@ def register_tagged(
 
 
 def find_class(module: str, name: str) -> type[Any]:
-    """The class of that name, which the program has imported.
+    """Return the class with a qualified name in a module that is already imported.
 
     Raises:
-        NotPlain: there is none.
+        NotPlain: There is no such class.
     """
-    found: object = sys.modules.get(module)
+    target: object = sys.modules.get(module)
     for part in name.split("."):
-        found = getattr(found, part, None)
-    if not isinstance(found, type):
+        target = getattr(target, part, None)
+    if not isinstance(target, type):
         raise NotPlain(
             f"the class {name} is not at the top of the module {module}: define it there"
         )
-    return found
+    return target
 
 
-def is_pydantic_model(kind: Type) -> bool:
-    """Whether it is a model of pydantic, which Leto does not import."""
-    return hasattr(kind, "model_validate") and hasattr(kind, "model_dump")
+def is_pydantic_model(cls: Type) -> bool:
+    """Return whether a type is a pydantic model, without importing pydantic."""
+    return hasattr(cls, "model_validate") and hasattr(cls, "model_dump")
 
 
 def _write_model(value: Any) -> Any:  # noqa: ANN401 - a model
     return value.model_dump(mode="json")
 
 
-def _read_model(plain: Any, kind: Type) -> Any:  # noqa: ANN401 - a model
-    return kind.model_validate(plain)
+def _read_model(plain: Any, model_type: Type) -> Any:  # noqa: ANN401 - a model
+    return model_type.model_validate(plain)
 
 
-def _has_fields(kind: Type) -> bool:
-    origin = origin_of(kind)
+def _has_fields(annotation: Type) -> bool:
+    """Return whether an annotation is an attrs class, a dataclass or a pydantic model."""
+    origin = origin_of(annotation)
     return isinstance(origin, type) and (
         attrs.has(origin) or is_dataclass(origin) or is_pydantic_model(origin)
     )
 
 
-def is_union(kind: Type) -> bool:
-    """Whether it is `A | B`, or `Optional[A]`."""
-    return origin_of(kind) in (Union, UnionType)
+def is_union(annotation: Type) -> bool:
+    """Return whether an annotation is a union, such as `A | B` or `Optional[A]`."""
+    return origin_of(annotation) in (Union, UnionType)
 
 
-def _is_any(kind: Type) -> bool:
-    return kind is Any or kind is object
+def _is_any(annotation: Type) -> bool:
+    return annotation is Any or annotation is object
 
 
-def _is_list_of_any(kind: Type) -> bool:
-    return origin_of(kind) is list and get_args(kind) in ((), (Any,))
+def _is_list_of_any(annotation: Type) -> bool:
+    return origin_of(annotation) is list and get_args(annotation) in ((), (Any,))
 
 
-def _is_tuple_of_any(kind: Type) -> bool:
-    return origin_of(kind) is tuple and get_args(kind) in ((), (Any, ...))
+def _is_tuple_of_any(annotation: Type) -> bool:
+    return origin_of(annotation) is tuple and get_args(annotation) in ((), (Any, ...))

@@ -1,9 +1,10 @@
-"""What fields, arguments and results may be, and how each is written as plain data.
+"""The types that fields, arguments and results may have, and the codec for each.
 
-Responsible for the rules about types: a value arrives as it was sent, or is refused where it is sent. So
-what is written is read again at once, and compared. What differs between nodes (the order of a set) is refused.
-
-A value that a field holds does not change: so a snapshot shows it as it was, however late it is written.
+Invariants:
+    1. A value arrives unchanged, or is rejected by the sender. To ensure this, each encoded value
+       is decoded again at once and compared with the original.
+    2. Types that behave differently between nodes, such as sets with their order, are rejected.
+    3. Values in fields are immutable, so a snapshot stays consistent however late it is written.
 """
 
 import typing
@@ -50,86 +51,95 @@ _SUBCLASSABLE_SCALARS: Final = (
     int,
     float,
     bytes,
-)  # a program may have classes that inherit from these
+)  # programs may subclass these
 
 
-def codec_of(kind: Type, level: int = CURRENT_LEVEL) -> Codec:
-    """The codec of a type.
+def codec_of(annotation: Type, level: int = CURRENT_LEVEL) -> Codec:
+    """Return the codec for a type annotation at a command level.
 
     Raises:
-        NotPlain: its values cannot be written.
+        NotPlain: The type is not supported.
     """
     try:
         try:
-            return _build_codec(kind, level)
+            return _build_codec(annotation, level)
         except StructureHandlerNotFoundError:
-            return _build_codec(kind, CURRENT_LEVEL)  # earlier releases know no such type
+            return _build_codec(annotation, CURRENT_LEVEL)  # the legacy level lacks this type
     except NameError as error:
-        raise NotPlain(f"{format_type(kind)}: {describe_unknown_type(error)}") from error
+        raise NotPlain(f"{format_type(annotation)}: {describe_unknown_type(error)}") from error
     except StructureHandlerNotFoundError as error:
-        raise NotPlain(f"{format_type(kind)}: {_describe_unsupported_type(error.type_)}") from error
-    except TypeError as error:  # what has no hash, or a reason
-        raise NotPlain(f"{format_type(kind)}: {error}") from error
+        raise NotPlain(
+            f"{format_type(annotation)}: {_describe_unsupported_type(error.type_)}"
+        ) from error
+    except TypeError as error:  # an unhashable annotation, or one that `_register_type` rejects
+        raise NotPlain(f"{format_type(annotation)}: {error}") from error
 
 
 def describe_unknown_type(error: NameError) -> str:
-    """What to do about the name of a type that is not known when the program runs."""
+    """Explain how to fix an annotation whose type is not defined at run time."""
     return (
         f"the type {error.name} is not known when the program runs: import it outside of"
         " `if TYPE_CHECKING:`, at the top of the module"
     )
 
 
-def _describe_unsupported_type(kind: Type) -> str:
+def _describe_unsupported_type(annotation: Type) -> str:
     return (
-        f"{format_type(kind)} cannot be replicated: make it an @attrs.frozen class, a frozen dataclass or an Enum,"
+        f"{format_type(annotation)} cannot be replicated: make it an @attrs.frozen class, a frozen dataclass or an Enum,"
         " or pass what it consists of"
     )
 
 
 @cache
-def _build_codec(kind: Type, level: int) -> Codec:
-    check = SCALARS.get(kind)
-    if check is None and kind is bytes and level >= CURRENT_LEVEL:
+def _build_codec(annotation: Type, level: int) -> Codec:
+    """Build and cache a codec whose `encode` verifies that each value survives a round trip."""
+    check = SCALARS.get(annotation)
+    if check is None and annotation is bytes and level >= CURRENT_LEVEL:
         check = _check_bytes
     if check is not None:
-        return Codec(kind, check, check, check, check)
-    _register_type(kind, set())
+        return Codec(annotation, check, check, check, check)
+    _register_type(annotation, set())
     converter = _CONVERTERS[level]
     is_same = _is_identical if level >= CURRENT_LEVEL else _is_equal_legacy
-    as_asked = _BARE_TYPE_DEFAULTS.get(kind, kind) if level >= CURRENT_LEVEL else kind
-    write = converter.get_unstructure_hook(as_asked)
-    read = converter.get_structure_hook(as_asked)
+    full_annotation = (
+        _BARE_TYPE_DEFAULTS.get(annotation, annotation) if level >= CURRENT_LEVEL else annotation
+    )
+    unstructure = converter.get_unstructure_hook(full_annotation)
+    structure = converter.get_structure_hook(full_annotation)
 
-    def decode(plain: Any) -> Any:  # noqa: ANN401 - of that type
+    def decode(plain: Any) -> Any:  # noqa: ANN401 - any value
         try:
-            return read(plain, as_asked)
+            return structure(plain, full_annotation)
         except BaseValidationError as error:
             raise NotPlain(f"{'; '.join(transform_error(error))}") from error
-        except Exception as error:  # a class may refuse its values in any way
-            raise NotPlain(f"no {format_type(kind)}: {error}") from error
+        except Exception as error:  # a class's validators may raise anything
+            raise NotPlain(f"no {format_type(annotation)}: {error}") from error
 
-    def sent(value: Any) -> tuple[Any, Any]:  # noqa: ANN401 - of that type
-        """What is written, and what will arrive."""
+    def round_trip(value: Any) -> tuple[Any, Any]:  # noqa: ANN401 - any value
+        """Return a value's plain data and its decoded copy; raise `NotPlain` if they differ."""
         try:
-            plain = write(value)
-            again = decode(from_bytes(to_bytes(plain)))
-        except Exception as error:  # a class may refuse its values in any way
+            plain = unstructure(value)
+            decoded = decode(from_bytes(to_bytes(plain)))
+        except Exception as error:  # a class's validators may raise anything
             raise NotPlain(
-                f"{format_value(value)} is not of type {format_type(kind)}: {error}"
+                f"{format_value(value)} is not of type {format_type(annotation)}: {error}"
             ) from error
-        if not is_same(value, again):
-            part, changed = _first_difference(value, again)
-            what = (
+        if not is_same(value, decoded):
+            part, decoded_part = _first_difference(value, decoded)
+            description = (
                 format_value(part) if part is value else f"{format_value(part)} in {value!r:.40}..."
             )
             raise NotPlain(
-                f"{what} would arrive as {changed!r:.100}: pass that, or annotate another type"
+                f"{description} would arrive as {decoded_part!r:.100}: pass that, or annotate another type"
             )
-        return plain, again
+        return plain, decoded
 
-    fit = partial(_normalize_untyped, level) if kind is Any else lambda value: sent(value)[1]
-    return Codec(kind, lambda value: sent(value)[0], write, decode, fit)
+    normalize = (
+        partial(_normalize_untyped, level)
+        if annotation is Any
+        else lambda value: round_trip(value)[1]
+    )
+    return Codec(annotation, lambda value: round_trip(value)[0], unstructure, decode, normalize)
 
 
 def _check_bytes(value: object) -> bytes:
@@ -138,153 +148,166 @@ def _check_bytes(value: object) -> bytes:
     return value
 
 
-# --- what may be in a field ------------------------------------------------------------------
+# --- types allowed in fields -----------------------------------------------------------------
 
 
-def check_immutable(kind: Type) -> str | None:
-    """Why a value of that type might change while it stands in a field; None if it does not."""
-    origin = origin_of(kind)
+def check_immutable(annotation: Type) -> str | None:
+    """Return why a type is mutable, and so not allowed in a field; None if it is immutable."""
+    origin = origin_of(annotation)
     if isinstance(origin, type):
         if issubclass(origin, _MUTABLE_TYPES):
             return f"a {origin.__name__} may change: let it be a tuple"
-        is_loose = attrs.has(origin) and origin.__setattr__ is object.__setattr__
+        is_mutable_attrs_class = attrs.has(origin) and origin.__setattr__ is object.__setattr__
         if is_dataclass(origin) and not _is_frozen(origin):
             return f"{origin.__name__} may change: make it frozen, with @dataclass(frozen=True)"
-        if is_loose:
+        if is_mutable_attrs_class:
             return f"{origin.__name__} may change: make it frozen, with @attrs.frozen"
         if is_pydantic_model(origin) and not cast("Any", origin).model_config.get("frozen"):
             name = origin.__name__
             return (
                 f"{name} may change: make it frozen, as in `class {name}(BaseModel, frozen=True)`"
             )
-    parts = [part for part in get_args(kind) if part is not Ellipsis]
-    if Any in parts and origin is not typing.Literal:
+    type_args = [type_arg for type_arg in get_args(annotation) if type_arg is not Ellipsis]
+    if Any in type_args and origin is not typing.Literal:
         return "Any may change: say what it holds"
-    return next(filter(None, map(check_immutable, parts)), None)
+    return next(filter(None, map(check_immutable, type_args)), None)
 
 
-def is_level_independent(kind: Type) -> bool:
-    """Whether nodes of earlier releases hold such values as this one does: not text and number enums."""
+def is_level_independent(annotation: Type) -> bool:
+    """Return whether a type's values are the same at all command levels.
+
+    Subclasses of scalars, such as string and integer enums, are not: the legacy level loses their
+    class.
+    """
     if (
-        isinstance(kind, type)
-        and issubclass(kind, _SUBCLASSABLE_SCALARS)
-        and kind not in (*_SUBCLASSABLE_SCALARS, bool)
+        isinstance(annotation, type)
+        and issubclass(annotation, _SUBCLASSABLE_SCALARS)
+        and annotation not in (*_SUBCLASSABLE_SCALARS, bool)
     ):
         return False
-    return all(map(is_level_independent, get_args(kind)))
+    return all(map(is_level_independent, get_args(annotation)))
 
 
-def _is_frozen(kind: Type) -> bool:
-    return bool(kind.__dataclass_params__.frozen)
+def _is_frozen(dataclass_type: Type) -> bool:
+    return bool(dataclass_type.__dataclass_params__.frozen)
 
 
-def substitute_type_variables(kind: Type, variables: Mapping[Any, Type]) -> Type:
-    """A type with its variables replaced; one that stands for no type is plain data."""
-    if isinstance(kind, TypeVar):
-        return variables.get(kind, Any)
-    parameters = getattr(kind, "__parameters__", ())
-    if not parameters or isinstance(kind, type):
-        return kind
-    return kind[tuple(variables.get(parameter, Any) for parameter in parameters)]
+def substitute_type_variables(annotation: Type, variables: Mapping[Any, Type]) -> Type:
+    """Replace the type variables in an annotation. Unbound ones become `Any`."""
+    if isinstance(annotation, TypeVar):
+        return variables.get(annotation, Any)
+    parameters = getattr(annotation, "__parameters__", ())
+    if not parameters or isinstance(annotation, type):
+        return annotation
+    return annotation[tuple(variables.get(parameter, Any) for parameter in parameters)]
 
 
 def _normalize_untyped(level: int, value: Any) -> object:  # noqa: ANN401 - anything
-    """What a field may hold that has no type."""
-    kind = type(value)
-    if kind in SCALARS:
-        return SCALARS[kind](value)
-    if level < CURRENT_LEVEL or check_immutable(kind):
+    """Normalize a value for a field annotated as `Any`; raise `NotPlain` if it is mutable."""
+    value_type = type(value)
+    if value_type in SCALARS:
+        return SCALARS[value_type](value)
+    if level < CURRENT_LEVEL or check_immutable(value_type):
         raise NotPlain(f"{value!r:.100}: annotate what the field holds")
-    if kind is tuple:
-        return tuple(_normalize_untyped(level, one) for one in value)
-    return codec_of(kind).normalize(value)
+    if value_type is tuple:
+        return tuple(_normalize_untyped(level, element) for element in value)
+    return codec_of(value_type).normalize(value)
 
 
-# --- what arrives ----------------------------------------------------------------------------
+# --- round-trip comparison -------------------------------------------------------------------
 
 
-def _is_equal_legacy(value: object, again: object) -> bool:
-    """Whether what arrives equals what was sent, as earlier releases see it."""
-    if isinstance(value, list | tuple) and isinstance(again, list | tuple):
-        return list(value) == list(again)
-    return value == again
+def _is_equal_legacy(value: object, decoded: object) -> bool:
+    """Return whether a decoded value equals the original, by earlier releases' looser rule."""
+    if isinstance(value, list | tuple) and isinstance(decoded, list | tuple):
+        return list(value) == list(decoded)
+    return value == decoded
 
 
-def _is_identical(value: Any, again: Any) -> bool:  # noqa: ANN401 - anything
-    """Whether what arrives is what was sent.
+def _is_identical(value: Any, decoded: Any) -> bool:  # noqa: ANN401 - anything
+    """Return whether a decoded value matches the original in content and type.
 
-    What was annotated decides the kind of a list or dict, and whether an int is a float.
+    The annotation may change the kind of sequence or dict, turn an int into a float, or turn a
+    scalar into an enum member.
     """
-    kind = type(again)
-    if isinstance(value, list | tuple) and isinstance(again, list | tuple):
-        is_named = type(value) is kind or not hasattr(kind, "_fields")
-        return is_named and len(value) == len(again) and all(map(_is_identical, value, again))
-    if isinstance(value, dict) and isinstance(again, dict):
-        return len(value) == len(again) and all(map(_is_identical, value.items(), again.items()))
+    decoded_type = type(decoded)
+    if isinstance(value, list | tuple) and isinstance(decoded, list | tuple):
+        is_compatible_type = type(value) is decoded_type or not hasattr(decoded_type, "_fields")
+        return (
+            is_compatible_type
+            and len(value) == len(decoded)
+            and all(map(_is_identical, value, decoded))
+        )
+    if isinstance(value, dict) and isinstance(decoded, dict):
+        return len(value) == len(decoded) and all(
+            map(_is_identical, value.items(), decoded.items())
+        )
     if isinstance(value, float | Decimal):  # NaN does not equal itself
-        return type(value) is kind and repr(value) == repr(again)
-    if type(value) is not kind:
-        is_member = issubclass(kind, Enum) and isinstance(
-            value, _SUBCLASSABLE_SCALARS
-        )  # it was given by its value
-        return (is_member or (kind is float and type(value) is int)) and bool(value == again)
-    if _has_fields(kind) or is_pydantic_model(kind):
-        return _is_identical(_parts_of(value), _parts_of(again))
-    return bool(value == again)
+        return type(value) is decoded_type and repr(value) == repr(decoded)
+    if type(value) is not decoded_type:
+        # An enum member may be passed by its value.
+        is_enum_value = issubclass(decoded_type, Enum) and isinstance(value, _SUBCLASSABLE_SCALARS)
+        return (is_enum_value or (decoded_type is float and type(value) is int)) and bool(
+            value == decoded
+        )
+    if _has_fields(decoded_type) or is_pydantic_model(decoded_type):
+        return _is_identical(_parts_of(value), _parts_of(decoded))
+    return bool(value == decoded)
 
 
-def _first_difference(value: object, again: object) -> tuple[object, object]:
-    """The innermost part of a value that changes on its way, and what arrives in its place."""
-    sent, arrived = _parts_of(value), _parts_of(again)
-    if len(sent) == len(arrived):
-        for one, other in zip(sent, arrived, strict=True):
-            if not _is_identical(one, other):
-                return _first_difference(one, other)
-    return value, again
+def _first_difference(value: object, decoded: object) -> tuple[object, object]:
+    """Return the innermost part of a value that a round trip changed, and its decoded form."""
+    parts, decoded_parts = _parts_of(value), _parts_of(decoded)
+    if len(parts) == len(decoded_parts):
+        for part, decoded_part in zip(parts, decoded_parts, strict=True):
+            if not _is_identical(part, decoded_part):
+                return _first_difference(part, decoded_part)
+    return value, decoded
 
 
 def _parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
-    kind = type(value)
+    """Return the elements, items or field values of a composite value; empty for any other."""
+    value_type = type(value)
     if isinstance(value, list | tuple):
         return list(value)
     if isinstance(value, dict):
         return list(value.items())
-    if attrs.has(kind):
-        return [getattr(value, field.name) for field in attrs.fields(kind)]
-    if is_dataclass(kind):
-        return [getattr(value, name) for name in kind.__dataclass_fields__]
-    return list(vars(value).items()) if is_pydantic_model(kind) else []
+    if attrs.has(value_type):
+        return [getattr(value, field.name) for field in attrs.fields(value_type)]
+    if is_dataclass(value_type):
+        return [getattr(value, name) for name in value_type.__dataclass_fields__]
+    return list(vars(value).items()) if is_pydantic_model(value_type) else []
 
 
-# --- types that need more than cattrs has ------------------------------------------------------
+# --- types that need extra cattrs hooks --------------------------------------------------------
 
 
-def _register_type(kind: Type, known: set[object]) -> None:
-    """Refuse what would differ between nodes; register enums, of this type and of those in it."""
-    origin = origin_of(kind)
-    if id(kind) in known:
+def _register_type(annotation: Type, visited_ids: set[object]) -> None:
+    """Register hooks for the enums and scalar subclasses in a type, recursively; reject sets."""
+    origin = origin_of(annotation)
+    if id(annotation) in visited_ids:
         return
-    known.add(id(kind))
+    visited_ids.add(id(annotation))
     if origin in (set, frozenset):
         raise TypeError("its order differs from node to node: let it be a tuple")
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        register_enum(_CONVERTERS[CURRENT_LEVEL], kind)
+    if isinstance(annotation, type) and issubclass(annotation, Enum):
+        register_enum(_CONVERTERS[CURRENT_LEVEL], annotation)
     elif (
-        isinstance(kind, type)
-        and issubclass(kind, _SUBCLASSABLE_SCALARS)
-        and kind not in (*_SUBCLASSABLE_SCALARS, bool)
+        isinstance(annotation, type)
+        and issubclass(annotation, _SUBCLASSABLE_SCALARS)
+        and annotation not in (*_SUBCLASSABLE_SCALARS, bool)
     ):
-        register_scalar_subclass(_CONVERTERS[CURRENT_LEVEL], kind)
+        register_scalar_subclass(_CONVERTERS[CURRENT_LEVEL], annotation)
     if isinstance(origin, type) and (_has_fields(origin) or hasattr(origin, "__annotations__")):
-        for part in typing.get_type_hints(origin).values():
-            _register_type(part, known)
-    for part in get_args(kind):
-        if origin is not typing.Literal and part is not Ellipsis:
-            _register_type(part, known)
+        for inner_type in typing.get_type_hints(origin).values():
+            _register_type(inner_type, visited_ids)
+    for inner_type in get_args(annotation):
+        if origin is not typing.Literal and inner_type is not Ellipsis:
+            _register_type(inner_type, visited_ids)
 
 
-def _has_fields(kind: Type) -> bool:
-    return isinstance(kind, type) and (attrs.has(kind) or is_dataclass(kind))
+def _has_fields(cls: Type) -> bool:
+    return isinstance(cls, type) and (attrs.has(cls) or is_dataclass(cls))
 
 
 _CONVERTERS: Final = {level: create_converter(level) for level in (LEGACY_LEVEL, CURRENT_LEVEL)}
