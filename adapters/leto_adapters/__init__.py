@@ -1,15 +1,30 @@
-"""The real world for Leto: asyncio sockets, files that are synced, signals and the command line.
+"""Leto's I/O layer: asyncio sockets, durable files, signals and the command line.
 
-It holds no rule of Raft and no command's meaning; it performs what `leto` orders and reports
-what happened. Reading order: `command_line` (how a node is started), `options` (what it is told)
-and `option_values` (what that means), `directory` and `listening` (what it takes hold of first, of
-`resources`), `runtime` (the driver, which looks for `gc_control`), `turns` (those of the `program` that it drives, by
-the `clock`), `connection` (which ends in `lingering`), `dialer` and `disk` (what it drives), `tls` and `certificates` (how connections are encrypted), `reload` (files that change meanwhile), `logs` (what it says),
-`version` (what it says that it is) and `watchdog` (which ends a process that stands still).
-Beside the server: `http` (what a node tells monitors and browsers) and `commands`, such as `leto
-status`, of which `importing` is the work of one. For programs: `replicated`, a class of
-theirs on every host, and `client`, locks and queues on a cluster; both are made of `leases` and, for programs without asyncio, `threads`. For trying it out: `processes`,
-and `demo`, a cluster on this machine.
+This package contains no Raft rules and no command semantics. It performs the orders of the sans-IO
+core in `leto`, and reports the resulting events to it as facts.
 
-Drivers of your own, around `leto.raft.Node` alone: `driving`.
+The server, in reading order:
+
+- `command_line`: the entry point of the `leto` program
+- `options` and `option_values`: where settings come from, and how they are parsed
+- `directory`, `listening` and `resources`: the data directory, the ports, and process limits
+- `runtime`, `turns`, `program` and `clock`: the driver, its main loop, the interface of the program
+  that it drives, and time
+- `connection`, `lingering`, `dialer` and `disk`: TCP connections and the disk thread
+- `tls`, `certificates` and `reload`: encryption, and reloading certificates and secrets
+- `logs`, `version`, `gc_control` and `watchdog`: logging, the version string, garbage collection,
+  and detection of a stalled event loop
+
+Tools for operators:
+
+- `http`: the status page, health checks and metrics
+- `commands`: subcommands such as `leto status`; `importing` implements `leto import`
+- `demo`: a local cluster of three nodes, started with `processes`
+
+Libraries for programs:
+
+- `replicated`: a Python object that is replicated on every host
+- `client`: locks, queues and counters on a cluster
+- `leases` and `threads`: the lease renewal and the blocking wrappers that both libraries use
+- `driving`: building blocks for your own driver around `leto.raft.Node`
 """

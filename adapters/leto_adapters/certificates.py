@@ -1,11 +1,10 @@
-"""The files behind `-tls-cert`, `-tls-key` and `-tls-ca`, and what a node uses them for.
+"""Loading, validating and reloading the files of `-tls-cert`, `-tls-key` and `-tls-ca`.
 
-Responsible for reading them, for saying in one line what is wrong with one, and for reading
-them again while the node serves. How bytes are encrypted is `leto_adapters.tls`.
+This module builds the SSL contexts, and `leto_adapters.tls` uses them to encrypt connections.
 
-A node that dials another one checks that its certificate is of the CA, and not which name is in
-it: a node is dialled where it was last seen, and that address changes while its certificate stays.
-So the CA must be one whose certificates only this cluster's nodes and clients have.
+A node verifies that a peer's certificate is signed by the CA, but does not check the host name: a
+peer is dialled at its last known address, which can change while its certificate stays the same. So
+the CA must issue certificates only to this cluster's nodes and clients.
 """
 
 import ssl
@@ -23,11 +22,14 @@ _DAY_S: Final = 86_400
 
 
 class TlsUnusable(Exception):
-    """A file is missing, or no other node would accept it; the message says what helps."""
+    """The error for a TLS file that is missing or that peers would reject.
+
+    The message suggests a remedy.
+    """
 
 
 class AuthClients(Enum):
-    """Whether clients show certificates: Redis's `tls-auth-clients`."""
+    """The choices for requiring client certificates, as in Redis's `tls-auth-clients`."""
 
     NO = "no"
     OPTIONAL = "optional"
@@ -36,16 +38,24 @@ class AuthClients(Enum):
 
 @attrs.frozen(kw_only=True)
 class TlsFiles:
-    """What the flags say."""
+    """The TLS settings of a node.
 
-    certificate: Path  # and those between it and the CA, if there are any
+    Attributes:
+        certificate: The node's certificate in PEM, followed by any intermediate certificates.
+        key: The node's unencrypted private key.
+        authority: The CA's certificate. The file may hold several during a CA rotation.
+        auth_clients: Whether clients must present a certificate.
+        is_optional: Whether unencrypted connections are also accepted and made.
+    """
+
+    certificate: Path
     key: Path
-    authority: Path  # one CA, or several while one replaces another
+    authority: Path
     auth_clients: AuthClients = AuthClients.NO
-    is_optional: bool = False  # connections without TLS are taken and made, too
+    is_optional: bool = False
 
     def changed_at(self) -> list[int]:
-        """When each file was last written; an empty list while a file is missing."""
+        """Return each file's modification time in nanoseconds; empty if a file is missing."""
         try:
             files = (self.certificate, self.key, self.authority)
             return [file.stat().st_mtime_ns for file in files]
@@ -54,44 +64,49 @@ class TlsFiles:
 
 
 class Tls:
-    """What new connections are encrypted with.
+    """The SSL contexts for a node's new connections, which can be reloaded while it runs.
+
+    Args:
+        files: The certificate, key and CA to load.
 
     Raises:
-        TlsUnusable: the files cannot be used.
+        TlsUnusable: The files cannot be used.
     """
 
     def __init__(self, files: TlsFiles) -> None:
-        self.authority = files.authority  # the certificate of the CA, which clients need
-        self.is_optional = files.is_optional  # connections without TLS are taken and made, too
+        self.authority = files.authority  # the CA's certificate, which clients need
+        self.is_optional = files.is_optional  # whether unencrypted connections are allowed too
         self._files = files
         self._changed_at = files.changed_at()
         self.reload()
 
     def reload(self) -> None:
-        """Read the files again, for the connections to come.
+        """Read the files again and use them for new connections.
 
         Raises:
-            TlsUnusable: the files cannot be used; the earlier certificates stay in use.
+            TlsUnusable: The files cannot be used. The previous certificates stay in use.
         """
         files = self._files
         _check_pem_file("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")
         _check_pem_file("-tls-key", files.key, b"PRIVATE KEY-----", "private key")
         _check_pem_file("-tls-ca", files.authority, b"CERTIFICATE-----", "certificate")
-        dialling = _create_context(files, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
-        peers = _create_context(files, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
-        clients = _create_context(files, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients])
-        # The last step that can fail: until it is done, the old contexts stay in use.
-        self._expires_at = _verify_by_self_handshake(files, dialling, peers)  # Unix time
-        self.dial_context = dialling  # for connections to other nodes
-        self._accept_contexts = {Port.PEER: peers, Port.CLIENT: clients}
+        dial_context = _create_context(files, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
+        peer_context = _create_context(files, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
+        client_context = _create_context(
+            files, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients]
+        )
+        # This is the last step that can fail, so the old contexts are replaced only after it.
+        self._expires_at = _verify_by_self_handshake(files, dial_context, peer_context)  # Unix time
+        self.dial_context = dial_context  # for outgoing connections to peers
+        self._accept_contexts = {Port.PEER: peer_context, Port.CLIENT: client_context}
 
     @property
     def has_changed(self) -> bool:
-        """Whether there are other files since they were read; not while one is missing."""
+        """True if all files exist and one has been modified since they were last read."""
         return self._files.changed_at() not in ([], self._changed_at)
 
     def try_reload(self) -> bool:
-        """Read the files again, and log whether they are used."""
+        """Reload the files, log the outcome, and return whether the new files are in use."""
         self._changed_at = self._files.changed_at()
         try:
             self.reload()
@@ -102,21 +117,21 @@ class Tls:
         return True
 
     def accept_context(self, port: Port) -> ssl.SSLContext:
-        """For connections from nodes and clients."""
+        """Return the SSL context for connections that are accepted on `port`."""
         return self._accept_contexts[port]
 
     @property
     def expires_at_ms(self) -> int:
-        """The Unix time from which on other nodes refuse the certificate."""
+        """The Unix time at which the certificate expires."""
         return int(self._expires_at * 1000)
 
     @property
     def days_left(self) -> int:
-        """For how long other nodes will accept the certificate."""
+        """The number of full days until the certificate expires."""
         return int((self._expires_at - time.time()) // _DAY_S)
 
 
-# --- reading -------------------------------------------------------------------------------
+# --- loading -------------------------------------------------------------------------------
 
 _CERT_MODES: Final = {
     AuthClients.NO: ssl.CERT_NONE,
@@ -125,18 +140,23 @@ _CERT_MODES: Final = {
 }
 
 
-def _check_pem_file(flag: str, path: Path, mark: bytes, content: str) -> None:
-    """Find what OpenSSL has only numbers for."""
+def _check_pem_file(flag: str, path: Path, pem_marker: bytes, description: str) -> None:
+    """Raise `TlsUnusable` unless the file is readable and contains `pem_marker`.
+
+    OpenSSL reports these common mistakes only with obscure error codes.
+    """
     try:
-        is_pem = mark in path.read_bytes()
+        is_pem = pem_marker in path.read_bytes()
     except OSError as error:
         raise TlsUnusable(f"{flag} {path}: {error.strerror}") from error
     if not is_pem:
-        raise TlsUnusable(f"{flag} {path} holds no {content} in PEM (-----BEGIN ...)")
+        raise TlsUnusable(f"{flag} {path} holds no {description} in PEM (-----BEGIN ...)")
 
 
-def _create_context(files: TlsFiles, protocol: int, mode: ssl.VerifyMode) -> ssl.SSLContext:
-    def ask_for_password() -> NoReturn:  # otherwise OpenSSL asks at the terminal
+def _create_context(files: TlsFiles, protocol: int, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
+    """Build an SSL context from the files, or raise `TlsUnusable` with the file that is wrong."""
+
+    def reject_encrypted_key() -> NoReturn:  # otherwise OpenSSL prompts at the terminal
         raise TlsUnusable(
             f"-tls-key {files.key} is encrypted, and a node starts without being asked: decrypt it"
             " with openssl pkey -in OLD -out NEW"
@@ -144,10 +164,10 @@ def _create_context(files: TlsFiles, protocol: int, mode: ssl.VerifyMode) -> ssl
 
     context = ssl.SSLContext(protocol)
     context.check_hostname = False
-    context.verify_mode = mode
+    context.verify_mode = verify_mode
     context.options |= ssl.OP_NO_RENEGOTIATION
     try:
-        context.load_cert_chain(files.certificate, files.key, ask_for_password)
+        context.load_cert_chain(files.certificate, files.key, reject_encrypted_key)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
             reason = f"-tls-key {files.key} is not the key of -tls-cert {files.certificate}"
@@ -171,14 +191,17 @@ _REMEDIES: Final = {
 
 
 def _verify_by_self_handshake(
-    files: TlsFiles, dialling: ssl.SSLContext, accepting: ssl.SSLContext
+    files: TlsFiles, dial_context: ssl.SSLContext, accept_context: ssl.SSLContext
 ) -> float:
-    """Have the node shake hands with itself, as others will; when the certificate expires."""
+    """Verify the certificate with an in-memory handshake, and return its expiry as Unix time.
+
+    The node plays both sides, so it finds the errors that its peers would find.
+    """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = dialling.wrap_bio(to_client, to_server)
-    server = accepting.wrap_bio(to_server, to_client, server_side=True)
+    client = dial_context.wrap_bio(to_client, to_server)
+    server = accept_context.wrap_bio(to_server, to_client, server_side=True)
     try:
-        while not (_advance_handshake(client) & _advance_handshake(server)):  # both, each time
+        while not (_advance_handshake(client) & _advance_handshake(server)):  # `&` runs both sides
             pass
     except ssl.SSLError as error:
         reason = describe_ssl_error(error)
@@ -186,12 +209,13 @@ def _verify_by_self_handshake(
         raise TlsUnusable(
             f"-tls-cert {files.certificate}: {reason}, so other nodes would refuse it: {remedy}"
         ) from error
-    theirs = client.getpeercert()
-    assert theirs, "the handshake demands a certificate"
-    return ssl.cert_time_to_seconds(str(theirs["notAfter"]))
+    certificate = client.getpeercert()
+    assert certificate, "the handshake demands a certificate"
+    return ssl.cert_time_to_seconds(str(certificate["notAfter"]))
 
 
 def _advance_handshake(side: ssl.SSLObject) -> bool:
+    """Continue the TLS handshake on one side, and return whether that side has finished."""
     try:
         side.do_handshake()
     except ssl.SSLWantReadError:
@@ -199,23 +223,21 @@ def _advance_handshake(side: ssl.SSLObject) -> bool:
     return True
 
 
-_EXTENDED_KEY_USAGE_OID: Final = bytes.fromhex(
-    "0603551d25"
-)  # object identifiers, as X.509 has them
+_EXTENDED_KEY_USAGE_OID: Final = bytes.fromhex("0603551d25")  # DER-encoded
 _SERVER_AUTH_OID: Final = bytes.fromhex("06082b06010505070301")
 
 
 def is_client_only_certificate(tls: ssl.SSLObject) -> bool:
-    """Whether the other side's certificate says that it is none of a server, so of no node.
+    """Return whether the peer's certificate excludes server use, and so cannot be a node's.
 
-    Where a node dials, OpenSSL looks at that itself. The CA has signed every byte, so that it is
-    enough to find the identifiers.
+    OpenSSL checks this itself for outgoing connections. The CA has signed the whole certificate, so
+    searching its bytes for the object identifiers is sufficient.
     """
     certificate = tls.getpeercert(binary_form=True) or b""
     return _EXTENDED_KEY_USAGE_OID in certificate and _SERVER_AUTH_OID not in certificate
 
 
-_OPENSSL_REASON_TEXTS: Final = {  # what OpenSSL says, and what it means here
+_OPENSSL_REASON_TEXTS: Final = {  # clearer texts for OpenSSL's reasons
     "unable to get local issuer certificate": "the certificate is of another CA",
     "self-signed certificate in certificate chain": "the certificate is of another CA",
     "self-signed certificate": "the certificate is of no CA",
@@ -228,7 +250,7 @@ _OPENSSL_REASON_TEXTS: Final = {  # what OpenSSL says, and what it means here
 
 
 def describe_ssl_error(error: ssl.SSLError) -> str:
-    """The cause, without numbers and lines of C."""
+    """Return the cause of an SSL error in plain English, without codes or source locations."""
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = error.verify_message
     else:

@@ -1,19 +1,19 @@
-"""What time it is: the core's own clock, and the wall's."""
+"""The monotonic clock and the wall clock that the core is given."""
 
 import time
 from typing import Final
 
 from leto.raft.types import Micros
 
-# Linux has one that counts suspends; elsewhere (macOS) the ordinary one does.
+# On Linux, only CLOCK_BOOTTIME advances during a suspend. On macOS, CLOCK_MONOTONIC does.
 _CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def monotonic_us() -> Micros:
-    """What the core is told the time by. A suspended machine's time passes, too."""
+    """Return the monotonic time in microseconds, including time spent in a system suspend."""
     return time.clock_gettime_ns(_CLOCK) // 1000
 
 
 def unix_ms() -> int:
-    """The wall clock."""
+    """Return the wall-clock time in milliseconds since the Unix epoch."""
     return time.time_ns() // 1_000_000

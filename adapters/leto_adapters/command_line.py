@@ -1,17 +1,15 @@
-"""The command `leto`: options in, one node served until a signal or its own end.
+"""The entry point of the `leto` program: parse options, then run a node or a subcommand.
 
-Responsible for what the terminal is told, for exit codes, and for passing on to the commands
-beside the server. Everything that can go wrong before the node runs ends in one line that says
-what helps.
+Each startup error is reported as one line with a remedy. The exit codes are:
 
-    0  stopped by SIGTERM or SIGINT, everything synced
-    1  the node ended by itself, and said why; or what it needs is not there yet
-    2  wrong flags
-    3  a port or the data directory is used
-    4  the data directory is foreign or corrupt
-    5  the cluster has removed the node
-    70 a bug of ours; the data is what a power cut would have left
-    130 a second SIGINT: exited at once
+    0    stopped by SIGTERM or SIGINT, with everything synced
+    1    the node stopped itself and logged why, or something it needs is not available yet
+    2    invalid flags
+    3    a port or the data directory is in use
+    4    the data directory is corrupt or belongs to another node
+    5    the node was removed from the cluster
+    70   a bug in Leto; the data is in the state that a power failure would leave
+    130  a second SIGINT forced an immediate exit
 """
 
 import asyncio
@@ -66,7 +64,7 @@ from leto_adapters.runtime import Listeners, Runtime, process_use
 from leto_adapters.version import not_compiled_reason, running_version
 from leto_adapters.watchdog import Watchdog
 
-# Programs that start nodes have found the first four here since before `options` had them.
+# This includes names from `options` and `option_values`, which earlier releases defined here.
 __all__ = [
     "FLAGS",
     "bytes_in",
@@ -78,19 +76,19 @@ __all__ = [
     "usage",
 ]
 
-EXIT_TEMPORARY_FAILURE = 1  # which the unit repeats, as it does not 2, 4 and 5
+EXIT_TEMPORARY_FAILURE = 1  # the systemd unit restarts the node after this, but not 2, 4 or 5
 EXIT_WRONG_FLAGS = 2
 EXIT_PORT_USED = 3
 EXIT_DIRECTORY_UNUSABLE = 4
 EXIT_BUG = 70  # EX_SOFTWARE of sysexits.h
-EXIT_INTERRUPTED_TWICE = 130  # what a shell reports of a process that SIGINT ended
+EXIT_INTERRUPTED_TWICE = 130  # the shell's code for a process killed by SIGINT
 
 
-RESERVED_DESCRIPTORS: Final = 128  # for files, other nodes, and clients that are being sent away
+RESERVED_DESCRIPTORS: Final = 128  # for files, peers, and clients that are being rejected
 
 
 class CannotStart(Exception):
-    """`leto` does not start; the message is the one line, with the remedy."""
+    """A startup error, with a one-line message that includes a remedy, and an exit code."""
 
     def __init__(self, message: str, exit_code: int) -> None:
         super().__init__(message)
@@ -109,41 +107,49 @@ def run_node(
     read_secrets: ReadSecrets | None = None,
     watchdog_s: float = 0,
 ) -> Stop:
-    """Take ports and directory, then serve until the node stops.
+    """Bind the ports, lock the data directory, and serve until the node stops.
 
-    `http` is where its page is served, `log` the format and the least level of its log;
-    `read_secrets` reads the cluster's secrets again. The process ends if its event loop stands still
-    for `watchdog_s`, unless that is 0.
+    Args:
+        settings: The node's settings.
+        raftdir: The data directory.
+        http: The address of the status page and metrics, if any.
+        tls: The certificates, if connections are encrypted.
+        log: The log's format and minimum level.
+        read_secrets: A function that reads the cluster's secrets again.
+        watchdog_s: How long the event loop may stall before the process exits; 0 for no limit.
+
+    Returns:
+        The exit code and message with which the node stopped.
 
     Raises:
-        CannotStart: a port or the directory cannot be had.
+        CannotStart: A port or the data directory is unavailable.
     """
-    with ExitStack() as held:
+    with ExitStack() as exit_stack:
         listeners = {
-            Port.CLIENT: _listen("-listen", settings.listen_address, held),
-            Port.PEER: _listen("-raftbind", settings.peer_bind_address, held),
+            Port.CLIENT: _listen("-listen", settings.listen_address, exit_stack),
+            Port.PEER: _listen("-raftbind", settings.peer_bind_address, exit_stack),
         }
-        pages = _listen("-http", http, held) if http else []
-        directory = held.enter_context(closing(_open_directory(raftdir)))
+        http_sockets = _listen("-http", http, exit_stack) if http else []
+        directory = exit_stack.enter_context(closing(_open_directory(raftdir)))
         if log[0] == "text":
             print(_format_banner(settings, directory, tls), flush=True)
-        held.enter_context(closing(LogThread(*log)))
-        if log[0] != "text":  # programs read that
+        exit_stack.enter_context(closing(LogThread(*log)))
+        if log[0] != "text":  # the log is parsed by programs, so there is no banner
             write(LogLine(LogLevel.INFO, "process begins", _banner_fields(settings, directory)))
         for name, hint in unknown_variables(os.environ).items():
             fields = (("name", name), ("remedy", hint))
             write(LogLine(LogLevel.WARNING, "unknown environment variable is ignored", fields))
-        runner = held.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
-        serving = _serve(settings, directory, listeners, pages, tls, read_secrets)
+        runner = exit_stack.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
+        serving = _serve(settings, directory, listeners, http_sockets, tls, read_secrets)
         return runner.run(
             _run_with_watchdog(serving, watchdog_s, log[0]) if watchdog_s else serving
         )
 
 
 async def _run_with_watchdog(
-    serving: Coroutine[None, None, Stop], silence_max_s: float, form: str
+    serving: Coroutine[None, None, Stop], timeout_s: float, log_format: str
 ) -> Stop:
-    with closing(Watchdog(silence_max_s, form)):
+    with closing(Watchdog(timeout_s, log_format)):
         return await serving
 
 
@@ -151,79 +157,86 @@ async def _serve(
     settings: Settings,
     directory: DataDirectory,
     listeners: Listeners,
-    pages: Sequence[socket.socket],
+    http_sockets: Sequence[socket.socket],
     tls: Tls | None,
     read_secrets: ReadSecrets | None,
 ) -> Stop:
-    rng = random.Random(os.urandom(32))  # ids and jitter, no keys
+    """Run the server until it stops, with signal handlers, file reloading and the HTTP port."""
+    rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys
     server = Server(settings, rng, process_use=process_use, clock=monotonic_us)
     runtime = Runtime(server, directory, listeners, tls)
-    stopper = SignalHandler(runtime)
+    signal_handler = SignalHandler(runtime)
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopper.on_signal, number)
-    renewal = Reloader(tls, read_secrets or (lambda: settings.secrets), runtime.post_fact)
-    loop.add_signal_handler(signal.SIGHUP, renewal.reload_all)
-    renewal.watch(loop)
-    with ExitStack() as held:
-        held.enter_context(collect_garbage_between_turns(loop))
-        if pages:
-            from leto_adapters.http import HttpPort  # noqa: PLC0415 - other nodes start sooner
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(signal_number, signal_handler.on_signal, signal_number)
+    reloader = Reloader(tls, read_secrets or (lambda: settings.secrets), runtime.post_fact)
+    loop.add_signal_handler(signal.SIGHUP, reloader.reload_all)
+    reloader.watch(loop)
+    with ExitStack() as exit_stack:
+        exit_stack.enter_context(collect_garbage_between_turns(loop))
+        if http_sockets:
+            from leto_adapters.http import HttpPort  # noqa: PLC0415 - a slow import, rarely needed
 
-            held.enter_context(closing(HttpPort(pages, server.status)))
+            exit_stack.enter_context(closing(HttpPort(http_sockets, server.status)))
         return await runtime.run()
 
 
 class SignalHandler:
-    """Stops the node at the first signal; exits at once when SIGINT follows."""
+    """A handler that stops the node gracefully on the first signal, and exits on a later SIGINT."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._stopping = False
 
-    def on_signal(self, number: signal.Signals) -> None:
+    def on_signal(self, signal_number: signal.Signals) -> None:
         """Handle SIGTERM or SIGINT."""
-        if self._stopping and number == signal.SIGINT:
+        if self._stopping and signal_number == signal.SIGINT:
             os._exit(EXIT_INTERRUPTED_TWICE)
         if not self._stopping:
             self._stopping = True
-            self._runtime.request_stop(number.name)
+            self._runtime.request_stop(signal_number.name)
 
 
-def _listen(flag: str, address: Address, held: ExitStack) -> Sequence[socket.socket]:
-    """Bind one of the node's ports, until `held` is closed.
+def _listen(flag: str, address: Address, exit_stack: ExitStack) -> Sequence[socket.socket]:
+    """Listen on the address of `flag`, and return sockets that `exit_stack` will close.
 
     Raises:
-        CannotStart: it cannot be had.
+        CannotStart: The address cannot be bound.
     """
     try:
-        return [held.enter_context(opened) for opened in listen(address)]
+        return [exit_stack.enter_context(sock) for sock in listen(address)]
     except CannotListen as error:
-        code = EXIT_TEMPORARY_FAILURE if error.may_pass else EXIT_WRONG_FLAGS
-        code = EXIT_PORT_USED if error.in_use else code
-        raise CannotStart(f"{error}; choose another {flag}", code) from error
+        exit_code = EXIT_TEMPORARY_FAILURE if error.may_pass else EXIT_WRONG_FLAGS
+        exit_code = EXIT_PORT_USED if error.in_use else exit_code
+        raise CannotStart(f"{error}; choose another {flag}", exit_code) from error
 
 
 def _open_directory(path: Path) -> DataDirectory:
+    """Open and lock the data directory, or raise `CannotStart` with the matching exit code."""
     try:
         return DataDirectory(path)
     except DirectoryUnusable as error:
-        code = EXIT_PORT_USED if error.may_pass else EXIT_DIRECTORY_UNUSABLE
-        raise CannotStart(str(error), code) from error
+        exit_code = EXIT_PORT_USED if error.may_pass else EXIT_DIRECTORY_UNUSABLE
+        raise CannotStart(str(error), exit_code) from error
 
 
 def _format_banner(settings: Settings, directory: DataDirectory, tls: Tls | None) -> str:
+    """Return the startup banner: version, addresses, data directory and a redis-cli command."""
     address = settings.listen_address
-    host = f" -h {address.host}" if address.has_specific_host else ""
-    encrypted = f" --tls --cacert {tls.authority}" if tls is not None else ""
-    rejection = not_compiled_reason()
+    host_flag = f" -h {address.host}" if address.has_specific_host else ""
+    tls_flags = f" --tls --cacert {tls.authority}" if tls is not None else ""
+    uncompiled_reason = not_compiled_reason()
     return "\n".join(
         (
             f"leto {settings.version}: node {settings.name}, process {os.getpid()}",
             f"clients on {address}, peers on {settings.peer_bind_address}",
             f"data in {directory.path.resolve()}",
-            f"try: redis-cli{host} -p {address.port}{encrypted}",
-            *([f"at half the speed of a compiled Leto: {rejection}"] if rejection else []),
+            f"try: redis-cli{host_flag} -p {address.port}{tls_flags}",
+            *(
+                [f"at half the speed of a compiled Leto: {uncompiled_reason}"]
+                if uncompiled_reason
+                else []
+            ),
         )
     )
 
@@ -231,7 +244,7 @@ def _format_banner(settings: Settings, directory: DataDirectory, tls: Tls | None
 def _banner_fields(
     settings: Settings, directory: DataDirectory
 ) -> tuple[tuple[str, str | int], ...]:
-    """The facts of the banner, as fields of a JSON log line."""
+    """Return the startup banner's information as fields for a JSON log line."""
     return (
         ("version", settings.version),
         ("node", settings.name),
@@ -243,39 +256,42 @@ def _banner_fields(
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """The event loop of the extra `uvloop` where that is installed, else asyncio's own."""
+    """Return uvloop's loop factory if uvloop is installed, otherwise asyncio's."""
     try:
-        import uvloop  # noqa: PLC0415 - an extra
+        import uvloop  # noqa: PLC0415 - an optional dependency
     except ImportError:
         return asyncio.new_event_loop
     return uvloop.new_event_loop
 
 
 def _prepare_process() -> None:
+    """Tune the GIL switch interval for the disk thread, and raise the limit on open files."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    raise_file_limit()  # a file descriptor a client
+    raise_file_limit()  # each client needs a file descriptor
 
 
 def _limit_clients_to_descriptors(settings: Settings) -> Settings:
-    """Keep some of the descriptors from clients: without them the node could write nothing."""
-    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if descriptors == resource.RLIM_INFINITY:
-        descriptors = sys.maxsize
-    possible = max(1, descriptors - RESERVED_DESCRIPTORS)
-    return attrs.evolve(settings, limits=attrs.evolve(settings.limits, clients_possible=possible))
+    """Return settings that cap the clients so that descriptors remain for files and peers."""
+    descriptors_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if descriptors_max == resource.RLIM_INFINITY:
+        descriptors_max = sys.maxsize
+    clients_possible = max(1, descriptors_max - RESERVED_DESCRIPTORS)
+    return attrs.evolve(
+        settings, limits=attrs.evolve(settings.limits, clients_possible=clients_possible)
+    )
 
 
 def _print_output(text: str) -> int:
-    """Print what was asked for; the exit code."""
+    """Print `text` to standard output, ignoring a closed pipe, and return exit code 0."""
     try:
         print(text, flush=True)
-    except BrokenPipeError:  # such as `leto -h | head`: all is well, and no reader is left
+    except BrokenPipeError:  # the reader has exited, as in `leto -h | head`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return 0
 
 
 def main() -> int:
-    """Run the command `leto`; the result is the exit code."""
+    """Run the `leto` program and return its exit code."""
     arguments = sys.argv[1:]
     if arguments and not arguments[0].startswith("-"):
         return _run_command(*arguments)
@@ -303,40 +319,40 @@ def main() -> int:
     except (WrongOption, TlsUnusable, CannotStart) as refusal:
         print(format_exit_message(log[0], str(refusal)), end="", file=sys.stderr)
         if isinstance(refusal, TlsUnusable | FileMissing):
-            return EXIT_TEMPORARY_FAILURE  # files are renewed, and mounted late
+            return EXIT_TEMPORARY_FAILURE  # the files may be renewed or mounted later
         return refusal.exit_code if isinstance(refusal, CannotStart) else EXIT_WRONG_FLAGS
-    except Exception as error:  # noqa: BLE001 - the last door: the process ends here
-        words = (
+    except Exception as error:  # noqa: BLE001 - top-level handler; the process exits
+        message = (
             f"ended by a bug of its own ({type(error).__name__}): what was acknowledged is on the"
             " disk; please report the lines above, then start it again"
         )
-        return _report_exit(EXIT_BUG, words, log[0], traceback.format_exc())
+        return _report_exit(EXIT_BUG, message, log[0], traceback.format_exc())
     return _report_exit(stop.exit_code, stop.message, log[0])
 
 
-def _report_exit(exit_code: int, words: str, form: str, trace: str = "") -> int:
-    """The exit code, once the last words are said; a terminal that hangs does not hold it up."""
-    if not write_exit_message(format_exit_message(form, words, trace) if words else ""):
+def _report_exit(exit_code: int, message: str, log_format: str, trace: str = "") -> int:
+    """Write the exit message and return `exit_code`; exit immediately if stderr is blocked."""
+    if not write_exit_message(format_exit_message(log_format, message, trace) if message else ""):
         os._exit(exit_code)
     return exit_code
 
 
 def _print_settings(options: Options) -> int:
-    """Print all settings, then what is wrong with them; the exit code.
+    """Print the effective settings, validate them, and return the exit code.
 
-    That is done before a node is installed, too: it may have no name yet, nor its secrets.
+    Operators also run this before installing a node, so the id and the secrets may be missing.
     """
     _print_output(options.format_as_toml())
     for name, hint in unknown_variables(os.environ).items():
         print(f"leto: {name} is not a setting and is ignored: {hint}", file=sys.stderr)
-    unknown = {"requirepass": "", "secret": "", "id": options.values["id"] or "any"}
-    known = attrs.evolve(options, values={**options.values, **unknown})
+    placeholders = {"requirepass": "", "secret": "", "id": options.values["id"] or "any"}
+    checked_options = attrs.evolve(options, values={**options.values, **placeholders})
     try:
-        for meaning in (known.settings, known.tls_files):
-            meaning()
-        http_address(known.values)
-        log_style(known.values)
-        watchdog_s(known.values)
+        for validate in (checked_options.settings, checked_options.tls_files):
+            validate()
+        http_address(checked_options.values)
+        log_style(checked_options.values)
+        watchdog_s(checked_options.values)
     except WrongOption as error:
         print(f"leto: {error}", file=sys.stderr)
         return EXIT_WRONG_FLAGS
@@ -349,6 +365,7 @@ def _format_help() -> str:
 
 
 def _run_command(name: str, *arguments: str) -> int:
+    """Import and run the subcommand `name`, and return its exit code."""
     if name not in COMMANDS:
         remedy = f"every flag is written -flag value; there are {', '.join(COMMANDS)}"
         print(f"leto: unexpected argument {name!r}: {remedy}", file=sys.stderr)

@@ -1,12 +1,12 @@
-"""One TCP connection: what asyncio reports of it, as facts.
+"""One TCP connection: an asyncio protocol that reports its events to the server as facts.
 
-Responsible for translating asyncio's callbacks into facts. The order in which facts are
-handled is the runtime's business, and what the bytes mean is `leto.server`'s.
-asyncio and uvloop set TCP_NODELAY themselves. uvloop starts to read once a connection was
-announced, even one that was paused at its announcement; it can be paused from its first bytes.
+The runtime decides when facts are handled, and `leto.server` interprets the bytes.
 
-A transport raises if it is used after its end, which can come before `connection_lost`. So orders
-for a connection that is not open are ignored, and an error while sending aborts the connection.
+asyncio and uvloop set TCP_NODELAY themselves. uvloop starts reading after `connection_made` even if
+the transport was paused there, so pausing works only from the first received bytes on.
+
+A transport raises if it is used after closing, which can happen before `connection_lost`. So orders
+for a connection that is not open are ignored, and a write error aborts the connection.
 """
 
 import asyncio
@@ -32,33 +32,33 @@ from leto_adapters.dialer import host_of
 from leto_adapters.lingering import Lingering
 
 OpenedCallback: TypeAlias = Callable[["Connection", str, str], None]
-"""Told of a new connection with its local and its remote address."""
+"""A callback that receives a new connection, its local address and its remote address."""
 
 ConnectionOrder: TypeAlias = PauseReading | ResumeReading | Close
 
-# How long a silence is, how long it is between two probes, how many are sent: as Redis has them.
+# The idle time, the interval between probes, and the number of probes; Redis sets the same three.
 _KEEPALIVE_OPTIONS: Final = (
-    getattr(socket, "TCP_KEEPIDLE", 0x10),  # macOS has it under another name
+    getattr(socket, "TCP_KEEPIDLE", 0x10),  # macOS calls it TCP_KEEPALIVE
     socket.TCP_KEEPINTVL,
     socket.TCP_KEEPCNT,
 )
 
-_CORK: Final = getattr(socket, "TCP_CORK", None)  # Linux's
+_CORK: Final = getattr(socket, "TCP_CORK", None)  # Linux only
 
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
 
-# Behind a piece of this size there is more: uvloop would read up to 32 of them in one round.
+# After a read of this size, yield to other connections: uvloop would do up to 32 reads in a row.
 LARGE_READ_BYTES: Final = 128 << 10
 
-# More output than this leaves in parts: to encrypt all of it at once would keep others waiting.
+# Larger output is sent in chunks, because encrypting it all at once would block the event loop.
 LARGE_OUTPUT_BYTES: Final = 1 << 20
 
 
 class Connection(asyncio.Protocol):
-    """A connection, accepted or dialled, from its first callback to its last.
+    """An accepted or dialled TCP connection.
 
-    One `of_client` stays open when the client has ended its side.
+    A client's connection (`is_client`) stays open for replies after the client has half-closed it.
     """
 
     __slots__ = (
@@ -78,46 +78,49 @@ class Connection(asyncio.Protocol):
 
     def __init__(
         self,
-        identity: ConnectionId,
+        connection_id: ConnectionId,
         on_opened: OpenedCallback,
         on_fact: Callable[[Fact], None],
         *,
         keepalive_s: int,
         is_client: bool = False,
     ) -> None:
-        self.id = identity
+        self.id = connection_id
         self._on_opened = on_opened
         self._on_fact = on_fact
         self._keepalive_s = keepalive_s
         self._is_client = is_client
         self._has_input_ended = False
         self._is_lingering = False
-        self._is_paused = False  # by the server
-        self._pending_output: deque[memoryview] = deque()  # the parts of long output that wait
+        self._is_paused = False  # whether the server has paused reading
+        self._pending_output: deque[memoryview] = deque()  # unsent chunks of large output
 
     @property
     def _is_open(self) -> bool:
         return not (self._is_lingering or self.transport.is_closing())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Open for business; the runtime says which fact that is."""
-        self.transport = cast("asyncio.Transport", transport)  # a TCP socket's always is one
-        # Whatever stays in asyncio's buffer at all is told to the server, which keeps the limits.
+        """Configure the transport and report the new connection to `on_opened`."""
+        self.transport = cast("asyncio.Transport", transport)  # always true for TCP
+        # Have asyncio report any buffered output: the server enforces the output limits.
         self.transport.set_write_buffer_limits(high=0)
-        opened: socket.socket = transport.get_extra_info("socket")
-        with suppress(OSError):  # the other side is gone, and the transport will report that
-            _enable_keepalive(opened, self._keepalive_s)
+        sock: socket.socket = transport.get_extra_info("socket")
+        with suppress(OSError):  # already disconnected; the transport will report it
+            _enable_keepalive(sock, self._keepalive_s)
         self._on_opened(self, self._format_endpoint("sockname"), self._format_endpoint("peername"))
 
     def data_received(self, data: bytes) -> None:
-        """Pass on what arrived; behind a large piece others have their turn, and the server its say."""
+        """Report received bytes. After a large read, pause reading for one loop iteration.
+
+        The pause lets other connections run, and gives the server time to apply backpressure.
+        """
         if len(data) >= LARGE_READ_BYTES and self._is_open:
             self.transport.pause_reading()
             asyncio.get_running_loop().call_soon(self._resume_reading)
         self._on_fact(BytesReceived(self.id, data))
 
     def eof_received(self) -> bool:
-        """Keep a client's connection open for its replies."""
+        """Handle a half-close: keep a client's connection open for replies, and close others."""
         self._has_input_ended = True
         if self._is_client:
             self._on_fact(InputEnded(self.id))
@@ -125,32 +128,35 @@ class Connection(asyncio.Protocol):
         return False
 
     def resume_writing(self) -> None:
-        """Tell that the output has left, if it is all; how much waits is told at each write."""
+        """Send the next pending chunk, or report that the output backlog has drained."""
         if self._pending_output:
             self._send_next_chunk()
         else:
             self._on_fact(OutputBacklog(self.id, 0))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the end, in words for a log."""
+        """Report that the connection has closed, with a reason for the log."""
         self._on_fact(ConnectionClosed(self.id, str(exc) if exc else "closed"))
 
     def cork(self) -> None:
-        """Let the last output leave together with the end: some clients use a connection again at once."""
+        """Set TCP_CORK, so that the final output is sent together with the FIN.
+
+        Otherwise, some clients would reuse the connection before noticing that it is closed.
+        """
         if _CORK is not None and self._is_open:
-            opened: socket.socket = self.transport.get_extra_info("socket")
-            with suppress(OSError):  # the client is gone
-                opened.setsockopt(socket.IPPROTO_TCP, _CORK, 1)
+            sock: socket.socket = self.transport.get_extra_info("socket")
+            with suppress(OSError):  # the client has disconnected
+                sock.setsockopt(socket.IPPROTO_TCP, _CORK, 1)
 
     def transmit(self, data: bytes) -> None:
-        """Send; tell what could not leave at once."""
+        """Send `data`, in chunks if it is large, and report any unsent bytes as a backlog."""
         if not self._is_open:
             return
         if self._pending_output or len(data) > LARGE_OUTPUT_BYTES:
-            is_first = not self._pending_output
-            for at in range(0, len(data), LARGE_OUTPUT_BYTES):
-                self._pending_output.append(memoryview(data)[at : at + LARGE_OUTPUT_BYTES])
-            if is_first:
+            was_idle = not self._pending_output
+            for offset in range(0, len(data), LARGE_OUTPUT_BYTES):
+                self._pending_output.append(memoryview(data)[offset : offset + LARGE_OUTPUT_BYTES])
+            if was_idle:
                 self._send_next_chunk()
         else:
             self._write(data)
@@ -161,7 +167,7 @@ class Connection(asyncio.Protocol):
             self._on_fact(OutputBacklog(self.id, unsent_bytes))
 
     def perform(self, order: ConnectionOrder) -> None:
-        """Do what else the server wants of this connection."""
+        """Pause reading, resume reading, or close the connection, as the server ordered."""
         match order:
             case PauseReading() if self._is_open:
                 self._is_paused = True
@@ -172,10 +178,10 @@ class Connection(asyncio.Protocol):
             case Close(abort=abort):
                 self.close(abort=abort)
             case _:
-                pass  # a connection that is closing reads no more
+                pass  # a closing connection needs no pause
 
     def close(self, *, abort: bool) -> None:
-        """End it, with or without what waits to be sent."""
+        """Close the connection. `abort` discards pending output instead of sending it first."""
         if abort:
             self.transport.abort()
         else:
@@ -183,7 +189,7 @@ class Connection(asyncio.Protocol):
             self.transport.close()
 
     def linger(self) -> None:
-        """End it behind what waits to be sent, and so that a client that still sends can read it."""
+        """Send pending output and do a lingering close, so the client gets the last reply."""
         if self._is_lingering:
             return
         self._flush_pending_output()
@@ -195,23 +201,23 @@ class Connection(asyncio.Protocol):
             Lingering(transport, self.connection_lost)
 
     def _send_next_chunk(self) -> None:
-        """Send the next part of long output, if the last one has left."""
+        """Write the next chunk of large output if the transport's buffer is empty."""
         transport = self.transport
         if not self._pending_output or not self._is_open or transport.get_write_buffer_size():
             return
         self._write(self._pending_output.popleft())
         if transport.get_write_buffer_size():
-            return  # `resume_writing` is called when that has left
+            return  # asyncio calls `resume_writing` when the buffer drains
         if self._pending_output:
             asyncio.get_running_loop().call_soon(self._send_next_chunk)
         else:
             self._on_fact(OutputBacklog(self.id, 0))
 
     def _flush_pending_output(self) -> None:
-        """Have the transport send all that waits: it ends behind that."""
-        for part in self._pending_output:
-            if self._is_open:  # each write may find that the other side is gone
-                self._write(part)
+        """Hand all pending chunks to the transport, which sends them before it closes."""
+        for chunk in self._pending_output:
+            if self._is_open:  # any write may find the connection closed
+                self._write(chunk)
         self._pending_output.clear()
 
     def _write(self, data: bytes | memoryview) -> None:
@@ -224,17 +230,15 @@ class Connection(asyncio.Protocol):
         if not self._is_paused and self._is_open:
             self.transport.resume_reading()
 
-    def _format_endpoint(self, which: str) -> str:
-        """One of the connection's two addresses, `host:port`; the other side may be gone."""
-        address = cast("SocketAddress | None", self.transport.get_extra_info(which))
+    def _format_endpoint(self, info_name: str) -> str:
+        """Format the "sockname" or "peername" as `host:port`, or `unknown:0` if it is gone."""
+        address = cast("SocketAddress | None", self.transport.get_extra_info(info_name))
         return str(Address(host_of(address), address[1])) if address else "unknown:0"
 
 
-def _enable_keepalive(opened: socket.socket, after_s: int) -> None:
-    """Have a connection end whose other side has vanished, about twice so long after."""
-    if after_s:
-        opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in zip(
-            _KEEPALIVE_OPTIONS, (after_s, max(1, after_s // 3), 3), strict=True
-        ):
-            opened.setsockopt(socket.IPPROTO_TCP, option, value)
+def _enable_keepalive(sock: socket.socket, idle_s: int) -> None:
+    """Enable TCP keepalive, which drops a dead peer after about twice `idle_s`; 0 disables it."""
+    if idle_s:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in zip(_KEEPALIVE_OPTIONS, (idle_s, max(1, idle_s // 3), 3), strict=True):
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)

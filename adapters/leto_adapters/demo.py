@@ -1,8 +1,7 @@
-"""`python -m leto_adapters.demo`: a cluster of three nodes on this machine, until Ctrl-C.
+"""`python -m leto_adapters.demo`: run a local cluster of three nodes until Ctrl-C.
 
-Responsible for showing Leto to a newcomer: the demo starts three real `leto` processes, prints
-how to reach them and where their data is, shows their logs, and stops them. The next demo
-continues with this data, even if it has to use other ports.
+The demo starts three `leto` processes, prints how to connect to them, and shows their logs. The
+next run reuses the data, even if it has to choose other ports.
 """
 
 import re
@@ -32,7 +31,7 @@ POLL_INTERVAL_S = 0.2
 EXIT_NOT_READY = 1
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
-_LOG_LINE_PATTERN: Final = re.compile(rb"\S+Z (INFO|WARNING|ERROR) |leto: ")  # not the banner
+_LOG_LINE_PATTERN: Final = re.compile(rb"\S+Z (INFO|WARNING|ERROR) |leto: ")  # skips the banner
 
 _NO_REDIS_CLI_TEXT: Final = """
 redis-cli is not installed. Install it with: apt-get install redis-tools
@@ -46,13 +45,13 @@ all nodes. Their data stays in
 
 @attrs.define
 class LogTail:
-    """Prints the lines that a node appends to its log."""
+    """A follower of one node's log file, like `tail -f`."""
 
     node: NodeProcess
-    printed_bytes: int  # the part of the log that has been printed; written by show
+    printed_bytes: int  # the file offset up to which lines have been printed
 
     def print_new_lines(self) -> None:
-        """Print the new complete lines, each after the node's name."""
+        """Print the complete lines added since the last call, prefixed with the node's name."""
         if not self.node.log.exists():
             return
         with self.node.log.open("rb") as log:
@@ -65,7 +64,7 @@ class LogTail:
 
 
 class Demo:
-    """Three nodes, started together and stopped together."""
+    """A local cluster of `leto` processes that are started and stopped together."""
 
     def __init__(self, directory: Path, ports: Sequence[int]) -> None:
         self._directory = directory
@@ -75,14 +74,15 @@ class Demo:
         self._stop = threading.Event()
 
     def run(self) -> int:
-        """Start, show, and stop when a signal comes; the exit code."""
-        for wanted, port in zip(self._wanted_ports, self._ports, strict=True):
-            if port != wanted:
+        """Run the nodes until a signal arrives, stop them, and return the exit code."""
+        for wanted_port, port in zip(self._wanted_ports, self._ports, strict=True):
+            if port != wanted_port:
                 print(
-                    f"port {wanted} is in use by another process: using {port} instead", flush=True
+                    f"port {wanted_port} is in use by another process: using {port} instead",
+                    flush=True,
                 )
-        for number in SIGNALS:
-            signal.signal(number, lambda *_: self._stop.set())
+        for signal_number in SIGNALS:
+            signal.signal(signal_number, lambda *_: self._stop.set())
         self._directory.mkdir(parents=True, exist_ok=True)
         print(f"starting {len(self._nodes)} nodes, data in {self._directory}", flush=True)
         try:
@@ -91,13 +91,14 @@ class Demo:
             self._stop_nodes()
 
     def _serve(self) -> int:
-        # Nodes with data need a quorum of them before they serve. Nodes without data can only
-        # join a cluster that serves.
-        old = [
+        """Start the nodes, print the instructions, follow the logs, and return the exit code."""
+        # Start the nodes that have data together, because they need a quorum. New nodes can only
+        # join once the cluster serves.
+        first_nodes = [
             node for node in self._nodes if node is self._nodes[0] or _data_directory(node).exists()
         ]
-        new = [node for node in self._nodes if node not in old]
-        if not (self._start_nodes(old) and self._start_nodes(new)):
+        joining_nodes = [node for node in self._nodes if node not in first_nodes]
+        if not (self._start_nodes(first_nodes) and self._start_nodes(joining_nodes)):
             if self._stop.is_set():
                 return 0
             print(f"the cluster did not start: see {self._directory}/*.log", file=sys.stderr)
@@ -107,12 +108,12 @@ class Demo:
         return 0
 
     def _start_nodes(self, nodes: Sequence[NodeProcess]) -> bool:
-        """Start these nodes; whether all are ready in time and no signal has stopped the demo."""
+        """Start the nodes, and return whether all became ready before a timeout, exit or signal."""
         for node in nodes:
             node.start()
-        patience_ends = time.monotonic() + READY_TIMEOUT_S
+        deadline = time.monotonic() + READY_TIMEOUT_S
         while not all(node.is_ready() for node in nodes):
-            if time.monotonic() > patience_ends or self._stop.wait(POLL_INTERVAL_S):
+            if time.monotonic() > deadline or self._stop.wait(POLL_INTERVAL_S):
                 return False
             self._print_logs()
             if any(node.exit_code is not None for node in nodes):
@@ -142,13 +143,14 @@ class Demo:
         for tail in self._tails:
             tail.print_new_lines()
 
-    # --- what is started, and what is said about it ----------------------------------------
+    # --- node flags and instructions -------------------------------------------------------
 
     def _create_node(self, number: int) -> NodeProcess:
+        """Configure the process of node `number`, counting from 1. Later nodes join the first."""
         name, port = f"id{number}", self._ports[number - 1]
-        listen_at, peers_at = _addresses(port)
+        client_address, peer_address = _addresses(port)
         flags = ["-id", name, "-raftdir", str(self._directory / name)]
-        flags += ["-listen", str(listen_at), "-raftbind", str(peers_at)]
+        flags += ["-listen", str(client_address), "-raftbind", str(peer_address)]
         if number > 1:
             flags += ["-join", str(_addresses(self._ports[0])[0])]
         return NodeProcess(name, tuple(flags), port, log=self._directory / f"{name}.log")
@@ -166,19 +168,19 @@ class Demo:
 
 
 def _addresses(port: int) -> tuple[Address, Address]:
-    """The addresses for clients and for peers: local ones, because the demo has no password."""
+    """Return a node's client and peer addresses, on loopback because there is no password."""
     return Address("127.0.0.1", port), Address("127.0.0.1", port + PEER_PORT_OFFSET)
 
 
-def _free_ports(wanted: Sequence[int]) -> Iterator[int]:
-    """The wanted ports; instead of one that is in use, the next free port."""
-    taken = set(wanted)
-    for port in wanted:
-        free = port
-        while not all(_is_free(address) for address in _addresses(free)):
-            free = next(other for other in count(free + 1) if other not in taken)
-        taken.add(free)
-        yield free
+def _free_ports(wanted_ports: Sequence[int]) -> Iterator[int]:
+    """Yield each wanted port, or the next free one if it or its peer port is in use."""
+    reserved = set(wanted_ports)
+    for port in wanted_ports:
+        candidate = port
+        while not all(_is_free(address) for address in _addresses(candidate)):
+            candidate = next(other for other in count(candidate + 1) if other not in reserved)
+        reserved.add(candidate)
+        yield candidate
 
 
 def _is_free(address: Address) -> bool:
@@ -186,8 +188,8 @@ def _is_free(address: Address) -> bool:
         sockets = listen(address)
     except CannotListen:
         return False
-    for opened in sockets:
-        opened.close()
+    for sock in sockets:
+        sock.close()
     return True
 
 
@@ -214,7 +216,7 @@ def _size_bytes(file: Path) -> int:
 
 
 def main() -> int:
-    """Run the demo where the seed's users expect it."""
+    """Run the demo with the default directory and ports."""
     return Demo(DIRECTORY, PORTS).run()
 
 

@@ -1,8 +1,8 @@
-"""Opening a connection to `host:port`, and saying why there is none.
+"""Outgoing connections to peers: name resolution, a timeout, and optional TLS.
 
-Responsible for name resolution, the time limit, and the difference between "no process
-listens there" and everything else, which `leto.server` cares about. With `Tls` it connects by
-TLS, and if that is optional, to a node that has none yet without it.
+"Connection refused" is reported separately from other failures, because it shows `leto.server` that
+the peer's process is down. If TLS is optional and the peer does not speak it, the dialer falls back
+to an unencrypted connection.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ DIAL_TIMEOUT_S = 2.0
 
 
 class CannotConnect(Exception):
-    """There is no connection; `refused` if the other side answered that no process listens."""
+    """A failed connection attempt. `refused` is true if no process listens at the address."""
 
     def __init__(self, reason: str, *, refused: bool = False) -> None:
         super().__init__(reason)
@@ -26,16 +26,16 @@ class CannotConnect(Exception):
 
 
 async def connect(
-    address: str, protocol: Callable[[], asyncio.Protocol], tls: Tls | None = None
+    address: str, protocol_factory: Callable[[], asyncio.Protocol], tls: Tls | None = None
 ) -> None:
-    """Connect a protocol to the first host behind the address that answers.
+    """Connect a new protocol to `host:port`, trying each IP address that the host resolves to.
 
     Raises:
-        CannotConnect: none did, in time.
+        CannotConnect: No attempt succeeded within `DIAL_TIMEOUT_S`.
     """
     try:
         async with asyncio.timeout(DIAL_TIMEOUT_S):
-            await _connect(address, protocol, tls)
+            await _connect(address, protocol_factory, tls)
     except TimeoutError as error:
         raise CannotConnect(f"no answer within {DIAL_TIMEOUT_S:g} s") from error
     except OSError as error:
@@ -45,42 +45,48 @@ async def connect(
         raise CannotConnect(str(error)) from error
 
 
-async def _connect(address: str, protocol: Callable[[], asyncio.Protocol], tls: Tls | None) -> None:
+async def _connect(
+    address: str, protocol_factory: Callable[[], asyncio.Protocol], tls: Tls | None
+) -> None:
+    """Resolve `address` and connect to the first IP address that accepts."""
     target = parse_address(address)
     if target is None:
         raise CannotConnect(f"{address!r} is not an address")
     loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(target.host, target.port, type=socket.SOCK_STREAM)
-    except UnicodeError as error:  # "idna": a label is empty, or longer than 63
+        address_infos = await loop.getaddrinfo(target.host, target.port, type=socket.SOCK_STREAM)
+    except UnicodeError as error:  # from IDNA: a label is empty or longer than 63 characters
         raise CannotConnect(f"{target.host!r} is not a name of a host") from error
     failures: list[OSError] = []
-    for *_, where in found:
+    for *_, socket_address in address_infos:
         try:
-            await _open_connection(protocol, host_of(where), int(where[1]), tls)
+            await _open_connection(
+                protocol_factory, host_of(socket_address), int(socket_address[1]), tls
+            )
         except OSError as error:
             failures.append(error)
         else:
             return
-    # One host that did not refuse may be alive: that is what is worth telling.
+    # Report "refused" only if every address refused; otherwise the peer may be alive.
     failures.sort(key=lambda failure: isinstance(failure, ConnectionRefusedError))
     raise failures[0]
 
 
-def host_of(where: tuple[str | int | bytes, ...]) -> str:
-    """The host of a socket's address; a link-local one of IPv6 means nothing without its scope."""
-    host, _port, *flow_and_scope = where
+def host_of(socket_address: tuple[str | int | bytes, ...]) -> str:
+    """Return the host of a socket address, with the scope that a link-local IPv6 address needs."""
+    host, _port, *flow_and_scope = socket_address
     assert isinstance(host, str), "of a family that has hosts"
     scope = int(flow_and_scope[-1]) if flow_and_scope else 0
     return f"{host}%{socket.if_indextoname(scope)}" if scope else host
 
 
 async def _open_connection(
-    protocol: Callable[[], asyncio.Protocol], host: str, port: int, tls: Tls | None
+    protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int, tls: Tls | None
 ) -> None:
+    """Connect to one IP address, falling back to plain TCP if TLS is optional and unsupported."""
     loop = asyncio.get_running_loop()
     if tls is not None:
-        stream = DialledStream(protocol(), tls.dial_context)
+        stream = DialledStream(protocol_factory(), tls.dial_context)
         await loop.create_connection(lambda: stream, host, port)
         try:
             await stream.handshake()
@@ -89,11 +95,11 @@ async def _open_connection(
                 raise
         else:
             return
-    await loop.create_connection(protocol, host, port)
+    await loop.create_connection(protocol_factory, host, port)
 
 
 def _describe_os_error(error: OSError) -> str:
-    """The system's words; a resolver's errors have negative numbers, and words of their own."""
+    """Return the system's text for an error. Resolver errors are negative and carry their own."""
     if error.errno is not None and error.errno > 0:
         return os.strerror(error.errno)
     return error.strerror or str(error)

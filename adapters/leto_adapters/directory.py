@@ -1,11 +1,10 @@
-"""A node's data directory: made, locked against a second process, listed.
+"""A node's data directory: creating it, locking it, and listing its files.
 
-Responsible for having the directory to ourselves before anything is read from it.
-What the files mean is `leto.wal`'s affair; performing reads and writes is `disk`'s.
+`leto.wal` defines the contents of the files, and `disk` reads and writes them.
 
 Invariants:
-    1. While a `DataDirectory` is open no other process has the same one open.
-    2. A directory that we made survives a power cut as surely as what is synced in it.
+    1. While a `DataDirectory` is open, no other process has the same directory open.
+    2. A newly created directory is as durable as the files that are synced in it.
 """
 
 import errno
@@ -22,9 +21,10 @@ _PERMANENT_ERRNOS: Final = frozenset({errno.EACCES, errno.EEXIST, errno.ENOTDIR,
 
 
 class DirectoryUnusable(Exception):
-    """The data directory cannot be used; the message says why and what helps.
+    """The error for a data directory that cannot be used. The message suggests a remedy.
 
-    `may_pass`: another process has it, or the system cannot give it now.
+    Attributes:
+        may_pass: Whether the cause may be temporary, such as another process holding the lock.
     """
 
     def __init__(self, message: str, *, may_pass: bool) -> None:
@@ -33,14 +33,17 @@ class DirectoryUnusable(Exception):
 
 
 class DirectoryInUse(DirectoryUnusable):
-    """Another process has it."""
+    """The error for a data directory that another process has locked."""
 
 
 class DataDirectory:
-    """An open and locked data directory.
+    """An open data directory, locked against other processes.
+
+    Args:
+        path: The directory. It is created, with its parents, if it does not exist.
 
     Raises:
-        DirectoryUnusable: it cannot be made or opened, or another process has it.
+        DirectoryUnusable: The directory cannot be created or opened, or is already locked.
     """
 
     def __init__(self, path: Path) -> None:
@@ -60,38 +63,41 @@ class DataDirectory:
         self._take_lock()
 
     def files(self) -> tuple[FileFound, ...]:
-        """Every plain file but the lock, sorted by name."""
-        with os.scandir(self.descriptor) as found:
+        """Return the name and size of each regular file except the lock file, sorted by name."""
+        with os.scandir(self.descriptor) as listing:
             return tuple(
                 FileFound(file.name, file.stat().st_size)
-                for file in sorted(found, key=lambda file: file.name)
+                for file in sorted(listing, key=lambda file: file.name)
                 if file.is_file(follow_symlinks=False) and file.name != LOCK_FILE
             )
 
     def close(self) -> None:
-        """Leave the directory to others."""
+        """Release the lock and close the directory."""
         os.close(self._lock)
         os.close(self.descriptor)
 
     def _take_lock(self) -> None:
-        """The kernel drops the lock with the process, however that ends; the file stays."""
+        """Lock the lock file and write this process's id to it, or raise `DirectoryInUse`.
+
+        The kernel releases the lock when the process exits, so the file is never deleted.
+        """
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
-            holder = os.pread(self._lock, 20, 0).decode("ascii", "replace").strip()
+            holder_pid = os.pread(self._lock, 20, 0).decode("ascii", "replace").strip()
             self.close()
             raise DirectoryInUse(
-                f"the data directory {self.path} is in use by process {holder or '(unknown)'};"
+                f"the data directory {self.path} is in use by process {holder_pid or '(unknown)'};"
                 " stop that one, or choose another -raftdir",
                 may_pass=True,
             ) from error
         os.ftruncate(self._lock, 0)
-        with suppress(OSError):  # a full disk: the number only helps those who look for the holder
+        with suppress(OSError):  # the disk may be full, and the id is only a diagnostic
             os.pwrite(self._lock, b"%d\n" % os.getpid(), 0)
 
 
 def _create_durably(path: Path) -> None:
-    """Make the directory and its parents, each durable in the one that holds it."""
+    """Create a directory and any missing parents, syncing the parent of each."""
     if path.is_dir():
         return
     _create_durably(path.parent)
@@ -100,7 +106,7 @@ def _create_durably(path: Path) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make durable which files are in a directory."""
+    """Sync a directory, so that the creation, renaming and deletion of its files are durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

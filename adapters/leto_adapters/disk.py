@@ -1,19 +1,17 @@
-"""The files of a node: one thread that performs disk jobs, one after the other.
+"""A node's disk thread, which performs disk jobs in order.
 
-Responsible for clause 4 of the contract in `leto.server.world`: jobs in the order
-given, a job's steps in order, each job answered once, none performed after a failure.
-It knows no file's format. The same thread measures how much room there is, and where a step
-finds none it waits, and tries again; so it does if the process has too many files open.
+This implements clause 4 of the contract in `leto.server.world`: jobs and their steps run in order,
+each job gets one outcome, and no job runs after a failure. File formats are not known here. The
+thread also measures free space, and retries a step that lacks disk space or file descriptors.
 
-One thread is enough, because the jobs are one ordered lane anyway; and it is a thread
-because nothing in the kernel reports when an fdatasync would not block.
+One thread is enough, because the jobs are ordered anyway. A thread is needed because fdatasync has
+no non-blocking form.
 
 Invariants:
-    1. What `SyncFile` and `SyncDirectory` covered is durable before the job is answered.
-    2. A failed sync is never tried again: the pages that it could not write count as
-       clean from then on, and a second attempt would succeed without having written them.
-       A write that found no room may be tried again: it starts where it started before,
-       and what it syncs is no more than it writes.
+    1. Everything that `SyncFile` and `SyncDirectory` cover is durable before the job completes.
+    2. A failed sync is never retried: the kernel marks the unwritten pages as clean, so a retry
+       would succeed without writing them. A write that failed for lack of space may be retried,
+       because it starts at the same offset and syncs only the data that it writes.
 """
 
 import contextlib
@@ -42,49 +40,58 @@ Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskSpaceMeasured
 
 NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 NO_DESCRIPTOR_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
-RETRY_S = 0.1  # how soon a step that found no room is tried again
+RETRY_S = 0.1  # the delay before retrying a step that lacked space or descriptors
 
-MEASURE_BUSY_S = 0.25  # how often the room is measured while there are jobs
+MEASURE_BUSY_S = 0.25  # how often to measure free space while there are jobs
 MEASURE_IDLE_S = 1.0
-MEASURE_BYTES = 4 << 20  # and as soon as so much was written: a fast disk is full in no time
+MEASURE_BYTES = 4 << 20  # also measure after this many bytes: a fast disk fills quickly
 
-# After each system call the thread must win back the interpreter lock, from a loop that may be
-# fully busy. Measured on two cores, pwrite and fdatasync of 2 kB, median (99th percentile): idle
-# loop 0.28 ms (1.6); busy loop 5.6 ms (11.9) at Python's default of 5 ms; 0.37 ms (0.67) at 50 us;
-# 0.35 ms (1.0) at 20 us.
+# After each system call, the disk thread must reacquire the GIL from a possibly busy event loop.
+# Median (99th percentile) of a 2 kB pwrite and fdatasync on two cores: 0.28 ms (1.6) with an idle
+# loop. With a busy loop: 5.6 ms (11.9) at Python's default interval of 5 ms, 0.37 ms (0.67) at 50
+# us, and 0.35 ms (1.0) at 20 us.
 SWITCH_INTERVAL_S = 50e-6
 
-# Writing and syncing in one call takes 0.04 ms less than in two, beside an idle and a busy loop.
-# Linux has it; 0 elsewhere.
+# Writing and syncing in one system call saves 0.04 ms, whether the loop is idle or busy. The flag
+# exists only on Linux, and is 0 elsewhere.
 WRITE_DURABLY: int = getattr(os, "RWF_DSYNC", 0)
-# macOS has no fdatasync, and its fsync leaves the data in the drive's memory. None elsewhere.
+# macOS has no fdatasync, and its fsync does not flush the drive's cache. None on other systems.
 FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 
 
 class Files:
-    """The steps of disk jobs, on one directory; a file once used stays open."""
+    """A blocking executor of disk steps in one directory, which keeps used files open.
+
+    Args:
+        directory: The directory's file descriptor. The caller closes it.
+    """
 
     def __init__(self, directory: int) -> None:
-        self._directory = directory  # a descriptor, owned by the caller
+        self._directory = directory
         self._descriptors: dict[str, int] = {}
-        self._synced_files: set[str] = set()  # files without a change since they were synced
-        self._write_flags = WRITE_DURABLY  # 0 once the system has refused them
-        self.written_bytes = 0  # ever
+        self._synced_files: set[str] = set()  # files unchanged since their last sync
+        self._write_flags = WRITE_DURABLY  # 0 once the system has rejected the flag
+        self.written_bytes = 0  # the total since this object was created
 
     def perform(self, step: Step, following: Step | None = None) -> bytes | None:
-        """Do one step now, blocking; what it read, if it reads.
+        """Perform one step, blocking until it is complete.
 
-        A write is synced in the same call if that is the `following` step, which has nothing
-        left to do then.
+        Args:
+            step: The step to perform.
+            following: The next step, if known. If it syncs the file that `step` writes, both may be
+                done in one system call, and performing the sync afterwards costs nothing.
+
+        Returns:
+            The data for a `ReadAt` step, otherwise None.
 
         Raises:
-            OSError: the step failed.
+            OSError: The step failed.
         """
         match step:
             case WriteAt(file=file, offset=offset, data=data):
-                is_to_be_synced = isinstance(following, SyncFile) and following.file == file
+                is_sync_next = isinstance(following, SyncFile) and following.file == file
                 is_durable = (
-                    is_to_be_synced
+                    is_sync_next
                     and file in self._synced_files
                     and self._write_durably(file, offset, data)
                 )
@@ -96,8 +103,8 @@ class Files:
                     self._synced_files.add(file)
             case SyncDirectory():
                 _sync(self._directory)
-            case Rename(file=file, to=to):
-                self._rename(file, to)
+            case Rename(file=file, to=new_name):
+                self._rename(file, new_name)
             case Truncate(file=file, size_bytes=size_bytes):
                 self._synced_files.discard(file)
                 os.ftruncate(self._descriptor(file), size_bytes)
@@ -110,11 +117,12 @@ class Files:
         return None
 
     def close(self) -> None:
-        """Close every file."""
+        """Close all open files."""
         for file in list(self._descriptors):
             self._close_file(file)
 
     def _descriptor(self, file: str, *, create: bool = False) -> int:
+        """Return the cached descriptor of `file`, opening the file on first use."""
         descriptor = self._descriptors.get(file)
         if descriptor is None:
             assert file == os.path.basename(file), f"a plain name (contract 5): {file!r}"  # noqa: PTH119
@@ -134,11 +142,11 @@ class Files:
         descriptor = self._descriptor(file, create=True)
         self.written_bytes += len(data)
         written = os.pwrite(descriptor, data, offset)
-        while written < len(data):  # the kernel may take less, at 2 GiB or near a full disk
+        while written < len(data):  # a short write: over 2 GiB, or the disk is nearly full
             written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
     def _write_durably(self, file: str, offset: int, data: bytes) -> bool:
-        """Write and sync in one call; False if the system does not, or not all of it."""
+        """Write and sync in one system call; return False if unsupported or the write was short."""
         if not self._write_flags:
             return False
         try:
@@ -156,16 +164,17 @@ class Files:
         data = os.pread(descriptor, size_bytes, offset)
         while len(data) < size_bytes:
             more = os.pread(descriptor, size_bytes - len(data), offset + len(data))
-            if not more:  # the end of the file
+            if not more:  # end of file
                 break
             data += more
         return data
 
-    def _rename(self, file: str, to: str) -> None:
-        os.rename(file, to, src_dir_fd=self._directory, dst_dir_fd=self._directory)
-        self._close_file(to)
+    def _rename(self, file: str, new_name: str) -> None:
+        """Rename a file, and keep its open descriptor under the new name."""
+        os.rename(file, new_name, src_dir_fd=self._directory, dst_dir_fd=self._directory)
+        self._close_file(new_name)
         if file in self._descriptors:
-            self._descriptors[to] = self._descriptors.pop(file)
+            self._descriptors[new_name] = self._descriptors.pop(file)
         self._synced_files.discard(file)
 
     def _delete(self, file: str) -> None:
@@ -175,7 +184,7 @@ class Files:
 
 
 class FreeSpaceMonitor:
-    """Measures how much room there is beside the node's files; used by one thread."""
+    """A rate-limited probe of the free space in a directory's file system. Not thread-safe."""
 
     def __init__(self, directory: int) -> None:
         self._directory = directory
@@ -183,27 +192,30 @@ class FreeSpaceMonitor:
         self._next_measurement_at_bytes = 0
 
     def measure_if_due(self, written_bytes: int) -> DiskSpaceMeasured | None:
-        """A measurement, if one is due when so much has ever been written."""
+        """Measure the free space if enough time has passed or enough bytes have been written.
+
+        `written_bytes` is the total written so far. Return None if no measurement is due.
+        """
         now = time.monotonic()
         if now < self._next_measurement_at_s and written_bytes < self._next_measurement_at_bytes:
             return None
         self._next_measurement_at_s = now + MEASURE_BUSY_S
         self._next_measurement_at_bytes = written_bytes + MEASURE_BYTES
-        system = os.fstatvfs(self._directory)
-        return DiskSpaceMeasured(system.f_bavail * system.f_frsize)
+        stats = os.fstatvfs(self._directory)
+        return DiskSpaceMeasured(stats.f_bavail * stats.f_frsize)
 
 
 class _Closing(Exception):
-    """No writer waits any longer for there to be room."""
+    """The signal that the disk was closed while a step was waiting to be retried."""
 
 
 class Disk:
-    """The disk thread of a node.
+    """A node's disk thread, with its queues of jobs and outcomes.
 
     Args:
-        directory: the descriptor of the node's directory; owned by the caller.
-        wake: called from the disk thread when there is something to `pop_outcome`; it has the
-            owner's thread call `pop_outcome` soon.
+        directory: The data directory's file descriptor. The caller closes it.
+        wake: Called from the disk thread when an outcome is available. It must arrange for the
+            owner's thread to call `pop_outcome` until that returns None.
     """
 
     def __init__(self, directory: int, wake: Callable[[], None]) -> None:
@@ -217,14 +229,14 @@ class Disk:
         self._worker.start()
 
     def submit(self, job: DiskJob) -> None:
-        """Have the job performed after those submitted before."""
+        """Queue a job to run after all earlier ones."""
         self._jobs.put(job)
 
     def pop_outcome(self) -> Outcome | None:
-        """Return the next outcome, in the order of the jobs, if there is one.
+        """Remove and return the oldest outcome, or None if there is none.
 
         Raises:
-            Exception: the disk thread itself is broken.
+            Exception: An unexpected error occurred in the disk thread.
         """
         if not self._outcomes:
             return None
@@ -234,23 +246,23 @@ class Disk:
         return outcome
 
     def close(self) -> None:
-        """Let the jobs submitted so far be performed, as far as there is room; end the thread."""
+        """Finish the queued jobs, without waiting for disk space, and stop the thread."""
         self._is_closing.set()
         self._jobs.put(None)
         self._worker.join()
 
     def _run_worker(self) -> None:
-        """The thread: until told to end, or until a job fails."""
-        is_well = True
-        while is_well and (job := self._next_job()) is not None:
+        """Run jobs in the disk thread until one fails or the disk is closed."""
+        is_healthy = True
+        while is_healthy and (job := self._next_job()) is not None:
             outcome = self._run_job(job)
             if outcome is not None:
                 self._post_outcome(outcome)
-            is_well = isinstance(outcome, DiskJobDone)
+            is_healthy = isinstance(outcome, DiskJobDone)
         self._files.close()
 
     def _next_job(self) -> DiskJob | None:
-        """Wait for it, and measure the room meanwhile; None: there will be no other."""
+        """Wait for the next job, measuring free space meanwhile; return None after `close`."""
         while True:
             measured = self._space_monitor.measure_if_due(self._files.written_bytes)
             if measured is not None:
@@ -263,37 +275,46 @@ class Disk:
                 return job
 
     def _post_outcome(self, outcome: Outcome | Exception) -> None:
+        """Queue an outcome for the owner's thread, and wake that thread if necessary."""
         self._outcomes.append(outcome)
-        if len(self._outcomes) == 1:  # else the owner has yet to come for an earlier one
+        if len(self._outcomes) == 1:  # otherwise a wake-up is already pending
             self._wake()
 
     def _run_job(self, job: DiskJob) -> Outcome | Exception | None:
-        """None: it waits for room, and must not any longer."""
+        """Perform a job's steps in order and return the outcome, or an unexpected exception.
+
+        Return None if the disk was closed while a step was waiting to be retried.
+        """
         results: list[bytes] = []
-        last = len(job.steps) - 1
-        for number, step in enumerate(job.steps):
-            following = job.steps[number + 1] if number < last else None
+        last_index = len(job.steps) - 1
+        for index, step in enumerate(job.steps):
+            next_step = job.steps[index + 1] if index < last_index else None
             try:
-                result = self._perform_with_retry(step, following)
+                result = self._perform_with_retry(step, next_step)
             except _Closing:
                 return None
             except OSError as error:
                 return DiskJobFailed(job.job, f"{_describe_step(step)}: {error.strerror}")
-            except Exception as error:  # noqa: BLE001 - ours to fix: the owner raises it again
+            except Exception as error:  # noqa: BLE001 - a bug; `pop_outcome` re-raises it
                 return error
             if result is not None:
                 results.append(result)
         return DiskJobDone(job.job, tuple(results))
 
-    def _perform_with_retry(self, step: Step, following: Step | None) -> bytes | None:
+    def _perform_with_retry(self, step: Step, next_step: Step | None) -> bytes | None:
+        """Perform a step, retrying while the process lacks file descriptors or disk space.
+
+        A failed sync is never retried (invariant 2). Raise `_Closing` if the disk is closed
+        meanwhile.
+        """
         has_warned = False
         while True:
             try:
-                return self._files.perform(step, following)
+                return self._files.perform(step, next_step)
             except OSError as error:
                 if (
                     error.errno in NO_DESCRIPTOR_ERRNOS
-                ):  # nothing was done: the file was to be opened
+                ):  # opening the file failed, so the step had no effect
                     if not has_warned:
                         fields = (("file", _describe_step(step)), ("reason", str(error.strerror)))
                         logs.write(LogLine(LogLevel.ERROR, "the disk waits: no file opens", fields))
@@ -309,6 +330,7 @@ class Disk:
 
 
 def _sync(descriptor: int, *, data_only: bool = False) -> None:
+    """Flush a file or directory to stable storage, with the right call for this platform."""
     if FULL_SYNC is not None:
         fcntl.fcntl(descriptor, FULL_SYNC)
     elif data_only:
@@ -318,6 +340,6 @@ def _sync(descriptor: int, *, data_only: bool = False) -> None:
 
 
 def _describe_step(step: Step) -> str:
-    """The step without its data, for a message."""
+    """Return the step's type and file name, for an error message."""
     file = "" if isinstance(step, SyncDirectory) else f" {step.file}"
     return type(step).__name__ + file

@@ -1,14 +1,16 @@
-"""When Python looks for garbage: between two turns, and never twice at the same data.
+"""Garbage collector tuning that keeps pauses independent of the amount of stored data.
 
-Responsible for one thing: no client waits because a node holds much. What a node lets go of is freed
-at once; garbage that refers to itself comes from scripts and from dials that fail, and is young.
-Python would look for it in everything that the node holds, some 100 ms for a million elements of a
-sorted set, whenever a quarter more is there. So what was there when it has looked is taken out of
-its sight (`gc.freeze`). That is done between two turns, when no script is running: its interpreter
-would stay in memory for good.
+Reference counting frees deleted data at once. Cyclic garbage comes only from Lua scripts and failed
+dials, and is young. But whenever the heap grows by a quarter, Python would scan all of it, which
+takes about 100 ms per million elements of a sorted set.
 
-A reply of a million elements is new, and looked at twice. `GEN0_THRESHOLD` is more than a turn makes
-while such a reply is written, and less than 200 scripts leave behind, which take 17 MB.
+So automatic full collections are disabled. Instead, the event loop runs one and then excludes the
+survivors from later scans with `gc.freeze`. This happens between the server's turns, when no script
+is running; otherwise, that script's interpreter would be frozen and never freed.
+
+A reply with a million elements consists of new objects, which would be scanned twice.
+`GEN0_THRESHOLD` is higher than the allocations of a turn that writes such a reply, and lower than
+the garbage of 200 scripts (17 MB).
 """
 
 import asyncio
@@ -17,46 +19,44 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-GEN0_THRESHOLD: Final = 10_000  # after which Python looks for garbage among them
-_GEN1_THRESHOLD: Final = (
-    2  # at new objects, after more of which it looks at those of all these looks again
-)
-_YOUNG_GENERATION: Final = 1  # the generation whose survivors are old
+GEN0_THRESHOLD: Final = 10_000  # new objects that trigger a collection of generation 0
+_GEN1_THRESHOLD: Final = 2  # collections of one generation that trigger one of the next
+_YOUNG_GENERATION: Final = 1  # its survivors move to the oldest generation
 _OLD_GENERATION: Final = 2
-_THRESHOLD_MAX: Final = 2**31 - 1  # the greatest threshold
+_THRESHOLD_MAX: Final = 2**31 - 1  # effectively disables automatic full collections
 
 
 @contextmanager
 def collect_garbage_between_turns(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
-    """Look for old garbage in this loop's rounds only, and only in what is new."""
-    thresholds = gc.get_threshold()
-    is_ordered = False
+    """Run full collections only from `loop`, and freeze their survivors, during a block."""
+    previous_thresholds = gc.get_threshold()
+    is_scheduled = False
 
-    def look_when_due(phase: str, info: Mapping[str, int]) -> None:
-        """Called by whichever thread Python has just looked for garbage in."""
-        nonlocal is_ordered
+    def schedule_if_due(phase: str, info: Mapping[str, int]) -> None:
+        """Schedule a full collection if one is due. Any thread may run this GC callback."""
+        nonlocal is_scheduled
         is_due = gc.get_count()[_OLD_GENERATION] > _GEN1_THRESHOLD
         if (
             phase == "stop"
             and info["generation"] == _YOUNG_GENERATION
             and is_due
-            and not is_ordered
+            and not is_scheduled
         ):
-            is_ordered = True
-            loop.call_soon_threadsafe(look)
+            is_scheduled = True
+            loop.call_soon_threadsafe(collect_and_freeze)
 
-    def look() -> None:
-        nonlocal is_ordered
+    def collect_and_freeze() -> None:
+        nonlocal is_scheduled
         gc.collect()
         gc.freeze()
-        is_ordered = False
+        is_scheduled = False
 
-    look()  # so that modules and classes are not looked at again
+    collect_and_freeze()  # freeze the modules and classes loaded so far
     gc.set_threshold(GEN0_THRESHOLD, _GEN1_THRESHOLD, _THRESHOLD_MAX)
-    gc.callbacks.append(look_when_due)
+    gc.callbacks.append(schedule_if_due)
     try:
         yield
     finally:
-        gc.callbacks.remove(look_when_due)
-        gc.set_threshold(*thresholds)
+        gc.callbacks.remove(schedule_if_due)
+        gc.set_threshold(*previous_thresholds)
         gc.unfreeze()

@@ -1,10 +1,11 @@
-"""What one block has at a time, for as long as it shows that it lives: a lock, leadership, a job.
+"""The base class of context managers that hold a lease: a lock, a leadership or a job.
 
-Responsible for the block: it waits for its turn, renews what it has, and is cancelled when it could not do
-so in time. Who has what is known to the cluster: `leto_adapters.replicated` and `leto_adapters.client` ask it.
+The context waits for the lease, renews it in the background, and cancels its block if a renewal
+does not succeed in time. The cluster records who holds each lease; subclasses in
+`leto_adapters.replicated` and `leto_adapters.client` send it the requests.
 
-A process that is asleep does not know that its time is up. So each lock has a token, greater than every one
-before: what it guards should refuse a smaller one than it has seen.
+A paused process does not notice that its lease has expired. So each lock comes with an increasing
+fencing token, and the protected resource should reject a token lower than one that it has seen.
 """
 
 import asyncio
@@ -19,23 +20,30 @@ from weakref import WeakValueDictionary
 ResultT = TypeVar("ResultT")
 
 TTL_MIN_S: Final = 0.5
-_RENEWALS_PER_TTL: Final = 3  # in the time of a lease
+_RENEWALS_PER_TTL: Final = 3
 
 
 class LeaseLost(Exception):
-    """What the block had was not renewed in time, and others may have it. The block was cancelled."""
+    """The error for a block that was cancelled because its lease was not renewed in time.
+
+    Another process may now hold the lock, leadership or job.
+    """
 
 
-# One block of this process at a time asks for a lease: else all would ask whenever one block ends.
+# Only one task per event loop competes for a lease at a time. This avoids a thundering herd of
+# requests whenever the lease is released.
 _local_locks: WeakValueDictionary[tuple[int, str, int], asyncio.Lock] = WeakValueDictionary()
 
 
 class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
-    """The block, which is given what it has.
+    """An async context manager that acquires a lease, renews it, and releases it on exit.
 
     Args:
-        owner: what blocks of this process share when they ask for the same `name`.
-        is_one: there is one to be had, and not one after the other.
+        ttl_s: How long the lease lasts without a renewal.
+        owner: With `name`, identifies the lease among the tasks of this process.
+        name: The name of the lease.
+        is_exclusive: True for a lock, which has one holder. False for a queue, whose jobs can be
+            held concurrently.
     """
 
     def __init__(self, ttl_s: float, owner: object, name: str, *, is_exclusive: bool) -> None:
@@ -52,32 +60,33 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
 
     @abstractmethod
     async def _try_acquire(self) -> ResultT | None:
-        """Take the lease; None if another block holds it."""
+        """Try once to acquire the lease; return the value for the block, or None if unavailable."""
 
     @abstractmethod
     async def _try_renew(self, held: ResultT) -> bool:
-        """Renew the lease; False if another block may have held it meanwhile."""
+        """Renew the lease; return False if it may have had another holder in the meantime."""
 
     @abstractmethod
     async def _wait_until_free(self) -> None:
-        """Wait until the lease may be free."""
+        """Wait until another attempt to acquire the lease may succeed."""
 
     @abstractmethod
     async def _release(self, *, has_failed: bool) -> None:
-        """Release the lease."""
+        """Release the lease. `has_failed` is true if the block raised or never started."""
 
     async def __aenter__(self) -> ResultT:
+        """Acquire the lease, then start its renewal and a timeout that cancels the block."""
         loop = asyncio.get_running_loop()
         self._local_lock = _local_locks.setdefault(
             (id(self._owner), self._lease_name, id(loop)), asyncio.Lock()
         )
         await self._local_lock.acquire()
         try:
-            until = loop.time() + self._ttl_s
+            expires_at = loop.time() + self._ttl_s
             while (held := await self._try_acquire()) is None:
                 await self._wait_until_free()
-                until = loop.time() + self._ttl_s
-        except BaseException:  # it may have been given to this one all the same
+                expires_at = loop.time() + self._ttl_s
+        except BaseException:  # the cluster may have granted the lease anyway
             try:
                 await self._try_release(has_failed=True)
             finally:
@@ -85,45 +94,48 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
             raise
         if not self._is_exclusive:
             self._local_lock.release()
-        self._lease_timeout = asyncio.timeout_at(until)
+        self._lease_timeout = asyncio.timeout_at(expires_at)
         await self._lease_timeout.__aenter__()
         self._renewal_task = asyncio.create_task(self._renew_periodically(held))
         return held
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        error_type: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        """Stop renewing and release the lease; raise `LeaseLost` if it expired during the block."""
         self._renewal_task.cancel()
         try:
-            await self._lease_timeout.__aexit__(kind, error, trace)
-        except TimeoutError as late:
-            raise LeaseLost(f"it was not renewed within {self._ttl_s:g} s") from late
+            await self._lease_timeout.__aexit__(error_type, error, trace)
+        except TimeoutError as timeout_error:
+            raise LeaseLost(f"it was not renewed within {self._ttl_s:g} s") from timeout_error
         finally:
             try:
-                await self._try_release(has_failed=kind is not None)
+                await self._try_release(has_failed=error_type is not None)
             finally:
                 if self._is_exclusive:
                     self._local_lock.release()
 
     async def _try_release(self, *, has_failed: bool) -> None:
-        """Release the lease; if that fails, the lease ends when its time is up."""
-        with contextlib.suppress(Exception):  # whatever keeps it from being said
+        """Release the lease, ignoring errors: a lease that is not released expires by itself."""
+        with contextlib.suppress(Exception):
             async with asyncio.timeout(self._ttl_s):
                 await self._release(has_failed=has_failed)
 
     async def _renew_periodically(self, held: ResultT) -> None:
-        """Move the end of the block away, again and again."""
+        """Keep renewing the lease and postponing the block's timeout; cancel it on a loss."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._ttl_s / _RENEWALS_PER_TTL)
-            began, has_it = loop.time(), None
-            with contextlib.suppress(Exception):  # it is tried again until the time is up
-                has_it = await self._try_renew(held)
-            if has_it:  # counted from before it was asked for: so it ends here first
-                self._lease_timeout.reschedule(began + self._ttl_s)
-            elif has_it is not None:
-                self._lease_timeout.reschedule(began)
+            requested_at, is_renewed = loop.time(), None
+            with contextlib.suppress(Exception):  # retried until the lease expires
+                is_renewed = await self._try_renew(held)
+            # Count from before the request, so that the lease expires here before it does in the
+            # cluster.
+            if is_renewed:
+                self._lease_timeout.reschedule(requested_at + self._ttl_s)
+            elif is_renewed is not None:
+                self._lease_timeout.reschedule(requested_at)
                 return

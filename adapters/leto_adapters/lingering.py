@@ -1,8 +1,8 @@
-"""The end of a connection whose client may still be sending.
+"""Lingering close for a connection whose client may still be sending.
 
-Responsible for the last words: a socket that is closed while bytes of the client are unread resets
-the connection, and what was sent last is lost. So only this side is ended, and what still comes is
-dropped, until the client ends its own side or has been quiet, or has talked on for long enough.
+Closing a socket with unread input resets the connection, and the client loses the last reply. So
+only the sending side is shut down, and further input is discarded. The socket is closed when the
+client closes its side, goes quiet, or reaches a time limit.
 """
 
 import asyncio
@@ -10,11 +10,14 @@ from collections.abc import Callable
 from typing import Final
 
 QUIET_S: Final = 3.0
-_QUIET_PERIODS_MAX: Final = 5  # so many times later it is closed, whatever still comes
+_QUIET_PERIODS_MAX: Final = 5  # close after this many periods even if input continues
 
 
 class Lingering(asyncio.Protocol):
-    """Takes a connection's place, and closes it; `ended` is called as `connection_lost` is."""
+    """A protocol that takes over a transport and performs a lingering close.
+
+    `on_closed` is called with the argument of `connection_lost`.
+    """
 
     def __init__(
         self, transport: asyncio.Transport, on_closed: Callable[[Exception | None], None]
@@ -25,7 +28,7 @@ class Lingering(asyncio.Protocol):
         transport.set_protocol(self)
         try:
             transport.write_eof()
-        except OSError:  # the client is gone
+        except OSError:  # the client has disconnected
             transport.abort()
             return
         if not transport.is_reading():
@@ -33,16 +36,17 @@ class Lingering(asyncio.Protocol):
         self._close_when_quiet(_QUIET_PERIODS_MAX)
 
     def data_received(self, _data: bytes) -> None:
-        """Drop it."""
+        """Discard the input, and note that the client is still sending."""
         self._has_received_data = True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell that it is over."""
+        """Report the end of the connection to `on_closed`."""
         self._on_closed(exc)
 
-    def _close_when_quiet(self, rounds: int) -> None:
-        if rounds == _QUIET_PERIODS_MAX or (self._has_received_data and rounds):
+    def _close_when_quiet(self, periods_left: int) -> None:
+        """Close the transport if the last period was quiet or none is left; else wait again."""
+        if periods_left == _QUIET_PERIODS_MAX or (self._has_received_data and periods_left):
             self._has_received_data = False
-            asyncio.get_running_loop().call_later(QUIET_S, self._close_when_quiet, rounds - 1)
+            asyncio.get_running_loop().call_later(QUIET_S, self._close_when_quiet, periods_left - 1)
         else:
             self._transport.close()

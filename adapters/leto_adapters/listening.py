@@ -1,7 +1,6 @@
-"""The two listening ports of a node, bound before anything else is done.
+"""Binding of a node's listening sockets.
 
-Responsible for binding, and for a refusal that says what helps. An empty host means
-every interface: of IPv4 and, where this machine has it, of IPv6.
+An empty host means all interfaces: IPv4, and IPv6 if it is available.
 """
 
 import errno
@@ -11,13 +10,15 @@ from contextlib import ExitStack
 
 from leto.server.addresses import Address
 
-BACKLOG = 511  # as Redis asks for; the kernel caps it at net.core.somaxconn
+BACKLOG = 511  # Redis's default; the kernel caps it at net.core.somaxconn
 
 
 class CannotListen(Exception):
-    """Binding failed; `in_use` if another process listens there, or a connection begins there.
+    """The error for an address that cannot be bound.
 
-    `may_pass`: the machine may have the address later, such as when its network is there.
+    Attributes:
+        in_use: Whether the port is taken, by a listener or by an outgoing connection.
+        may_pass: Whether the address may become available, for example once the network is up.
     """
 
     def __init__(self, message: str, *, in_use: bool, may_pass: bool = False) -> None:
@@ -27,15 +28,15 @@ class CannotListen(Exception):
 
 
 def listen(address: Address) -> Sequence[socket.socket]:
-    """Bind to the address, on every host that it means, and listen.
+    """Return listening sockets for `address`: one, or one per IP version for an empty host.
 
     Raises:
-        CannotListen: the port is used, or the host is not one of this machine's.
+        CannotListen: The port is in use, or the host is not an address of this machine.
     """
-    with ExitStack() as opened:  # closes them again if not all of them can be had
+    with ExitStack() as exit_stack:  # closes all sockets if any bind fails
         try:
             sockets = [
-                opened.enter_context(_listening_socket(host, address.port))
+                exit_stack.enter_context(_listening_socket(host, address.port))
                 for host in _hosts(address)
             ]
         except OSError as error:
@@ -45,42 +46,43 @@ def listen(address: Address) -> Sequence[socket.socket]:
             raise CannotListen(
                 f"cannot listen on {address}: {reason}", in_use=in_use, may_pass=may_pass
             ) from error
-        opened.pop_all()
+        exit_stack.pop_all()
     return sockets
 
 
 def _hosts(address: Address) -> Iterator[str]:
+    """Yield the hosts to bind: the given one, or the wildcard address of each IP version."""
     if address.host not in {"", "*"}:
         yield address.host
         return
-    yield "0.0.0.0"  # noqa: S104 - asked for
+    yield "0.0.0.0"  # noqa: S104 - the operator chose all interfaces
     if _has_ipv6():
         yield "::"
 
 
 def _listening_socket(host: str, port: int) -> socket.socket:
     try:
-        family, kind, protocol, _, where = socket.getaddrinfo(
+        family, socket_type, protocol, _, socket_address = socket.getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )[0]
-    except UnicodeError as error:  # "idna": a label is empty, or longer than 63
+    except UnicodeError as error:  # from IDNA: a label is empty or longer than 63 characters
         raise CannotListen(f"{host!r} is not a name of a host", in_use=False) from error
-    opened = socket.socket(family, kind, protocol)
+    sock = socket.socket(family, socket_type, protocol)
     try:
-        # A port whose old connections are still in TIME_WAIT is free.
-        opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # Allow binding while old connections on the port are still in TIME_WAIT.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        opened.bind(where)
-        opened.listen(BACKLOG)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind(socket_address)
+        sock.listen(BACKLOG)
     except OSError:
-        opened.close()
+        sock.close()
         raise
-    return opened
+    return sock
 
 
 def _has_ipv6() -> bool:
-    """Whether this machine would let us bind to an IPv6 address at all."""
+    """Return whether this machine can bind an IPv6 address."""
     try:
         with socket.socket(socket.AF_INET6, socket.SOCK_STREAM) as probe:
             probe.bind(("::1", 0))

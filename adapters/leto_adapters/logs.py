@@ -1,12 +1,11 @@
-"""Log lines for people and for programs: one event each, on standard error.
+"""Logging to standard error, with one line per event, as text or JSON.
 
     2026-11-23T12:15:43.123Z INFO became leader term=3 members=3
-    {"time": "2026-11-23T12:15:43.123Z", "level": "info", "event": "became leader", "term": 3, ...}
+    {"time": "2026-11-23T12:15:43.123Z", "level": "info", "event": "became leader", ...}
 
-Responsible for how a line looks and for writing it without ever stopping the node:
-a terminal that was stopped by Ctrl-S blocks its writer, so a thread of its
-own writes, and what it cannot keep up with is counted and dropped; nor does the end of the
-process wait for such a reader. What is worth a line is `leto.server`'s affair.
+Writing can block, for example on a terminal stopped with Ctrl-S, and must never stall the node. So
+a background thread writes the lines, and those that do not fit in its queue are counted and
+dropped. The process does not wait for a blocked reader at exit either.
 """
 
 import json
@@ -24,7 +23,7 @@ from typing import Final
 from leto.server.world import LogLevel, LogLine
 
 PENDING_LINES_MAX = 10_000
-FLUSH_TIMEOUT_S = 2.0  # what has not been read by then is lost
+FLUSH_TIMEOUT_S = 2.0  # lines still unwritten after this time are lost at exit
 
 LOGGER: Final = logging.getLogger("leto")
 
@@ -37,21 +36,21 @@ _LEVELS: Final = {
 _UNQUOTED_PATTERN: Final = re.compile(r"[\w.:/@+\[\]-]+")
 
 
-def write(order: LogLine) -> None:
-    """Hand one event to the logger `leto`."""
-    level = _LEVELS[order.level]
+def write(line: LogLine) -> None:
+    """Pass a log line to the standard logger named `leto`."""
+    level = _LEVELS[line.level]
     if LOGGER.isEnabledFor(level):
-        said = {"event": order.event, "fields": order.fields}
-        LOGGER.log(level, "%s", format_event(order.event, order.fields), extra=said)
+        extra = {"event": line.event, "fields": line.fields}
+        LOGGER.log(level, "%s", format_event(line.event, line.fields), extra=extra)
 
 
 def log(level: LogLevel, event: str, /, **fields: str | int) -> None:
-    """Write an event of the adapters themselves."""
+    """Log an event with its fields."""
     write(LogLine(level, event, tuple(fields.items())))
 
 
 def format_event(event: str, fields: Sequence[tuple[str, str | int]]) -> str:
-    """Put the event before its fields; a value is quoted unless it is one plain word."""
+    """Format an event as `event name=value ...`, quoting values with special characters."""
     return " ".join([event, *(f"{name}={_format_value(value)}" for name, value in fields)])
 
 
@@ -61,7 +60,7 @@ def _format_value(value: str | int) -> str:
 
 
 class LineFormatter(logging.Formatter):
-    """Time in UTC with milliseconds, level, event and fields; always one line."""
+    """The text log format: UTC time with milliseconds, level, event and fields, on one line."""
 
     converter = staticmethod(time.gmtime)
     default_time_format = "%Y-%m-%dT%H:%M:%S"
@@ -72,14 +71,14 @@ class LineFormatter(logging.Formatter):
 
 
 class JsonFormatter(LineFormatter):
-    """Writes a log line as one JSON object, with a key for each field of the event."""
+    """The JSON log format: one object per line, with a key for each field of the event."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Put the record into words."""
-        said = {"time": self.formatTime(record), "level": record.levelname.lower()}
+        """Format the record as a JSON object."""
+        header = {"time": self.formatTime(record), "level": record.levelname.lower()}
         event = getattr(record, "event", record.getMessage())
         fields = dict(getattr(record, "fields", ()))
-        return json.dumps({**said, "event": event, **fields}, ensure_ascii=False)
+        return json.dumps({**header, "event": event, **fields}, ensure_ascii=False)
 
 
 FORMATS: Final = {"text": LineFormatter, "json": JsonFormatter}
@@ -87,7 +86,7 @@ LEVELS: Final = {level.value: number for level, number in _LEVELS.items()}
 
 
 class DroppingHandler(QueueHandler):
-    """Queues lines for the writing thread; drops and counts them while that is stuck."""
+    """A handler that queues records for the log thread, and drops them while the queue is full."""
 
     def __init__(self, queue: "Queue[logging.LogRecord | None]") -> None:
         super().__init__(queue)
@@ -95,7 +94,7 @@ class DroppingHandler(QueueHandler):
         self._dropped = 0
 
     def enqueue(self, record: logging.LogRecord) -> None:
-        """Queue the line, and before it how many are missing."""
+        """Queue a record, preceded by a warning if earlier ones were dropped."""
         try:
             if self._dropped:
                 self._lines.put_nowait(_dropped_lines_record(self._dropped))
@@ -111,11 +110,11 @@ def _dropped_lines_record(count: int) -> logging.LogRecord:
 
 
 class LogThread:
-    """Writes what the logger `leto` is given to standard error, until stopped.
+    """A background thread that writes the records of the `leto` logger to standard error.
 
     Args:
-        form: one of `FORMATS`.
-        level: the least important one of `LEVELS` that is written.
+        log_format: A key of `FORMATS`.
+        level: The minimum level to write; a key of `LEVELS`.
     """
 
     def __init__(self, log_format: str = "text", level: str = "info") -> None:
@@ -129,39 +128,39 @@ class LogThread:
         self._thread.start()
 
     def close(self) -> None:
-        """Write the lines that wait, as far as they are read in time, and end."""
+        """Write the queued lines and stop the thread, giving up if standard error is blocked."""
         LOGGER.removeHandler(self._handler)
         with suppress(Full):
             self._lines.put(None, timeout=FLUSH_TIMEOUT_S)
             self._thread.join(FLUSH_TIMEOUT_S)
 
     def _write_lines(self) -> None:
-        # No `StreamHandler`: `logging` waits for its lock when the interpreter ends.
+        # Avoid `StreamHandler`: at exit, `logging` would wait for a blocked handler's lock.
         while (line := self._lines.get()) is not None:
             _write_stderr(f"{self._formatter.format(line)}\n")
 
 
-def format_exit_message(form: str, words: str, trace: str = "") -> str:
-    """Why the process ends, and where it was, if that was a bug; for people or for programs."""
-    if form == "text":
-        return f"{trace}leto: {words}\n"
-    record = LOGGER.makeRecord(LOGGER.name, logging.ERROR, "", 0, words, (), None)
+def format_exit_message(log_format: str, message: str, trace: str = "") -> str:
+    """Format the reason for exiting, and the stack trace of a bug, as text or JSON."""
+    if log_format == "text":
+        return f"{trace}leto: {message}\n"
+    record = LOGGER.makeRecord(LOGGER.name, logging.ERROR, "", 0, message, (), None)
     record.fields = (("trace", trace),) if trace else ()
-    return f"{FORMATS[form]().format(record)}\n"
+    return f"{FORMATS[log_format]().format(record)}\n"
 
 
-def write_exit_message(words: str) -> bool:
-    """Write the last lines to standard error; False if its reader does not take them in time.
+def write_exit_message(text: str) -> bool:
+    """Write the final message to standard error, and return whether that finished in time.
 
-    Then the interpreter must not end in its own way, which would wait for that reader.
+    If not, the caller must use `os._exit`, because a normal exit would block on the stream.
     """
-    thread = Thread(target=_write_stderr, args=(words,), daemon=True)
+    thread = Thread(target=_write_stderr, args=(text,), daemon=True)
     thread.start()
     thread.join(FLUSH_TIMEOUT_S)
     return not thread.is_alive()
 
 
-def _write_stderr(words: str) -> None:
-    with suppress(OSError):  # its reader is gone
-        sys.stderr.write(words)
+def _write_stderr(text: str) -> None:
+    with suppress(OSError):  # the reader has exited
+        sys.stderr.write(text)
         sys.stderr.flush()

@@ -1,7 +1,7 @@
-"""What the options mean that an operator has given: sizes, times, addresses, choices.
+"""Parsing of option values: sizes, durations, addresses and choices.
 
-Responsible for turning flags' texts into values, and for saying of a wrong one how it is written.
-What the values mean together is `leto.server.settings`'s business; where they come from, `options`'s.
+An error for an invalid value shows the correct syntax. `options` collects the values from their
+sources, and `leto.server.settings` validates their combination.
 """
 
 import string
@@ -27,18 +27,18 @@ ChoiceT = TypeVar("ChoiceT", bound=Enum)
 
 
 class WrongOption(Exception):
-    """A flag, variable or line of the file makes no sense; the message is one line for a person."""
+    """The error for an invalid flag, environment variable or config file entry, as one line."""
 
 
 class FileMissing(WrongOption):
-    """A file that an option names cannot be read now; it may be there later."""
+    """The error for an option's file that is unreadable now, but may appear later."""
 
 
 def settings_from(flags: Mapping[str, str]) -> Settings:
-    """Turn flags into settings.
+    """Convert the values of all flags to server settings.
 
     Raises:
-        WrongOption: a value makes no sense.
+        WrongOption: A value is invalid.
     """
     reads, writes = (
         _parse_choice(flags, "reads", ReadMode),
@@ -81,9 +81,9 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
 
 
 def _parse_choice(flags: Mapping[str, str], name: str, choices: type[ChoiceT]) -> ChoiceT:
-    known = [choice.value for choice in choices]
-    if flags[name] not in known:
-        raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(known)}")
+    allowed_values = [choice.value for choice in choices]
+    if flags[name] not in allowed_values:
+        raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(allowed_values)}")
     return choices(flags[name])
 
 
@@ -101,10 +101,10 @@ def _parse_size_flag(flags: Mapping[str, str], name: str, examples: str) -> int:
 
 
 def parse_indexes(text: str) -> tuple[int, ...]:
-    """Places in the log.
+    """Parse the comma-separated log indexes of `-pass-over`.
 
     Raises:
-        WrongOption: one is not a number.
+        WrongOption: An index is not a number.
     """
     indexes = [index.strip() for index in text.split(",")] if text else []
     for index in indexes:
@@ -114,24 +114,25 @@ def parse_indexes(text: str) -> tuple[int, ...]:
 
 
 def read_secret(flags: Mapping[str, str], name: str) -> str:
-    """A secret as it is given, or the first line of the file that is named.
+    """Return the value of the flag `name`, or the first line of the file for `file:PATH`.
 
     Raises:
-        WrongOption: the file cannot be read, or has none.
+        WrongOption: The file is unreadable, or its first line is empty.
     """
     return _read_value_lines(flags, name)[0]
 
 
 def read_cluster_secrets(flags: Mapping[str, str]) -> tuple[str, ...]:
-    """The cluster's secrets: the one that the node proves, and those that it believes besides.
+    """Return the cluster's secrets. The node authenticates with the first, and accepts all.
 
     Raises:
-        WrongOption: the file cannot be read, or begins with none.
+        WrongOption: The file is unreadable, or its first line is empty.
     """
     return tuple([line for line in _read_value_lines(flags, "secret") if line])
 
 
 def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
+    """Return the lines of the file if the flag's value is `file:PATH`, else the value itself."""
     text = flags[name]
     if not text.startswith(_FILE_PREFIX):
         return (text,)
@@ -147,10 +148,10 @@ def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
 
 
 def _limits_from(flags: Mapping[str, str]) -> Limits:
-    """The limits for clients, memory and disk.
+    """Parse the flags that limit clients, memory and disk use.
 
     Raises:
-        WrongOption: a value makes no sense.
+        WrongOption: A value is invalid.
     """
     leader_wait_us = parse_duration_us(flags["leader-wait"])
     if leader_wait_us is None or leader_wait_us > Limits().reply_within_us:
@@ -168,8 +169,8 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
     memory_max_bytes = (
         0 if is_auto else _parse_size_flag(flags, "maxmemory", "512mb or 2gb, or auto")
     )
-    percent, sign, rest = flags["maxmemory-clients"].strip().partition("%")
-    if sign and percent.isdecimal() and not rest:
+    percent, percent_sign, rest = flags["maxmemory-clients"].strip().partition("%")
+    if percent_sign and percent.isdecimal() and not rest:
         client_memory_max_bytes = memory_bytes() * int(percent) // 100
     else:
         client_memory_max_bytes = _parse_size_flag(flags, "maxmemory-clients", "512mb or 25%")
@@ -185,37 +186,37 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
 
 
 def log_style(flags: Mapping[str, str]) -> tuple[str, str]:
-    """The format of the log, and the least level in it.
+    """Return the log's format and minimum level.
 
     Raises:
-        WrongOption: there is none of that name.
+        WrongOption: The format or level is unknown.
     """
-    for name, known in (("log-format", FORMATS), ("log-level", LEVELS)):
-        if flags[name].lower() not in known:
-            raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(known)}")
+    for name, allowed_values in (("log-format", FORMATS), ("log-level", LEVELS)):
+        if flags[name].lower() not in allowed_values:
+            raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(allowed_values)}")
     return flags["log-format"].lower(), flags["log-level"].lower()
 
 
 def watchdog_s(flags: Mapping[str, str]) -> float:
-    """For how long the event loop may stand still; 0: for any time.
+    """Return the `-watchdog` timeout in seconds; 0 disables the watchdog.
 
     Raises:
-        WrongOption: the value is not a time, or a busy machine could take as long.
+        WrongOption: The value is not a duration, or is so short that a busy host could trigger it.
     """
     text = flags["watchdog"].strip()
-    silence_us = parse_duration_us(f"{text}s" if text.isdecimal() else text)
-    if silence_us is None or 0 < silence_us < WATCHDOG_MIN_US:
+    timeout_us = parse_duration_us(f"{text}s" if text.isdecimal() else text)
+    if timeout_us is None or 0 < timeout_us < WATCHDOG_MIN_US:
         raise WrongOption(
             f"-watchdog {text!r} is not a time from 5s: use a value such as 30s or 2min, or 0"
         )
-    return silence_us / 1_000_000
+    return timeout_us / 1_000_000
 
 
 def http_address(flags: Mapping[str, str]) -> Address | None:
-    """Where `-http` is served, if it is.
+    """Return the address of `-http`, or None if the flag is not set.
 
     Raises:
-        WrongOption: it is not an address, or another port has it.
+        WrongOption: The address is malformed, or equals the client or peer address.
     """
     text = flags["http"]
     address = parse_partial_address(text, HTTP_PORT) if text else None
@@ -228,10 +229,10 @@ def http_address(flags: Mapping[str, str]) -> Address | None:
 
 
 def tls_files_from(flags: Mapping[str, str]) -> TlsFiles | None:
-    """The files for TLS; None without any.
+    """Return the TLS settings, or None if no TLS file is configured.
 
     Raises:
-        WrongOption: one is missing, or a value makes no sense.
+        WrongOption: Only some of the three files are configured, or a value is invalid.
     """
     names = ("tls-cert", "tls-key", "tls-ca")
     missing = [name for name in names if not flags[name]]
@@ -272,22 +273,23 @@ _TIME_UNITS_US: Final = {
 
 
 def parse_size(size: str) -> int | None:
-    """A size as Redis's configuration spells it, 100, 1k, 1kb, 5 MB, 2GiB; None if it is none."""
+    """Parse a size in Redis's syntax (100, 1k, 1kb, 5 MB, 2GiB) into bytes; None if invalid."""
     return _parse_quantity(size, _SIZE_UNITS)
 
 
-def parse_duration_us(time: str) -> int | None:
-    """A short time such as 500ms, 3s or 1.5 min; None if it is none."""
-    return _parse_quantity(time, _TIME_UNITS_US)
+def parse_duration_us(text: str) -> int | None:
+    """Parse a duration (500ms, 3s, 1.5 min) into microseconds; return None if it is invalid."""
+    return _parse_quantity(text, _TIME_UNITS_US)
 
 
 def _parse_quantity(text: str, units: Mapping[str, int]) -> int | None:
+    """Parse a decimal number with a suffix from `units`; return their product, or None."""
     number = text.strip().rstrip(string.ascii_letters)
-    unit = units.get(text.strip()[len(number) :].lower())
-    if unit is None or not set(number.strip()) <= set(string.digits + "."):
+    multiplier = units.get(text.strip()[len(number) :].lower())
+    if multiplier is None or not set(number.strip()) <= set(string.digits + "."):
         return None
     try:
-        return int(Decimal(number.strip()) * unit)
+        return int(Decimal(number.strip()) * multiplier)
     except InvalidOperation:
         return None
 

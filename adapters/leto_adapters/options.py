@@ -1,11 +1,10 @@
-"""The settings of a node, and the places where an operator can write them.
+"""The table of a node's flags, and the sources of their values.
 
-Responsible for the table of flags and for finding the value of each: on the command line, else in
-a variable `LETO_...`, else in the file that `-config` names, else the default. `option_values`
-knows what the values mean.
+In order of precedence, a value comes from the command line, a `LETO_...` environment variable, the
+file that `-config` names, or the default. `option_values` parses the values.
 
-The file is TOML with the names of the flags. People save such files with a byte order mark, in
-UTF-16 or with Windows' line ends, and write `leader_wait` or `Leader-Wait`: Leto accepts all of that.
+The config file is TOML, with the flags' names as keys. It may have a byte order mark, UTF-16
+encoding or Windows line endings, and spellings such as `leader_wait` or `Leader-Wait`.
 """
 
 import codecs
@@ -37,16 +36,16 @@ ParsedT = TypeVar("ParsedT")
 
 @attrs.frozen
 class Flag:
-    """An option: what it means, and what it is when not given."""
+    """A flag's name, help text and default value."""
 
     name: str
     description: str
     default: str = ""
-    is_secret: bool = False  # never shown
+    is_secret: bool = False  # the value is never printed
 
     @property
     def variable(self) -> str:
-        """The environment's name for it."""
+        """The name of the environment variable that sets this flag."""
         return VARIABLE_PREFIX + self.name.upper().replace("-", "_")
 
 
@@ -114,49 +113,53 @@ SWITCHES: Final = {
     "show-settings": "print all settings and where each comes from, as a file for -config, and exit",
     "version": "print the version and exit",
 }
-"""Flags without a value."""
+"""The flags that take no value, with their help texts."""
 
 HELP: Final = frozenset({"h", "help"})
 
 
-# --- where a value comes from --------------------------------------------------------------
+# --- sources of values ---------------------------------------------------------------------
 
 
 @attrs.frozen
 class Options:
-    """Every flag's value, and where it was said: a variable, the file, `flag` or `default`."""
+    """The text value of every flag, and its source.
+
+    A source is the name of an environment variable, the config file's path, `flag` or `default`.
+    """
 
     values: Mapping[str, str]
     sources: Mapping[str, str]
 
     def settings(self) -> Settings:
-        """What they mean.
+        """Parse the values into server settings.
 
         Raises:
-            WrongOption: a value makes no sense; the message names the place, unless it is a flag.
+            WrongOption: A value is invalid. The message names the variable or file that set it.
         """
         return self._parse_with(settings_from)
 
     def tls_files(self) -> TlsFiles | None:
-        """The files for TLS, if it is on.
+        """Parse the TLS settings; return None if TLS is off.
 
         Raises:
-            WrongOption: as for `settings`.
+            WrongOption: A value is invalid. The message names the variable or file that set it.
         """
         return self._parse_with(tls_files_from)
 
-    def _parse_with(self, meaning: Callable[[Mapping[str, str]], ParsedT]) -> ParsedT:
+    def _parse_with(self, parse: Callable[[Mapping[str, str]], ParsedT]) -> ParsedT:
+        """Call `parse` on the values, and prefix an error with its variable or file."""
         try:
-            return meaning(self.values)
+            return parse(self.values)
         except WrongOption as error:
-            complaint = str(error)
-            source = self.sources.get(complaint.partition(" ")[0].removeprefix("-"), SOURCE_FLAG)
+            message = str(error)
+            source = self.sources.get(message.partition(" ")[0].removeprefix("-"), SOURCE_FLAG)
             if source in {SOURCE_FLAG, SOURCE_DEFAULT}:
                 raise
-            raise WrongOption(f"{source}: {complaint}") from error
+            raise WrongOption(f"{source}: {message}") from error
 
     def format_as_toml(self) -> str:
-        """All settings as `-config` reads them; what is secret is left out."""
+        """Format all settings as a config file, with their sources as comments and no secrets."""
         lines = []
         for flag in FLAGS:
             if flag.name == "config":
@@ -171,28 +174,31 @@ class Options:
 
 
 def read_options(arguments: Sequence[str], environment: Mapping[str, str]) -> Options:
-    """Find every flag's value.
+    """Merge the command line, the environment, the config file and the defaults.
 
     Raises:
-        WrongOption: a flag or the file makes no sense.
+        WrongOption: A flag or the config file is invalid.
     """
-    given = _parse_arguments(arguments)
-    variables = {
+    from_flags = _parse_arguments(arguments)
+    from_environment = {
         flag.name: environment[flag.variable] for flag in FLAGS if environment.get(flag.variable)
     }
-    path = given.get("config") or variables.get("config")
-    in_file = read_file(Path(path)) if path else {}
+    config_path = from_flags.get("config") or from_environment.get("config")
+    from_file = read_file(Path(config_path)) if config_path else {}
     return Options(
-        values={flag.name: flag.default for flag in FLAGS} | in_file | variables | given,
+        values={flag.name: flag.default for flag in FLAGS}
+        | from_file
+        | from_environment
+        | from_flags,
         sources={flag.name: SOURCE_DEFAULT for flag in FLAGS}
-        | dict.fromkeys(in_file, str(path))
-        | {flag.name: flag.variable for flag in FLAGS if flag.name in variables}
-        | dict.fromkeys(given, SOURCE_FLAG),
+        | dict.fromkeys(from_file, str(config_path))
+        | {flag.name: flag.variable for flag in FLAGS if flag.name in from_environment}
+        | dict.fromkeys(from_flags, SOURCE_FLAG),
     )
 
 
 def unknown_variables(environment: Mapping[str, str]) -> dict[str, str]:
-    """The variables `LETO_...` that are not settings, each with a hint for the operator."""
+    """Return a spelling hint for each `LETO_...` variable that is not a setting."""
     known = {flag.variable for flag in FLAGS}
     variables = {_normalize_name(flag.name): flag.variable for flag in FLAGS}
     return {
@@ -205,52 +211,54 @@ def unknown_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def parse_flags(arguments: Sequence[str]) -> Mapping[str, str]:
-    """Read flags as Go does: `-id x`, `-id=x`, `--id x`, `--id=x`; the last one counts.
+    """Parse flags in Go's syntax (`-id x`, `-id=x`, `--id x`, `--id=x`) and add the defaults.
 
-    `-h`, `-help` and `-version` come back alone, with an empty value.
+    If a flag is repeated, the last value wins. `-h`, `-help` and `-version` get an empty value, and
+    discard all other arguments.
 
     Raises:
-        WrongOption: a flag that does not exist, one without its value, or something else.
+        WrongOption: A flag is unknown or lacks its value, or an argument is not a flag.
     """
     return {flag.name: flag.default for flag in FLAGS} | _parse_arguments(arguments)
 
 
 def _parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
-    known = {flag.name for flag in FLAGS}
-    given: dict[str, str] = {}
-    rest = iter(arguments)
-    for argument in rest:
+    """Return the flags that `arguments` set, without defaults; see `parse_flags` for the syntax."""
+    flag_names = {flag.name for flag in FLAGS}
+    values: dict[str, str] = {}
+    remaining = iter(arguments)
+    for argument in remaining:
         name, equals, value = argument.removeprefix("-").removeprefix("-").partition("=")
         if not argument.startswith("-") or not name:
             raise WrongOption(
                 f"unexpected argument {argument!r}: every flag is written -flag value"
             )
         if name in HELP or name == "version":
-            return {name: ""}  # whatever else is wrong
+            return {name: ""}  # ignore any remaining arguments
         if name in SWITCHES:
-            given[name] = ""
+            values[name] = ""
             continue
-        if name not in known:
+        if name not in flag_names:
             raise WrongOption(f"there is no flag -{name}: see leto -h")
-        following = value if equals else next(rest, None)
-        if following is None:
+        flag_value = value if equals else next(remaining, None)
+        if flag_value is None:
             raise WrongOption(f"flag -{name} needs a value: see leto -h")
-        given[name] = following
-    return given
+        values[name] = flag_value
+    return values
 
 
 def usage() -> str:
-    """The part of `leto -h` about flags: the seed's text, with our flags added."""
+    """Return the flag section of `leto -h`, in the format of Go's flag package."""
     lines = ["Usage of leto:"]
     for flag in FLAGS:
         default = f' (default "{flag.default}")' if flag.default else ""
         lines += [f"  -{flag.name} string", f"        {flag.description}{default}"]
-    for name, meaning in SWITCHES.items():
-        lines += [f"  -{name}", f"        {meaning}"]
+    for name, description in SWITCHES.items():
+        lines += [f"  -{name}", f"        {description}"]
     return "\n".join(lines)
 
 
-# --- the file ------------------------------------------------------------------------------
+# --- the config file -----------------------------------------------------------------------
 
 _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
@@ -260,16 +268,14 @@ _BYTE_ORDER_MARKS: Final = (
 
 
 def read_file(path: Path) -> dict[str, str]:
-    """The flags' values in a file.
+    """Read a TOML config file, and return its values by flag name.
 
     Raises:
-        WrongOption: it cannot be read, is not TOML, or names what is not a flag.
+        WrongOption: The file is unreadable, is not TOML, or has an unknown setting.
     """
     try:
         data = path.read_bytes()
-        encoding = next(
-            (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)), "utf-8"
-        )
+        encoding = next((name for bom, name in _BYTE_ORDER_MARKS if data.startswith(bom)), "utf-8")
         text = data.decode(encoding).replace("\r\n", "\n").replace("\r", "\n")
     except OSError as error:
         raise WrongOption(f"-config {path}: {error.strerror}") from error
@@ -281,9 +287,9 @@ def read_file(path: Path) -> dict[str, str]:
         return _flag_values_from_toml(tomllib.loads(text), path)
     except tomllib.TOMLDecodeError as error:
         raise WrongOption(f'-config {path}: {error}; a line is written name = "value"') from error
-    except ValueError:  # Python reads 4,300 digits
-        long = re.search(r"\d{4301}", text)
-        line = text.count("\n", 0, long.start() if long else 0) + 1
+    except ValueError:  # Python rejects integers with more than 4,300 digits
+        long_number = re.search(r"\d{4301}", text)
+        line = text.count("\n", 0, long_number.start() if long_number else 0) + 1
         raise WrongOption(
             f"-config {path}: a number has too many digits (at line {line})"
         ) from None
@@ -302,6 +308,7 @@ def _flag_values_from_toml(entries: Mapping[str, object], path: Path) -> dict[st
 
 
 def _resolve_flag_name(key: str, path: Path) -> str:
+    """Return the flag that a config file key names, ignoring case, hyphens and underscores."""
     names = {_normalize_name(flag.name): flag.name for flag in FLAGS if flag.name != "config"}
     name = names.get(_normalize_name(key))
     if name is None:
@@ -311,26 +318,28 @@ def _resolve_flag_name(key: str, path: Path) -> str:
     return name
 
 
-def _suggest_name(wrong: str, names: Mapping[str, str]) -> str:
-    """Suggest the name that is closest to a wrong one; the keys of `names` are their `_normalize_name`."""
-    near = difflib.get_close_matches(_normalize_name(wrong), names, n=1)
-    return f"did you mean {names[near[0]]}?" if near else "leto -h names all"
+def _suggest_name(unknown_name: str, names: Mapping[str, str]) -> str:
+    """Return a "did you mean" hint. `names` maps normalized names to their proper spellings."""
+    matches = difflib.get_close_matches(_normalize_name(unknown_name), names, n=1)
+    return f"did you mean {names[matches[0]]}?" if matches else "leto -h names all"
 
 
 def _normalize_name(name: str) -> str:
     return name.lower().replace("-", "").replace("_", "")
 
 
-def _to_flag_value(value: object, where: str) -> str:
-    """What would stand behind the flag."""
+def _to_flag_value(value: object, location: str) -> str:
+    """Convert a TOML value to its command-line form. `location` is the prefix for errors."""
     match value:
         case bool():
             return "yes" if value else "no"
         case str() | int() | float():
             return str(value)
         case list():
-            return ",".join(_to_flag_value(each, where) for each in value)
+            return ",".join(_to_flag_value(element, location) for element in value)
         case dict():
-            raise WrongOption(f"{where} is a section, and the file has none: leave out its [line]")
+            raise WrongOption(
+                f"{location} is a section, and the file has none: leave out its [line]"
+            )
         case _:
-            raise WrongOption(f'{where} is not a text: write the value in "quotes"')
+            raise WrongOption(f'{location} is not a text: write the value in "quotes"')

@@ -1,7 +1,6 @@
-"""A `leto` as a child process: started, asked, stopped or killed from outside.
+"""Control of a `leto` node as a child process, for the demo and for end-to-end tests.
 
-Responsible for what the demo and the tests over real processes share. It knows a node
-as its users do: flags, a port that speaks RESP, a log, signals and an exit code.
+It uses only what an operator has: flags, the client port, the log, signals and the exit code.
 """
 
 import re
@@ -18,43 +17,43 @@ import attrs
 
 from leto.resp import ErrorReply, Reply, ReplyParser, encode_request
 
-REPLY_TIMEOUT_S = 6.0  # a node answers within 4 s, if only that it could not
-POLL_TIMEOUT_S = 1.0  # for callers that ask again anyway
+REPLY_TIMEOUT_S = 6.0  # a node replies within 4 s, if only with an error
+POLL_TIMEOUT_S = 1.0  # for checks that the caller repeats anyway
 STOP_TIMEOUT_S = 10.0
 
 
 @attrs.define
 class NodeProcess:
-    """One node: what it is started with, and its process while it has one."""
+    """The command line of one node, and its process once it has been started."""
 
     name: str
     flags: tuple[str, ...]
-    port: int  # of clients, on 127.0.0.1
-    log: Path  # what it prints is appended to it
-    process: subprocess.Popen[bytes] | None = None  # written by start
+    port: int  # the client port on 127.0.0.1
+    log: Path  # the file to which stdout and stderr are appended
+    process: subprocess.Popen[bytes] | None = None  # set by `start`
 
     _VOTER_PATTERN: ClassVar = rb"member\d+:name=%b,.*role=voter"
 
     def start(self) -> None:
-        """Start it; that it runs says nothing yet about whether it serves."""
+        """Start the process without waiting for it to serve; see `is_ready`."""
         command = [sys.executable, "-m", "leto_adapters.command_line", *self.flags]
         with self.log.open("ab") as log:
-            # In a group of its own, so that Ctrl-C reaches only its parent.
-            self.process = subprocess.Popen(  # noqa: S603 - our own interpreter, and flags
+            # Use a separate process group, so that Ctrl-C reaches only the parent.
+            self.process = subprocess.Popen(  # noqa: S603 - trusted interpreter and flags
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
             )
 
     @property
     def exit_code(self) -> int | None:
-        """None while it runs; negative if a signal ended it."""
+        """The exit code: None while the process runs, and negative if a signal killed it."""
         assert self.process is not None, "started"
         return self.process.poll()
 
     def execute(self, *arguments: str, timeout_s: float = REPLY_TIMEOUT_S) -> Reply:
-        """Send one command and take its reply.
+        """Send one command over a new connection and return its reply.
 
         Raises:
-            OSError: no process listens, or nothing came.
+            OSError: The connection failed, was closed, or timed out.
         """
         parser = ReplyParser()
         with socket.create_connection(("127.0.0.1", self.port), timeout_s) as connection:
@@ -67,19 +66,19 @@ class NodeProcess:
         return replies[0]
 
     def is_ready(self) -> bool:
-        """Whether it is a voter of a cluster that has a leader, and answers current reads."""
+        """Return whether the node is a voter and can serve a linearizable read."""
         try:
-            raft = self.execute("INFO", "raft", timeout_s=POLL_TIMEOUT_S)
-            value = self.execute("GET", "is it ready", timeout_s=POLL_TIMEOUT_S)
+            raft_info = self.execute("INFO", "raft", timeout_s=POLL_TIMEOUT_S)
+            read_reply = self.execute("GET", "is it ready", timeout_s=POLL_TIMEOUT_S)
         except OSError:
             return False
-        is_voter = isinstance(raft, bytes) and re.search(
-            self._VOTER_PATTERN % self.name.encode(), raft
+        is_voter = isinstance(raft_info, bytes) and re.search(
+            self._VOTER_PATTERN % self.name.encode(), raft_info
         )
-        return bool(is_voter) and not isinstance(value, ErrorReply)
+        return bool(is_voter) and not isinstance(read_reply, ErrorReply)
 
     def is_leading(self) -> bool:
-        """Whether it takes itself for the leader."""
+        """Return whether the node reports itself as the leader."""
         try:
             role = self.execute("ROLE", timeout_s=POLL_TIMEOUT_S)
         except OSError:
@@ -87,12 +86,12 @@ class NodeProcess:
         return isinstance(role, tuple) and role[:1] == (b"master",)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal, if it still runs."""
+        """Send a signal to the process, unless it has exited."""
         assert self.process is not None, "started"
         self.process.send_signal(number)
 
     def wait(self) -> int:
-        """Wait for its end, which is forced if it takes too long; the exit code."""
+        """Wait for the process to exit, killing it after a timeout, and return the exit code."""
         assert self.process is not None, "started"
         try:
             return self.process.wait(STOP_TIMEOUT_S)
@@ -101,21 +100,21 @@ class NodeProcess:
             return self.process.wait()
 
     def stop(self) -> int:
-        """Stop it as an operator does; the exit code."""
+        """Stop the node gracefully with SIGTERM, and return the exit code."""
         self.signal(signal.SIGTERM)
         return self.wait()
 
     def kill(self) -> None:
-        """End it as a crash would."""
+        """Kill the node with SIGKILL, to simulate a crash."""
         self.signal(signal.SIGKILL)
         self.wait()
 
 
 def wait_until(condition: Callable[[], bool], timeout_s: float) -> bool:
-    """Look again and again; whether it became true in time."""
-    patience_ends = time.monotonic() + timeout_s
+    """Poll `condition`, and return whether it became true within `timeout_s`."""
+    deadline = time.monotonic() + timeout_s
     while not condition():
-        if time.monotonic() > patience_ends:
+        if time.monotonic() > deadline:
             return False
         time.sleep(0.02)
     return True

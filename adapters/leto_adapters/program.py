@@ -1,4 +1,7 @@
-"""What the driver runs: a program that is told facts and gives orders, as `leto.server.world` has them."""
+"""The interface of the sans-IO program that the runtime drives.
+
+The program consumes facts (events) and returns orders (actions), as `leto.server.world` defines.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import Protocol, runtime_checkable
@@ -8,22 +11,22 @@ from leto.server.world import Fact, Order
 
 
 class DrivenProgram(Protocol):
-    """What a world runs: `leto.server.Server`, or a test's stand-in."""
+    """A sans-IO program: `leto.server.Server`, or a test double."""
 
     @property
     def deadline(self) -> Micros | None:
-        """Tell it `ClockTicked` no later than this."""
+        """The time at which the program needs its next `ClockTicked`, if any."""
         ...
 
     def handle(self, fact: Fact, now: Micros, unix_ms: int, /) -> Sequence[Order]:
-        """Take in a fact; what comes back is to be done, in order."""
+        """Process one fact, and return the orders that the driver must perform in sequence."""
         ...
 
 
 @runtime_checkable
 class RoundProgram(Protocol):
-    """One that takes in all facts of a round at once; any other is told them one at a time."""
+    """A program that can process all facts of one event loop iteration as a batch."""
 
     def handle_all(self, facts: Iterable[Fact], now: Micros, unix_ms: int, /) -> Sequence[Order]:
-        """Take in facts; what comes back is to be done, in order."""
+        """Process several facts, and return the orders that the driver must perform in sequence."""
         ...

@@ -1,7 +1,7 @@
-"""The operator's files that may change while a node serves: its certificate, and the cluster's secret.
+"""Reloading of the TLS certificates and the cluster's secrets while a node runs.
 
-Responsible for reading them again, when they have changed and at SIGHUP, and for telling the node. What
-was read before stays in use as long as the new ones are of no use.
+The files are reloaded when they change, and on SIGHUP. If the new files are invalid, the old values
+stay in use.
 """
 
 import asyncio
@@ -19,12 +19,14 @@ ReadSecrets = Callable[[], tuple[str, ...]]
 
 
 class Reloader:
-    """Looks at the files, and tells what they say.
+    """A watcher that reloads the certificate and secret files, and notifies the node.
 
     Args:
-        tls: reads the certificates, if there are any.
-        read_secrets: reads the secrets, the one to prove first; may raise `WrongOption`.
-        tell: the node's ear.
+        tls: The certificates, if TLS is on.
+        read_secrets: Reads the secrets, starting with the one that the node authenticates with. It
+            may raise `WrongOption`.
+        on_files_read: Called with the secrets and the certificate's expiry time, once initially and
+            after each reload.
     """
 
     def __init__(
@@ -37,18 +39,20 @@ class Reloader:
         self._notify_node()
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Look every minute for files that have changed."""
+        """Check for changed files now, and then once a minute."""
         self.reload_if_changed()
         loop.call_later(POLL_INTERVAL_S, self.watch, loop)
 
     def reload_if_changed(self) -> None:
-        """Read again what has changed."""
-        is_new = self._tls is not None and self._tls.has_changed and self._tls.try_reload()
-        if self._reload_secrets() or is_new:
+        """Reload the files that have changed, and notify the node if there were any."""
+        has_new_certificates = (
+            self._tls is not None and self._tls.has_changed and self._tls.try_reload()
+        )
+        if self._reload_secrets() or has_new_certificates:
             self._notify_node()
 
     def reload_all(self) -> None:
-        """Read all of them: the operator says so."""
+        """Reload all files unconditionally and notify the node. This handles SIGHUP."""
         if self._tls is not None:
             self._tls.try_reload()
         if not self._reload_secrets():
@@ -56,6 +60,7 @@ class Reloader:
         self._notify_node()
 
     def _reload_secrets(self) -> bool:
+        """Reread the secrets, and return whether they changed. On an error, keep the old ones."""
         try:
             secrets = self._read_secrets()
         except WrongOption as error:
@@ -68,5 +73,5 @@ class Reloader:
         return True
 
     def _notify_node(self) -> None:
-        ends_ms = None if self._tls is None else self._tls.expires_at_ms
-        self._on_files_read(FilesRead(secrets=self._secrets, certificate_ends_ms=ends_ms))
+        expires_at_ms = None if self._tls is None else self._tls.expires_at_ms
+        self._on_files_read(FilesRead(secrets=self._secrets, certificate_ends_ms=expires_at_ms))

@@ -1,9 +1,8 @@
-"""The driver: what a sans-IO program orders is done with asyncio, what happens is told to it.
+"""The asyncio driver, which performs a sans-IO program's orders and reports events as facts.
 
-Responsible for the contract at the top of `leto.server.world`, and for nothing else: no
-rule of Raft and no command's meaning is here. What every command needs is done in `turns`:
-pass the facts in, perform what comes back, look at the deadline. Here is what is seldom done:
-connections come and go, the program stops. One connection is `connection`, files are `disk`.
+It implements the contract in the docstring of `leto.server.world`. The hot path, which delivers
+facts, sends data and sets the timer, is in `turns`. This module handles the rarer work: opening and
+closing connections, and shutdown. `connection` wraps sockets, and `disk` performs file I/O.
 """
 
 import asyncio
@@ -50,21 +49,21 @@ from leto_adapters.resources import memory_bytes
 from leto_adapters.tls import AcceptedStream, HandshakeQueue
 from leto_adapters.turns import RareOrder, TurnRunner
 
-_ROUNDS_TO_CLOSE = 4  # accepted, made, told, closed
-LINGERING_MAX = 64  # connections at a time that are kept for their clients to read the last words
-DRAIN_TIMEOUT_S = 0.5  # for the last replies to leave, once the program has stopped
+_ROUNDS_TO_CLOSE = 4  # loop iterations to accept, create, report and close a connection
+LINGERING_MAX = 64  # the most connections in a lingering close at one time
+DRAIN_TIMEOUT_S = 0.5  # time to send the last replies after the program stops
 
 Listeners: TypeAlias = Mapping[Port, Sequence[socket.socket]]
 
 
 class Runtime:
-    """Runs one program on the running event loop, until the program says `Stop`.
+    """A driver that runs one program on the current event loop, until it orders `Stop`.
 
     Args:
-        program: what to run.
-        directory: open and locked; the caller closes it afterwards.
-        listeners: bound and listening sockets of each port; the runtime closes them.
-        tls: what connections are encrypted with, if they are.
+        program: The program to run.
+        directory: The open and locked data directory. The caller closes it afterwards.
+        listeners: The listening sockets of each port. The runtime closes them.
+        tls: The certificates, if connections are encrypted.
     """
 
     def __init__(
@@ -97,10 +96,10 @@ class Runtime:
         )
 
     async def run(self) -> Stop:
-        """Serve until the program stops; its last words are the result.
+        """Serve until the program stops, and return its `Stop` order.
 
         Raises:
-            Exception: the program, or this driver, is broken.
+            Exception: The program or the driver raised an unexpected error.
         """
         self._loop.set_exception_handler(self._on_unhandled)
         servers: list[asyncio.Server] = []
@@ -118,28 +117,30 @@ class Runtime:
             await self._close_everything()
 
     def request_stop(self, reason: str) -> None:
-        """Tell the program that the operator wants it to stop."""
+        """Request a graceful stop of the program."""
         self.post_fact(StopRequested(reason))
 
     def post_fact(self, fact: Fact) -> None:
-        """Have the program take in a fact, with all else that happens in this round of the loop."""
+        """Queue a fact for the program's next turn."""
         self._turns.post_fact(fact)
 
     # --- orders --------------------------------------------------------------------------
 
     def _perform(self, order: RareOrder) -> None:
-        """Do what `Turns` does not."""
+        """Perform an order that `TurnRunner` does not handle itself."""
         match order:
-            case Close(connection=ending, abort=False) if len(self._lingering) < LINGERING_MAX:
-                if ending in self._connections:
-                    self._lingering.add(ending)
-                    self._connections[ending].linger()
+            case Close(connection=connection_id, abort=False) if (
+                len(self._lingering) < LINGERING_MAX
+            ):
+                if connection_id in self._connections:
+                    self._lingering.add(connection_id)
+                    self._connections[connection_id].linger()
             case PauseReading() | ResumeReading() | Close():
                 connection = self._connections.get(order.connection)
                 if connection is not None:
                     connection.perform(order)
-            case Dial(dial=dial, address=address):
-                self._dials[dial] = self._loop.create_task(self._dial(dial, address))
+            case Dial(dial=dial_id, address=address):
+                self._dials[dial_id] = self._loop.create_task(self._dial(dial_id, address))
             case KeepAlive(after_s=after_s):
                 self._keepalive_s = after_s
             case LogLine():
@@ -153,61 +154,63 @@ class Runtime:
     # --- connections ---------------------------------------------------------------------
 
     def _protocol_factory(self, port: Port) -> Callable[[], asyncio.Protocol]:
-        """Make the connections that arrive at a port."""
+        """Return the factory of asyncio protocols for connections accepted on `port`."""
 
-        def opened(connection: Connection, local: str, remote: str) -> None:
+        def on_opened(connection: Connection, local: str, remote: str) -> None:
             self._connections[connection.id] = connection
             self.post_fact(ConnectionAccepted(connection.id, port, local, remote))
-            if self._has_closed:  # it was on its way in when the ports were closed
+            if self._has_closed:  # accepted just as the listeners were closing
                 connection.close(abort=True)
 
         def accept() -> Connection:
-            return self._new_connection(opened, is_client=port is Port.CLIENT)
+            return self._new_connection(on_opened, is_client=port is Port.CLIENT)
 
         tls = self._tls
         if tls is None:
             return accept
         return lambda: AcceptedStream(accept(), tls, port, self._handshakes)
 
-    def _new_connection(self, opened: OpenedCallback, *, is_client: bool = False) -> Connection:
+    def _new_connection(self, on_opened: OpenedCallback, *, is_client: bool = False) -> Connection:
         return Connection(
             next(self._connection_ids),
-            opened,
+            on_opened,
             self._on_connection_fact,
             keepalive_s=self._keepalive_s,
             is_client=is_client,
         )
 
-    async def _dial(self, dial: DialId, address: str) -> None:
-        """Open a connection; exactly one of `ConnectionDialled` and `DialFailed` is told."""
+    async def _dial(self, dial_id: DialId, address: str) -> None:
+        """Connect to a peer, and post exactly one `ConnectionDialled` or `DialFailed` fact."""
 
-        def opened(connection: Connection, local: str, remote: str) -> None:
-            del self._dials[dial]
+        def on_opened(connection: Connection, local: str, remote: str) -> None:
+            del self._dials[dial_id]
             self._connections[connection.id] = connection
-            self.post_fact(ConnectionDialled(dial, connection.id, local, remote))
+            self.post_fact(ConnectionDialled(dial_id, connection.id, local, remote))
 
-        connection = self._new_connection(opened)
+        connection = self._new_connection(on_opened)
         try:
             await connect(address, lambda: connection, self._tls)
         except CannotConnect as failure:
-            if self._dials.pop(dial, None) is not None:
-                self.post_fact(DialFailed(dial, str(failure), refused=failure.refused))
+            if self._dials.pop(dial_id, None) is not None:
+                self.post_fact(DialFailed(dial_id, str(failure), refused=failure.refused))
             elif connection.id in self._connections:
-                # The dial timed out as it succeeded: uvloop closes the connection silently.
+                # The dial timed out just as it succeeded, and uvloop closes it without a callback.
                 connection.close(abort=True)
                 connection.connection_lost(failure)
 
     def _on_connection_fact(self, fact: Fact) -> None:
+        """Post a connection's fact to the program, and unregister the connection when it closes."""
         if isinstance(fact, ConnectionClosed):
             if self._connections.pop(fact.connection, None) is None:
-                return  # that has been told
+                return  # the close was already reported
             self._lingering.discard(fact.connection)
             self._connection_ended.set()
         self.post_fact(fact)
 
-    # --- the end -------------------------------------------------------------------------
+    # --- shutdown ------------------------------------------------------------------------
 
     def _fail(self, error: Exception) -> None:
+        """Stop the program, and make `run` raise `error`."""
         if not self._stop_future.done():
             self._turns.stop()
             self._stop_future.set_exception(error)
@@ -215,7 +218,7 @@ class Runtime:
     def _on_unhandled(
         self, _loop: asyncio.AbstractEventLoop, context: Mapping[str, object]
     ) -> None:
-        """Take what asyncio caught; the operating system's refusals are not a bug of ours."""
+        """Handle an error that asyncio caught: stop on a bug, but only log an `OSError`."""
         error = context.get("exception")
         if isinstance(error, Exception) and not isinstance(error, OSError):
             self._fail(error)
@@ -224,28 +227,28 @@ class Runtime:
             logs.write(LogLine(LogLevel.WARNING, "trouble with a connection", fields))
 
     async def _stop_listening(self, servers: Sequence[asyncio.Server]) -> None:
-        """Close the ports, but only behind connections that have just come in.
+        """Stop accepting, let connections that were just accepted finish their setup, then close.
 
-        asyncio cannot make a connection of a closed server's, and forgets its socket.
+        asyncio cannot set up a connection for a closed server, and would leak its socket.
         """
         for server in servers:
-            for listening in server.sockets:
-                self._loop.remove_reader(listening.fileno())
+            for sock in server.sockets:
+                self._loop.remove_reader(sock.fileno())
         await asyncio.sleep(0)
         for server in servers:
             server.close()
 
     async def _close_everything(self) -> None:
-        """Let the last words leave, unless we are broken; then end connections and disk."""
+        """Close all connections and the disk; after a clean stop, first drain pending output."""
         self._turns.stop()
         for task in list(self._dials.values()):
             task.cancel()
-        stopped = (
+        has_stopped_cleanly = (
             self._stop_future.done()
             and not self._stop_future.cancelled()
             and not self._stop_future.exception()
         )
-        if stopped:
+        if has_stopped_cleanly:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DRAIN_TIMEOUT_S):
                     await self._drain_connections()
@@ -253,11 +256,12 @@ class Runtime:
         for connection in self._connections.values():
             connection.close(abort=True)
         self._turns.close_disk()
-        # Sockets are closed in the loop's next rounds, and so are connections on their way in.
+        # asyncio needs a few more iterations to close sockets, including just-accepted ones.
         for _ in range(_ROUNDS_TO_CLOSE):
             await asyncio.sleep(0)
 
     async def _drain_connections(self) -> None:
+        """Close all connections gracefully, and wait until they have ended."""
         for connection in self._connections.values():
             connection.close(abort=False)
         while self._connections:
@@ -266,21 +270,23 @@ class Runtime:
 
 
 def process_use() -> ProcessUsage:
-    """What the operating system says of this process; where it has no /proc, the memory's peak."""
-    used = resource.getrusage(resource.RUSAGE_SELF)
+    """Return this process's CPU and memory use. Without /proc, report peak memory as resident."""
+    process_usage = resource.getrusage(resource.RUSAGE_SELF)
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])
         resident_bytes = pages * resource.getpagesize()
     except OSError:
-        resident_bytes = used.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    thread = resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF))
+        resident_bytes = process_usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    thread_usage = resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF))
     return ProcessUsage(
         process_id=os.getpid(),
         resident_bytes=resident_bytes,
-        user_us=int(used.ru_utime * 1_000_000),
-        system_us=int(used.ru_stime * 1_000_000),
+        user_us=int(process_usage.ru_utime * 1_000_000),
+        system_us=int(process_usage.ru_stime * 1_000_000),
         memory_max_bytes=memory_bytes(),
-        peak_bytes=max(resident_bytes, used.ru_maxrss * (1 if sys.platform == "darwin" else 1024)),
-        own_user_us=int(thread.ru_utime * 1_000_000),
-        own_system_us=int(thread.ru_stime * 1_000_000),
+        peak_bytes=max(
+            resident_bytes, process_usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+        ),
+        own_user_us=int(thread_usage.ru_utime * 1_000_000),
+        own_system_us=int(thread_usage.ru_stime * 1_000_000),
     )

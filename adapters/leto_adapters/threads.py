@@ -1,7 +1,7 @@
-"""What is written for asyncio, for programs with threads.
+"""Blocking wrappers that let threaded programs use asyncio objects.
 
-Responsible for a loop in a thread of its own, and for what other threads see of an object that lives there:
-what would be awaited is waited for, and an asynchronous block is an ordinary one.
+The objects live on an event loop in a background thread. A proxy waits for their coroutines, and
+turns their async context managers into ordinary ones.
 """
 
 import asyncio
@@ -16,14 +16,14 @@ ResultT = TypeVar("ResultT")
 
 
 class Asynchronous:
-    """An object whose methods are awaited: threads see it as `BlockingProxy`."""
+    """A marker base class for objects that `BlockingProxy` wraps in another proxy."""
 
 
 class LoopThread:
-    """An event loop in a thread of its own.
+    """An event loop that runs in a background thread.
 
     Args:
-        closed: what is raised after its end.
+        closed_error: The exception that `check_open` raises after `close`.
     """
 
     def __init__(self, closed_error: Exception) -> None:
@@ -32,89 +32,102 @@ class LoopThread:
         self._thread = threading.Thread(target=self._loop.run_forever, name="leto", daemon=True)
         self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
-        """Have something done there, and wait for it."""
-        return self.submit(work).result()
+    def run(self, coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
+        """Run a coroutine on the loop, and block until it returns."""
+        return self.submit(coroutine).result()
 
-    def submit(self, work: Coroutine[Any, Any, ResultT]) -> concurrent.futures.Future[ResultT]:
-        """Have something done there."""
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
+    def submit(self, coroutine: Coroutine[Any, Any, ResultT]) -> concurrent.futures.Future[ResultT]:
+        """Schedule a coroutine on the loop, and return a future for its result."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
     def check_open(self) -> None:
-        """Raise an error after the end."""
+        """Raise `closed_error` if the loop has been closed."""
         if self._loop.is_closed():
             raise self._closed_error
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the loop and join its thread."""
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
 
 
 class BlockingProxy(Generic[ResultT]):
-    """An object of the loop's as other threads see it: what it would have awaited has been waited for."""
+    """A proxy that lets other threads use an object that lives on a `LoopThread`.
+
+    Attribute access and calls are forwarded to the target. A call that returns an awaitable blocks
+    until the result is available.
+    """
 
     def __init__(self, target: ResultT, loop: LoopThread) -> None:
         self._target = target
         self._loop = loop
 
-    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - of the target's type, without `await`
-        found = getattr(self._target, name)
-        return BlockingProxy(found, self._loop) if callable(found) else self._wrap(found)
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - the target's type, but blocking
+        attribute = getattr(self._target, name)
+        return (
+            BlockingProxy(attribute, self._loop) if callable(attribute) else self._wrap(attribute)
+        )
 
     def __setattr__(self, name: str, value: object) -> None:
         if name.startswith("_"):
             super().__setattr__(name, value)
-        else:  # a machine refuses it: here, the change would be lost
+        else:  # forward it so that a machine can reject it; on the proxy it would be lost
             setattr(self._target, name, value)
 
-    def __call__(self, *arguments: object, **named: object) -> Any:  # noqa: ANN401 - the same
+    def __call__(self, *arguments: object, **keywords: object) -> Any:  # noqa: ANN401 - any result
+        """Call the target; wait for an awaitable result, and wrap an async context manager."""
         self._loop.check_open()
-        result = self._target(*arguments, **named)  # type: ignore[operator]  # if not, that is said
+        result = self._target(*arguments, **keywords)  # type: ignore[operator]  # may raise TypeError
         if inspect.isawaitable(result):
             return self._loop.run(as_coroutine(result))
         if isinstance(result, AbstractAsyncContextManager):
             return BlockingContext(result, self._loop)
         return self._wrap(result)
 
-    def _wrap(self, found: Any) -> Any:  # noqa: ANN401 - the same
-        return BlockingProxy(found, self._loop) if isinstance(found, Asynchronous) else found
+    def _wrap(self, value: Any) -> Any:  # noqa: ANN401 - any value
+        return BlockingProxy(value, self._loop) if isinstance(value, Asynchronous) else value
 
     def __bool__(self) -> bool:
         return True
 
     def __len__(self) -> int:
-        return len(self._target)  # type: ignore[arg-type]  # if it has none, that is said
+        return len(self._target)  # type: ignore[arg-type]  # may raise TypeError
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(list(self._target))  # type: ignore[call-overload]  # the same; it may change meanwhile
+        return iter(list(self._target))  # type: ignore[call-overload]  # a copy, as it may change
 
     def __contains__(self, element: object) -> bool:
-        return element in self._target  # type: ignore[operator]  # the same
+        return element in self._target  # type: ignore[operator]  # may raise TypeError
 
-    def __getitem__(self, key: object) -> Any:  # noqa: ANN401 - the target's
-        return self._target[key]  # type: ignore[index]  # the same
+    def __getitem__(self, key: object) -> Any:  # noqa: ANN401 - any value
+        return self._target[key]  # type: ignore[index]  # may raise TypeError
 
 
 class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
-    """An asynchronous block as an ordinary one. It cannot be cancelled: what went wrong is raised at its end."""
+    """An ordinary context manager that wraps an async one on a `LoopThread`.
 
-    def __init__(self, block: AbstractAsyncContextManager[ResultT], loop: LoopThread) -> None:
-        self._context = block
+    A thread cannot be cancelled, so an error such as `LeaseLost` is raised only when the block
+    ends.
+    """
+
+    def __init__(self, context: AbstractAsyncContextManager[ResultT], loop: LoopThread) -> None:
+        self._context = context
         self._loop = loop
         self._entered = concurrent.futures.Future[ResultT]()
         self._exited = concurrent.futures.Future[None]()
 
     def __enter__(self) -> ResultT:
+        """Enter the async context on the loop, and block until that succeeds or fails."""
         self._context_future = self._loop.submit(self._run_context())
-        either: tuple[concurrent.futures.Future[Any], ...] = (self._entered, self._context_future)
-        concurrent.futures.wait(either, return_when=concurrent.futures.FIRST_COMPLETED)
+        futures: tuple[concurrent.futures.Future[Any], ...] = (self._entered, self._context_future)
+        concurrent.futures.wait(futures, return_when=concurrent.futures.FIRST_COMPLETED)
         if not self._entered.done():
-            self._context_future.result()  # raises: it has ended before the block began
+            self._context_future.result()  # raises the error from `__aenter__`
         return self._entered.result()
 
-    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+    def __exit__(self, _error_type: object, error: BaseException | None, _trace: object) -> None:
+        """Pass the block's outcome to the async context, and raise any new error from its exit."""
         if error is None:
             self._exited.set_result(None)
         else:
@@ -124,16 +137,20 @@ class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
             raise failure
 
     async def _run_context(self) -> None:
-        """Be in the block in one task, as it must be."""
+        """Enter the async context, wait for the thread to leave its block, then exit the context.
+
+        Both must happen in the same task, because `asyncio.timeout` requires it.
+        """
         async with self._context as entered:
             self._entered.set_result(entered)
-            # The block may be cancelled, as when its node has ended; its thread leaves all the same.
+            # This task may be cancelled, for example when the node stops. The shield keeps
+            # `_exited` from being cancelled too, because the thread still has to complete it.
             await asyncio.shield(asyncio.wrap_future(self._exited))
 
 
-async def as_coroutine(work: Awaitable[ResultT]) -> ResultT:
-    """What is awaited, as a coroutine."""
-    return await work
+async def as_coroutine(awaitable: Awaitable[ResultT]) -> ResultT:
+    """Wrap any awaitable in a coroutine, which `run_coroutine_threadsafe` requires."""
+    return await awaitable
 
 
 # Names from earlier releases.

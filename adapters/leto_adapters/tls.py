@@ -1,10 +1,10 @@
-"""TLS between a socket and the protocol that it serves, neither of which knows.
+"""A TLS layer between an asyncio transport and a protocol, transparent to both.
 
-Responsible for handshakes, for encrypting and decrypting, and for telling TLS from plain bytes.
-Which certificates are shown and accepted is `leto_adapters.certificates`.
+`leto_adapters.certificates` provides the SSL contexts.
 
-asyncio and uvloop have such a layer, too. This one looks at the first byte before it decides,
-keeps no 256 KiB for each connection, and says truly how much output waits.
+asyncio and uvloop have their own TLS layers. Unlike those, this one detects unencrypted connections
+by their first byte, needs no 256 KiB buffer per connection, and reports the size of pending output
+accurately.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ from leto.server.world import LogLevel, LogLine, Port
 from leto_adapters import logs
 from leto_adapters.certificates import Tls, describe_ssl_error, is_client_only_certificate
 
-_TLS_FIRST_BYTES: Final = (0x15, 0x16)  # an alert, a handshake; neither RESP nor a frame begins so
+_TLS_FIRST_BYTES: Final = (0x15, 0x16)  # TLS alert and handshake; never RESP or a peer frame
 _RECORD_BYTES_MAX: Final = 16_384
 _TLS_REQUIRED_REPLY: Final = encode_reply(TLS_REQUIRED, 2)
 
 
 class HandshakeFailed(Exception):
-    """A node was dialled in vain; `is_unencrypted` if it speaks no TLS."""
+    """A failed TLS handshake with a dialled peer. `is_unencrypted` means that it has no TLS."""
 
     def __init__(self, reason: str, *, is_unencrypted: bool = False) -> None:
         super().__init__(f"TLS: {reason}")
@@ -34,9 +34,9 @@ class HandshakeFailed(Exception):
 
 
 class TlsStream(asyncio.Protocol, asyncio.Transport):
-    """A protocol for the socket's transport, and a transport for the protocol above."""
+    """A TLS connection: a protocol to the socket below, and a transport to the protocol above."""
 
-    _socket: asyncio.Transport  # once there is a connection
+    _socket: asyncio.Transport  # set by `connection_made`
 
     def __init__(
         self, protocol: asyncio.Protocol, context: ssl.SSLContext, *, server_side: bool
@@ -46,37 +46,37 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        self._has_received_data = False  # the other side's first byte
+        self._has_received_data = False
         self._is_unencrypted = False
         self._is_established = False
-        self._can_receive = False  # from the handshake until the other side ends, or breaks a rule
-        self._can_send = False  # from the handshake until this side ends
-        self._has_peer_closed = False  # the other side has said that no more comes
-        self._failure: str | None = None  # why this side has ended the connection
-        self._early_writes: list[bytes] = []  # written before it is known whether to encrypt it
+        self._can_receive = False  # from the handshake until the peer closes or an error occurs
+        self._can_send = False  # from the handshake until this side closes
+        self._has_peer_closed = False  # the peer has sent close_notify
+        self._failure: str | None = None  # the TLS error that closed the connection
+        self._early_writes: list[bytes] = []  # output written before the handshake finished
 
-    # --- what the two sides do differently ---------------------------------------------------
+    # --- hooks for the accepting and the dialling side ---------------------------------------
 
     def _on_unencrypted(self) -> None:
-        """The other side speaks no TLS."""
+        """Handle a peer whose first byte is not TLS."""
         raise NotImplementedError
 
     def _on_established(self) -> None:
-        """The handshake is over."""
+        """Handle a successful handshake."""
         raise NotImplementedError
 
     def _check_peer_certificate(self) -> str:
-        """What is wrong with the other side's certificate, though it is of the CA."""
+        """Return why the peer's CA-signed certificate is rejected, or an empty string."""
         return ""
 
     def _on_failure(self, reason: str) -> None:
-        """There was no handshake."""
+        """Handle a failed handshake."""
         raise NotImplementedError
 
-    # --- what the socket's transport tells -------------------------------------------------
+    # --- protocol methods, called by the socket's transport --------------------------------
 
     def data_received(self, data: bytes) -> None:
-        """Decrypt, and pass on."""
+        """Decrypt received bytes for the protocol, continue the handshake, or pass plaintext on."""
         if self._can_receive:
             self._incoming.write(data)
             self._receive()
@@ -92,22 +92,22 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._on_handshake_data()
 
     def eof_received(self) -> bool | None:
-        """Let the protocol say whether it has more to send."""
+        """Forward EOF to the protocol, and return whether to stay open for writing."""
         if not (self._is_unencrypted or self._is_established):
             return None
         return self._has_peer_closed or self._protocol.eof_received()
 
     def resume_writing(self) -> None:
-        """Pass it on."""
+        """Notify the protocol that the socket's write buffer has drained."""
         self._protocol.resume_writing()
 
-    # --- what the protocol wants -------------------------------------------------------------
+    # --- transport methods, called by the protocol -------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Encrypt and send."""
+        """Send data, encrypted if TLS is in use; buffer it until the handshake has finished."""
         if self._can_send:
             sent = self._tls.write(data)
-            while sent < len(data):  # a record holds 16 KB, or what little the other side can take
+            while sent < len(data):  # each call may write only one record, of at most 16 KiB
                 sent += self._tls.write(memoryview(data)[sent:])
             self._socket.write(self._outgoing.read())
         elif self._is_unencrypted:
@@ -116,64 +116,64 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._early_writes.append(bytes(data))
 
     def can_write_eof(self) -> bool:
-        """Both sides of a connection end by themselves, with TLS as without."""
+        """Return True: half-close works with and without TLS."""
         return True
 
     def write_eof(self) -> None:
-        """Say that no more comes, behind what waits; what the other side sends still arrives."""
+        """Half-close the connection after the pending output; input can still arrive."""
         self._send_close_notify()
         self._socket.write_eof()
 
     def close(self) -> None:
-        """Say that no more comes, and end when that has left."""
+        """Send close_notify, and close the socket after the pending output."""
         self._send_close_notify()
         self._socket.close()
 
     def abort(self) -> None:
-        """End at once."""
+        """Close the socket immediately, discarding pending output."""
         self._can_send = False
         self._socket.abort()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Serve another one from now on."""
+        """Replace the protocol that receives the decrypted data."""
         self._protocol = cast("asyncio.Protocol", protocol)
 
     def is_closing(self) -> bool:
-        """Whether it has ended, or will."""
+        """Return whether the socket is closing or closed."""
         return self._socket.is_closing()
 
     def is_reading(self) -> bool:
-        """Ask the socket."""
+        """Return whether the socket is reading."""
         return self._socket.is_reading()
 
     def pause_reading(self) -> None:
-        """Pass it on; what has arrived was passed up already."""
+        """Pause the socket. Data that was already received has been delivered."""
         self._socket.pause_reading()
 
     def resume_reading(self) -> None:
-        """Pass it on."""
+        """Resume reading from the socket."""
         self._socket.resume_reading()
 
     def get_write_buffer_size(self) -> int:
-        """How much waits, encrypted."""
+        """Return the number of encrypted bytes that are waiting to be sent."""
         return self._socket.get_write_buffer_size()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Pass it on."""
+        """Set the limits of the socket's write buffer."""
         self._socket.set_write_buffer_limits(high, low)
 
     def get_extra_info(self, name: str, default: object = None) -> object:
-        """Ask the socket."""
+        """Return information about the underlying socket."""
         return self._socket.get_extra_info(name, default)
 
-    # --- inside ------------------------------------------------------------------------------
+    # --- handshake and decryption ------------------------------------------------------------
 
     def _on_handshake_data(self) -> None:
-        """Something of the handshake has come."""
+        """Process newly received handshake bytes. A subclass may defer this."""
         self._advance_handshake()
 
     def _advance_handshake(self) -> None:
-        """Take the handshake's next step, and decrypt what follows it."""
+        """Continue the handshake; once it completes, check the peer and decrypt further data."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -190,12 +190,12 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._receive()
 
     def _receive(self) -> None:
-        """Decrypt what has come, and pass it on."""
-        received: list[bytes] = []
+        """Decrypt the buffered input, deliver it to the protocol, and handle close_notify."""
+        chunks: list[bytes] = []
         try:
-            while piece := self._tls.read(_RECORD_BYTES_MAX):
-                received.append(piece)
-                # To hear from OpenSSL that there is no more takes longer than to decrypt a request.
+            while chunk := self._tls.read(_RECORD_BYTES_MAX):
+                chunks.append(chunk)
+                # Avoid a final `SSLWantReadError`, which costs more than decrypting a request.
                 if not (self._incoming.pending or self._tls.pending()):
                     break
             else:
@@ -207,8 +207,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         except ssl.SSLError as error:
             self._fail(describe_ssl_error(error))
         self._flush()
-        if received:
-            self._protocol.data_received(b"".join(received))
+        if chunks:
+            self._protocol.data_received(b"".join(chunks))
         if self._has_peer_closed:
             self._can_receive = False
             if not self._protocol.eof_received():
@@ -218,32 +218,34 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         if self._can_send:
             self._can_send = False
             if not self._socket.is_closing():
-                with suppress(ssl.SSLError):  # the other side has not said it yet
+                with suppress(ssl.SSLError):  # the peer's close_notify has not arrived yet
                     self._tls.unwrap()
                 self._flush()
 
     def _fail(self, reason: str) -> None:
+        """Record a TLS error, send the alert, and close the socket."""
         self._failure = reason
         self._can_receive = self._can_send = False
-        self._flush()  # the alert
+        self._flush()  # sends the TLS alert
         if not self._is_established:
             self._on_failure(reason)
         self._socket.close()
 
     def _close_reason(self, exc: Exception | None) -> Exception | None:
-        """Why the connection has ended, if this side has ended it for a reason."""
+        """Return the TLS error that closed the connection, or else the transport's `exc`."""
         return ConnectionError(f"TLS: {self._failure}") if self._failure else exc
 
     def _flush(self) -> None:
+        """Write OpenSSL's pending encrypted output to the socket."""
         if self._outgoing.pending and not self._socket.is_closing():
             self._socket.write(self._outgoing.read())
 
 
 class HandshakeQueue:
-    """Those of all accepted connections, one after the other.
+    """A queue that runs one handshake step per event loop iteration, and logs failed handshakes.
 
-    One takes a millisecond and more, and after a failover every client comes at once: what else
-    has arrived meanwhile, such as a heartbeat, is taken in between two of them.
+    A handshake takes a millisecond or more, and all clients reconnect at once after a failover. The
+    queue lets other input, such as heartbeats, be handled between handshakes.
     """
 
     _KINDS_MAX: Final = 1_000
@@ -253,7 +255,7 @@ class HandshakeQueue:
         self._counts: Counter[tuple[Port, str, str]] = Counter()
 
     def add(self, step: Callable[[], None]) -> None:
-        """Call it in its turn."""
+        """Queue a handshake step for a later event loop iteration."""
         self._waiting.append(step)
         if len(self._waiting) == 1:
             asyncio.get_running_loop().call_soon(self._run_next)
@@ -265,19 +267,19 @@ class HandshakeQueue:
         step()
 
     def log(self, level: LogLevel, port: Port, host: str, reason: str) -> None:
-        """Tell why there was none: the first time, the second, the fourth, the eighth."""
+        """Log a failed or skipped handshake, but only its 1st, 2nd, 4th, 8th ... occurrence."""
         if len(self._counts) >= self._KINDS_MAX:
             self._counts.clear()
-        kind = port, host, reason
-        self._counts[kind] += 1
-        count = self._counts[kind]
+        key = port, host, reason
+        self._counts[key] += 1
+        count = self._counts[key]
         if count.bit_count() == 1:
             fields = (("port", port.value), ("remote", host), ("reason", reason), ("count", count))
             logs.write(LogLine(level, "no TLS handshake", fields))
 
 
 class AcceptedStream(TlsStream):
-    """A connection from a node or client: the protocol learns of it before the handshake."""
+    """The server side of a TLS connection. The protocol is connected before the handshake."""
 
     def __init__(
         self, protocol: asyncio.Protocol, tls: Tls, port: Port, handshakes: HandshakeQueue
@@ -290,27 +292,28 @@ class AcceptedStream(TlsStream):
         self._is_eof_pending = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Pass it on."""
+        """Store the socket's transport, and connect the protocol immediately."""
         self._socket = cast("asyncio.Transport", transport)
         self._protocol.connection_made(self)
 
     def eof_received(self) -> bool | None:
-        """Take in first what came before the end."""
+        """Process any queued handshake data before handling EOF."""
         self._run_queued_handshake()
         return super().eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Pass it on, with the true cause."""
+        """Notify the protocol of the disconnect, with the TLS error if there was one."""
         self._protocol.connection_lost(self._close_reason(exc))
 
     def write_eof(self) -> None:
-        """End this side, as soon as what was written has left."""
+        """Half-close the connection, deferring that until the early writes have been sent."""
         if self._is_unencrypted or self._is_established:
             super().write_eof()
         else:
             self._is_eof_pending = True
 
     def _on_unencrypted(self) -> None:
+        """Continue in plaintext if TLS is optional; otherwise reject the connection."""
         if self._is_optional:
             self._is_unencrypted = True
             self._handshakes.log(LogLevel.INFO, self._port, self._peer_host(), "it speaks none")
@@ -321,6 +324,7 @@ class AcceptedStream(TlsStream):
             self._fail("it speaks none")
 
     def _on_handshake_data(self) -> None:
+        """Queue the next handshake step, unless one is already queued."""
         if not self._is_handshake_queued:
             self._is_handshake_queued = True
             self._handshakes.add(self._run_queued_handshake)
@@ -331,8 +335,9 @@ class AcceptedStream(TlsStream):
             self._advance_handshake()
 
     def _check_peer_certificate(self) -> str:
-        is_node = self._port is Port.CLIENT or not is_client_only_certificate(self._tls)
-        return "" if is_node else "it shows a certificate that is for clients alone"
+        """Reject a client-only certificate on the peer port; return the reason, if any."""
+        is_allowed = self._port is Port.CLIENT or not is_client_only_certificate(self._tls)
+        return "" if is_allowed else "it shows a certificate that is for clients alone"
 
     def _on_established(self) -> None:
         self._flush_early_writes()
@@ -345,6 +350,7 @@ class AcceptedStream(TlsStream):
         return str(peer[0]) if isinstance(peer, tuple) else "unknown"
 
     def _flush_early_writes(self) -> None:
+        """Send the output, and the EOF, that the protocol wrote before the handshake finished."""
         for data in self._early_writes:
             self.write(data)
         self._early_writes.clear()
@@ -353,17 +359,17 @@ class AcceptedStream(TlsStream):
 
 
 class DialledStream(TlsStream):
-    """A connection to a node: the protocol learns of it after the handshake, if at all."""
+    """The client side of a TLS connection. The protocol is connected only after the handshake."""
 
     def __init__(self, protocol: asyncio.Protocol, context: ssl.SSLContext) -> None:
         super().__init__(protocol, context, server_side=False)
         self._outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def handshake(self) -> None:
-        """Wait until it is over.
+        """Wait for the handshake to complete.
 
         Raises:
-            HandshakeFailed: the connection is closed; its protocol was told nothing.
+            HandshakeFailed: The connection is closed, and the protocol was never connected.
         """
         try:
             await self._outcome
@@ -372,15 +378,15 @@ class DialledStream(TlsStream):
             raise
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin the handshake."""
+        """Store the socket's transport and start the handshake."""
         self._socket = cast("asyncio.Transport", transport)
         self._advance_handshake()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Pass it on, if the protocol knows of the connection."""
+        """Notify the protocol of the disconnect, or fail the handshake if it is incomplete."""
         if self._is_established:
             self._protocol.connection_lost(self._close_reason(exc))
-        else:  # a plain server may end without a word what it does not understand
+        else:  # a server without TLS may close the connection without replying
             self._end_handshake(
                 HandshakeFailed("closed", is_unencrypted=not self._has_received_data)
             )
@@ -397,6 +403,7 @@ class DialledStream(TlsStream):
         self._end_handshake(HandshakeFailed(reason))
 
     def _end_handshake(self, failure: HandshakeFailed | None) -> None:
+        """Wake the caller of `handshake` with success or `failure`; only the first call counts."""
         if self._outcome.done():
             return
         if failure is None:

@@ -1,13 +1,13 @@
-"""A program's turns: once a round of the event loop it is told what has happened.
+"""The driver's hot path, which runs the program once per event loop iteration (a *turn*).
 
-Responsible for the order of facts and of what is done about them, and for the program's deadline.
-What each command needs is done here (bytes that leave, jobs for the disk); the rest is its owner's.
+A turn delivers the queued facts, performs the resulting orders, and sets the timer for the
+program's deadline. Network writes and disk jobs are handled here, and other orders by the runtime.
 
 Invariants:
-    1. Facts are handled in the order in which they happened, but for the disk's, which come
-       last: a fact that comes up while orders are performed waits for the next round.
-    2. An error of the program ends everything at once: no later fact is handled, no later
-       order performed. What is on the disk is then what a power cut would have left.
+    1. Facts are handled in the order in which they occurred, except that disk outcomes come last in
+       a turn. A fact that arises while orders are performed waits for the next turn.
+    2. An exception from the program stops everything immediately: no later fact is handled and no
+       later order performed. The disk is left as it would be after a power failure.
 """
 
 import asyncio
@@ -36,24 +36,24 @@ from leto_adapters.connection import Connection
 from leto_adapters.disk import Disk
 from leto_adapters.program import DrivenProgram, RoundProgram
 
-LONG_TURN_US: Final = 500_000  # after which the operator is told: soon others elect another leader
+LONG_TURN_US: Final = 500_000  # log a warning for longer turns, which risk an election
 
 _TIMER_MAX_MS: Final = 1_000
 
 RareOrder: TypeAlias = Close | PauseReading | ResumeReading | Dial | KeepAlive | LogLine | Stop
-"""What is left to the owner of `TurnRunner`."""
+"""The orders that `TurnRunner` delegates to its owner."""
 
 
 class TurnRunner:
-    """Those of one program, on one event loop.
+    """The scheduler of one program's turns on one event loop.
 
     Args:
-        program: whose they are.
-        loop: where they are taken.
-        directory: the descriptor of the directory with the program's files.
-        connections: the open ones, as their owner keeps them.
-        perform: does the other orders.
-        fail: told of an error of the program, or of this driver.
+        program: The program to run.
+        loop: The event loop.
+        directory: The data directory's file descriptor.
+        connections: The open connections, which the owner keeps up to date.
+        perform: Performs each `RareOrder`.
+        fail: Called with an unexpected exception from the program or the driver.
     """
 
     def __init__(
@@ -74,36 +74,36 @@ class TurnRunner:
         self._connections = connections
         self._perform = perform
         self._fail = fail
-        self._facts: list[Fact] = []  # happened, not handled yet
-        self._is_turn_scheduled = False  # one will come for them
+        self._facts: list[Fact] = []  # queued for the next turn
+        self._is_turn_scheduled = False
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline: Micros = 0
         self._disk = Disk(directory, self._wake)
 
     def post_fact(self, fact: Fact) -> None:
-        """Have the program take in a fact, with all else that happens in this round of the loop."""
+        """Queue a fact, and schedule a turn if none is scheduled."""
         self._facts.append(fact)
         if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
             self._loop.call_soon(self._run_turn)
 
     def stop(self) -> None:
-        """There will be no other turn."""
+        """Cancel the timer and run no more turns."""
         self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
 
     def close_disk(self) -> None:
-        """Have the jobs done that were ordered, and close the files."""
+        """Finish the submitted disk jobs and close the files."""
         self._disk.close()
 
     def _wake(self) -> None:
-        """Called by the disk thread."""
+        """Schedule a turn from the disk thread."""
         self._loop.call_soon_threadsafe(self._run_turn)
 
     def _run_turn(self) -> None:
-        """Pass in what has happened, and do what is to be done about it."""
+        """Deliver the queued facts and disk outcomes to the program, and perform its orders."""
         self._is_turn_scheduled = False
         try:
             while (outcome := self._disk.pop_outcome()) is not None:
@@ -111,11 +111,11 @@ class TurnRunner:
             if not self._facts or self._is_stopped:
                 return
             facts, self._facts = self._facts, []
-            began = clock.monotonic_us()
-            for order in self._handle_all(facts, began, clock.unix_ms()):
+            started_at = clock.monotonic_us()
+            for order in self._handle_all(facts, started_at, clock.unix_ms()):
                 if isinstance(order, Transmit):
                     connection = self._connections.get(order.connection)
-                    if connection is not None:  # it may have ended, and its id means no other
+                    if connection is not None:  # it may have closed; ids are never reused
                         if order.is_last:
                             connection.cork()
                         connection.transmit(order.data)
@@ -123,27 +123,27 @@ class TurnRunner:
                     self._disk.submit(order)
                 else:
                     self._perform(order)
-            if (taken_us := clock.monotonic_us() - began) > LONG_TURN_US:
-                logs.log(LogLevel.WARNING, "event loop blocked", ms=taken_us // 1000)
+            if (elapsed_us := clock.monotonic_us() - started_at) > LONG_TURN_US:
+                logs.log(LogLevel.WARNING, "event loop blocked", ms=elapsed_us // 1000)
             self._schedule_timer()
-        except Exception as error:  # noqa: BLE001 - not swallowed: it ends the process
+        except Exception as error:  # noqa: BLE001 - `fail` stops the node
             self._fail(error)
 
     def _handle_each(self, facts: Iterable[Fact], now: Micros, unix_ms: int) -> Iterator[Order]:
-        """Pass in one fact, and the next when what came back has been done."""
+        """Deliver facts one at a time, yielding each fact's orders before delivering the next."""
         for fact in facts:
             if self._is_stopped:
                 return
             try:
                 orders = self._program.handle(fact, now, unix_ms)
-            except StopIteration as error:  # which ends a compiled generator without a word
+            except StopIteration as error:  # it would silently end a compiled generator
                 raise RuntimeError("the program raised StopIteration") from error
             yield from orders
 
-    # --- time ----------------------------------------------------------------------------
+    # --- timer ---------------------------------------------------------------------------
 
     def _schedule_timer(self) -> None:
-        """Keep the one timer no later than the deadline; one that is early is left alone."""
+        """Make sure that the timer fires by the program's deadline; keep an earlier timer."""
         deadline = self._program.deadline
         if deadline is None or self._is_stopped:
             return
@@ -151,16 +151,17 @@ class TurnRunner:
             if self._timer_deadline <= deadline:
                 return
             self._timer.cancel()
-        # Rounded up to a millisecond, as uvloop's timers are: an early one would only spin.
-        # The loop's timers stand still while the machine is suspended: none is a long one.
+        # Round up to uvloop's resolution of 1 ms, because an early timer would busy-loop. Cap the
+        # delay, because the loop's timers do not advance while the host is suspended.
         delay_ms = min(max(0, -((clock.monotonic_us() - deadline) // 1000)), _TIMER_MAX_MS)
         self._timer_deadline = deadline
         self._timer = self._loop.call_later(delay_ms / 1000, self._on_timer)
 
     def _on_timer(self) -> None:
+        """Post `ClockTicked` if the program's deadline has passed; otherwise reset the timer."""
         self._timer = None
         deadline = self._program.deadline
         if deadline is not None and deadline <= clock.monotonic_us():
             self.post_fact(ClockTicked())
-        else:  # it was moved back since the timer was set
+        else:  # the deadline was postponed, or the delay was capped
             self._schedule_timer()

@@ -1,13 +1,12 @@
-"""The last line of defence: a node whose event loop stands still ends, so that it is started again.
+"""A watchdog that exits the process if its event loop stalls, so that a supervisor restarts it.
 
-Responsible for noticing that from outside the loop, and for ending the process. No call of the loop
-takes longer than milliseconds. If one never returns, the node would hold its ports and its lock, and
-react to no client, and not even to SIGTERM.
+Event loop callbacks normally take milliseconds. If one never returned, the node would keep its
+ports and its directory lock, but ignore clients and even SIGTERM.
 
-A thread counts how often it has looked and the loop has not moved. It does not compare times: while
-the whole process is stopped, by a debugger or with its machine, the thread does not look either. A call
-that keeps the interpreter's lock stops that thread, too. Then a timer of `faulthandler`, which needs no
-interpreter, ends the process after twice the time.
+A thread counts consecutive checks without a heartbeat from the loop. It does not compare times, so
+pausing the whole process, in a debugger or a system suspend, does not trigger it. A call that holds
+the GIL also blocks this thread; in that case, a `faulthandler` timer, which needs no GIL, exits the
+process after twice the timeout.
 """
 
 import asyncio
@@ -26,18 +25,18 @@ EXIT_STALLED: Final = 70
 
 
 class Watchdog:
-    """Watches the running event loop until closed.
+    """A monitor of the running event loop, active until it is closed.
 
     Args:
-        silence_max_s: for how long the loop may stand still.
-        form: how log lines look.
+        timeout_s: How long the loop may stall.
+        log_format: The format of the exit message.
     """
 
     def __init__(self, timeout_s: float, log_format: str = "text") -> None:
         self._timeout_s = timeout_s
         self._log_format = log_format
         self._interval_s = timeout_s / CHECKS_PER_TIMEOUT
-        self._beats = 0  # written by the loop
+        self._beats = 0  # incremented by the event loop
         self._loop = asyncio.get_running_loop()
         self._next_beat = self._loop.call_soon(self._beat)
         self._is_closed = Event()
@@ -45,7 +44,7 @@ class Watchdog:
         self._thread.start()
 
     def close(self) -> None:
-        """Watch no more."""
+        """Stop the heartbeat and the watchdog thread."""
         self._next_beat.cancel()
         self._is_closed.set()
         self._thread.join()
@@ -55,21 +54,23 @@ class Watchdog:
         self._next_beat = self._loop.call_later(self._interval_s, self._beat)
 
     def _watch(self) -> None:
-        seen, looks = 0, 0
+        """Check the heartbeat periodically, and exit the process after too many missed checks."""
+        last_beats, missed_checks = 0, 0
         while not self._is_closed.wait(self._interval_s):
             faulthandler.dump_traceback_later(2 * self._timeout_s, exit=True)
-            looks = looks + 1 if self._beats == seen else 0
-            seen = self._beats
-            if looks > CHECKS_PER_TIMEOUT:
+            missed_checks = missed_checks + 1 if self._beats == last_beats else 0
+            last_beats = self._beats
+            if missed_checks > CHECKS_PER_TIMEOUT:
                 self._end_process()
         faulthandler.cancel_dump_traceback_later()
 
     def _end_process(self) -> None:
-        words = (
+        """Write the main thread's stack trace and an exit message, then exit immediately."""
+        message = (
             f"ended, since its event loop stood still for {self._timeout_s:g} s: what was"
             " acknowledged is on the disk; please report the lines above, then start it again"
         )
         frame = sys._current_frames().get(main_thread().ident or 0)  # noqa: SLF001 - documented
         trace = "".join(traceback.format_stack(frame))
-        write_exit_message(format_exit_message(self._log_format, words, trace))
+        write_exit_message(format_exit_message(self._log_format, message, trace))
         os._exit(EXIT_STALLED)

@@ -1,8 +1,16 @@
-"""What many programs build on Redis, right on a Leto cluster: a dict, a counter, a lock, a leader, a queue.
+"""A client library with a dict, counter, lock, leader election and job queue on a Leto cluster.
 
-Reading order: `cluster` (`connect`, and all that it gives), `primitives` (these five), `session` (each write is done
-once, at whichever node), `scripts` (what the cluster does at once), `blocking` (the same for threads).
-They are those of `leto_adapters.replicated`, for programs that run no node. redis-py is the extra `client`.
+These are the primitives of `leto_adapters.replicated`, for programs that do not run a node
+themselves. The library needs redis-py, which the `client` extra installs. Start with `connect`, or
+with `connect_blocking` if your program does not use asyncio.
+
+Modules, in reading order:
+
+- `cluster`: `connect` and the `Cluster` object that it yields
+- `primitives`: the dict, counter, lock and queue
+- `session`: retries on other nodes, with each write applied at most once
+- `scripts`: the Lua scripts that make lock and queue operations atomic
+- `blocking`: the same API for threads
 """
 
 from leto_adapters.client.blocking import connect_blocking

@@ -1,6 +1,7 @@
-"""The client of a cluster, for programs without asyncio.
+"""The cluster client for programs that do not use asyncio.
 
-Responsible for the beginning and the end of the connection; `leto_adapters.threads` knows the rest.
+The asyncio client runs on an event loop in a background thread; `leto_adapters.threads` turns its
+coroutines into blocking calls.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,9 +18,24 @@ def connect_blocking(
     *,
     name: str | None = None,
     patience_s: float = DEFAULT_TIMEOUT_S,
-    **options: Any,  # noqa: ANN401 - redis-py's own
+    **options: Any,  # noqa: ANN401 - passed to redis-py
 ) -> Iterator[BlockingProxy[Cluster]]:
-    """Connect to a cluster for as long as a block lasts; arguments and errors are those of `connect`."""
+    """Connect to a cluster for the duration of a `with` block.
+
+    Args:
+        addresses: The nodes' client addresses (`host:port`), as a list or separated by commas.
+        name: The name that `Cluster.leader` reports while this program leads. Defaults to the host
+            name.
+        patience_s: How long to retry a command before raising `NoAnswer`.
+        **options: Passed to each `redis.asyncio.Redis`, for example `password` or `ssl`.
+
+    Yields:
+        A proxy for the `Cluster`. Its methods block instead of being awaited, and its locks and
+        jobs are ordinary context managers.
+
+    Raises:
+        ValueError: An address is malformed.
+    """
     loop = LoopThread(RuntimeError("the connection was closed"))
     try:
         with BlockingContext(

@@ -1,7 +1,4 @@
-"""A connection to a whole cluster, and what it gives.
-
-Responsible for the nodes' addresses, and for the names of keys.
-"""
+"""The entry point of the client library: `connect`, and the `Cluster` that creates primitives."""
 
 import socket
 from collections.abc import AsyncGenerator, Sequence
@@ -20,44 +17,76 @@ from leto_adapters.threads import Asynchronous
 
 T = TypeVar("T")
 DEFAULT_TIMEOUT_S: Final = 30.0
-REPLY_TIMEOUT_S: Final = 5.0  # a node answers within four
+REPLY_TIMEOUT_S: Final = 5.0  # a node replies within 4 s
 
 
 class Cluster(Asynchronous):
-    """What a program has of a cluster. Made by `connect`."""
+    """A connection to a cluster, and the factory for its counters, dicts, queues and locks.
+
+    Get one from `connect`.
+    """
 
     def __init__(self, session: Session, name: str) -> None:
         self._session = session
         self._name = name
 
     def counter(self, name: str) -> Counter:
-        """A counter, in the key of that name."""
+        """Return the counter that is stored in the key `name`."""
         return Counter(self._session, name)
 
     def dict(self, name: str, kind: type[T]) -> ReplicatedDict[T]:
-        """A dict of such values, in the key of that name."""
+        """Return the dict that is stored in the key `name`.
+
+        Args:
+            name: The key of the Redis hash.
+            kind: The type of the dict's values.
+        """
         return ReplicatedDict(self._session, name, kind)
 
     def queue(self, name: str, kind: type[T]) -> Queue[T]:
-        """A queue of such elements, in the key of that name and some that begin like it."""
+        """Return the job queue that is stored in the key `name`.
+
+        Args:
+            name: The key of the Redis list. The queue also uses keys that start with `name:`.
+            kind: The type of the queue's items.
+        """
         return Queue(self._session, name, kind)
 
     def lock(self, name: str, *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
-        """Hold a lock while a block runs; the block is given its token, greater than every one before.
+        """Return a context manager that waits for a distributed lock and holds it during its block.
+
+        The lock is renewed in the background. If it cannot be renewed in time, the block is
+        cancelled and raises `LeaseLost`.
 
         Args:
-            name: of the lock; no other block holds one of that name meanwhile.
-            ttl_s: how long others wait when the holder has died. While it lives, the lock is renewed;
-                a block that could not renew it in time is cancelled, and ends with `LeaseLost`.
+            name: The name of the lock.
+            ttl_s: How long the lock outlives a holder that has died.
+
+        Returns:
+            An async context manager that yields a fencing token, which is greater than all earlier
+            tokens of this lock.
+
+        Raises:
+            ValueError: `ttl_s` is less than half a second.
         """
         return LockContext(self._session, f"lock:{name}", ttl_s, self._name)
 
     def lead(self, name: str, *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
-        """Wait to be elected, and lead while a block runs; as a lock, of which `leader` tells the holder."""
+        """Return a context manager that waits to win an election and leads during its block.
+
+        This works like `lock`, and `leader` reports the holder. It is unrelated to Raft's leader.
+
+        Args:
+            name: The name of the election.
+            ttl_s: How long the leadership outlives a leader that has died.
+
+        Returns:
+            An async context manager that yields a fencing token.
+        """
         return LockContext(self._session, f"leader:{name}", ttl_s, self._name)
 
     async def leader(self, name: str) -> str | None:
-        """The name of the program that leads."""
+        """Return the name of the program that leads the election `name`, or None if none does."""
         holder: bytes | None = await self._session.read("HGET", f"leader:{name}", "holder")
         return None if holder is None else holder.decode()
 
@@ -68,18 +97,22 @@ async def connect(
     *,
     name: str | None = None,
     patience_s: float = DEFAULT_TIMEOUT_S,
-    **options: Any,  # noqa: ANN401 - redis-py's own
+    **options: Any,  # noqa: ANN401 - passed to redis-py
 ) -> AsyncGenerator[Cluster, None]:
-    """Connect to a cluster for as long as a block lasts.
+    """Connect to a cluster for the duration of an `async with` block.
 
     Args:
-        addresses: of its nodes' clients, `host:port`, in a list or with commas between them.
-        name: of this program, which `leader` tells others; else that of the machine.
-        patience_s: how long a command is sent again before it is a `NoAnswer`.
-        options: for each `redis.asyncio.Redis`: `password`, `ssl` and so on.
+        addresses: The nodes' client addresses (`host:port`), as a list or separated by commas.
+        name: The name that `Cluster.leader` reports while this program leads. Defaults to the host
+            name.
+        patience_s: How long to retry a command before raising `NoAnswer`.
+        **options: Passed to each `redis.asyncio.Redis`, for example `password` or `ssl`.
+
+    Yields:
+        The cluster. Connections to its nodes are opened on first use.
 
     Raises:
-        ValueError: what should be an address is none.
+        ValueError: An address is malformed.
     """
     texts = addresses.split(",") if isinstance(addresses, str) else addresses
     nodes: list[redis.asyncio.Redis] = []
@@ -87,12 +120,14 @@ async def connect(
         address = parse_partial_address(text.strip(), CLIENT_PORT)
         if address is None or not address.host:
             raise ValueError(f"{text!r} is not an address of a node, such as 10.0.0.1:5379")
-        usual: dict[str, Any] = {
+        defaults: dict[str, Any] = {
             "socket_timeout": REPLY_TIMEOUT_S,
             "socket_connect_timeout": 1,
             "retry": Retry(NoBackoff(), 0),
         }
-        nodes.append(redis.asyncio.Redis(host=address.host, port=address.port, **usual | options))
+        nodes.append(
+            redis.asyncio.Redis(host=address.host, port=address.port, **defaults | options)
+        )
     session = Session(nodes, patience_s)
     try:
         yield Cluster(session, name or socket.gethostname())

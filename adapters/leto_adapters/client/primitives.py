@@ -1,7 +1,7 @@
-"""A dict, a counter, a lock and a queue on the keys of a cluster.
+"""A counter, a dict, a lock and a job queue, stored in a cluster's keys.
 
-Responsible for how each is kept in Redis's types, so that any client can look at it. Values are JSON, of the
-types that a field of a `leto_adapters.replicated.Machine` may have.
+Each uses ordinary Redis types, so any Redis client can inspect it. Values are encoded as JSON, and
+may have any type that a field of a `leto_adapters.replicated.Machine` may have.
 """
 
 import asyncio
@@ -20,11 +20,11 @@ from leto_adapters.threads import Asynchronous
 
 T = TypeVar("T")
 
-POLL_INTERVAL_S: Final = 0.1  # how often it is asked whether something is free
+POLL_INTERVAL_S: Final = 0.1  # how often to retry a held lock or an empty queue
 
 
 class Primitive(Asynchronous):
-    """Something under a name."""
+    """The base class of objects that are stored in the cluster under the key `name`."""
 
     def __init__(self, session: Session, name: str) -> None:
         self._session = session
@@ -32,44 +32,47 @@ class Primitive(Asynchronous):
 
 
 class Counter(Primitive):
-    """Counts: a Redis number."""
+    """An integer counter, stored as a Redis string. Get one from `Cluster.counter`."""
 
     async def add(self, number: int = 1) -> int:
-        """Count, once; return the new value."""
+        """Add `number` to the counter and return the new value. Retries never count twice."""
         return int(await self._session.write("INCRBY", self._name, number))
 
     async def value(self) -> int:
-        """What it has come to."""
+        """Return the current value, which is 0 for a new counter."""
         return int(await self._session.read("GET", self._name) or 0)
 
 
 class ReplicatedDict(Primitive, Generic[T]):
-    """Values by text: a Redis hash."""
+    """A dict with string keys, stored as a Redis hash. Get one from `Cluster.dict`."""
 
     def __init__(self, session: Session, name: str, kind: type[T]) -> None:
         super().__init__(session, name)
         self._codec = codec_of(kind)
 
     async def get(self, key: str) -> T | None:
-        """The value of a key."""
+        """Return the value of `key`, or None if the key is missing."""
         return self._decode_value(await self._session.read("HGET", self._name, key))
 
     async def items(self) -> dict[str, T]:
-        """All of it."""
-        found = await self._session.read("HGETALL", self._name)
-        return {key.decode(): cast("T", self._decode_value(value)) for key, value in found.items()}
+        """Return a copy of all entries as an ordinary dict."""
+        encoded_entries = await self._session.read("HGETALL", self._name)
+        return {
+            key.decode(): cast("T", self._decode_value(value))
+            for key, value in encoded_entries.items()
+        }
 
     async def set(self, key: str, value: T) -> None:
-        """Give a key a value."""
+        """Set the value of `key`."""
         await self._session.write("HSET", self._name, key, to_bytes(self._codec.encode(value)))
 
     async def setdefault(self, key: str, value: T) -> T:
-        """Give a key a value unless it has one; return what it has."""
+        """Set `key` to `value` if the key is missing, and return the key's current value."""
         await self._session.write("HSETNX", self._name, key, to_bytes(self._codec.encode(value)))
         return cast("T", await self.get(key))
 
     async def pop(self, key: str) -> bool:
-        """Delete a key; tell if it had a value."""
+        """Delete `key`, and return whether it existed."""
         return bool(await self._session.write("HDEL", self._name, key))
 
     def _decode_value(self, data: bytes | None) -> T | None:
@@ -77,16 +80,17 @@ class ReplicatedDict(Primitive, Generic[T]):
 
 
 class LockContext(LeaseContext[int]):
-    """The block that holds a lock; it is given the token."""
+    """A context manager that holds a lock in the cluster and yields its fencing token."""
 
     def __init__(self, session: Session, name: str, ttl_s: float, holder: str) -> None:
         super().__init__(ttl_s, session, name, is_exclusive=True)
         self._session = session
         self._name = name
         self._holder = holder
-        self._remaining_ttl_ms = 0  # by another one
+        self._remaining_ttl_ms = 0  # time left on another holder's lease, at the last attempt
 
     async def _try_acquire(self) -> int | None:
+        """Acquire or renew the lock; return its fencing token, or None if it has another holder."""
         arguments = (self._key, self._ttl_ms, self._holder)
         keys = (self._name, f"{self._name}:tokens")
         token, self._remaining_ttl_ms = await self._session.write(
@@ -98,48 +102,65 @@ class LockContext(LeaseContext[int]):
         return await self._try_acquire() == held
 
     async def _wait_until_free(self) -> None:
+        """Sleep until the other holder's lease expires, or for one poll interval at most."""
         await asyncio.sleep(min(max(self._remaining_ttl_ms, 1) / 1000, POLL_INTERVAL_S))
 
-    async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - the block's own affair
+    async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
         await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._key)
 
 
 @attrs.frozen
 class Job(Generic[T]):
-    """An element of a queue that a worker has."""
+    """A queue item that a worker has claimed.
+
+    Attributes:
+        number: The sequence number that `Queue.put` returned.
+        item: The value that was put into the queue.
+    """
 
     number: int
     item: T
 
 
 class Queue(Primitive, Generic[T]):
-    """A queue whose elements are not lost with the worker that has one: a Redis list."""
+    """A job queue with at-least-once delivery, stored as a Redis list.
+
+    If a worker dies, its job returns to the queue. Get a queue from `Cluster.queue`.
+    """
 
     def __init__(self, session: Session, name: str, kind: type[T]) -> None:
         super().__init__(session, name)
         self.codec = codec_of(kind)
 
     async def put(self, item: T) -> int:
-        """Put an element at the end; return its number."""
+        """Append `item` to the queue and return its sequence number."""
         data = to_bytes(self.codec.encode(item))
         keys = (self._name, f"{self._name}:last")
         return int(await self._session.write("EVAL", scripts.PUT_JOB, len(keys), *keys, data))
 
     async def length(self) -> int:
-        """How many elements wait."""
+        """Return the number of waiting items, not counting those that workers have claimed."""
         return int(await self._session.read("LLEN", self._name))
 
     def job(self, *, ttl_s: float = 30) -> AbstractAsyncContextManager[Job[T]]:
-        """Wait for an element, and have it while a block runs.
+        """Return a context manager that waits for the next job and claims it during its block.
 
-        It is done when the block ends, and waits again if that raises. If the worker dies it waits
-        again after `ttl_s`: what there was to do may then have been done.
+        The job is removed when the block ends normally, and returns to the queue if the block
+        raises. If the claim cannot be renewed in time, the block is cancelled and raises
+        `LeaseLost`.
+
+        Args:
+            ttl_s: How long after a worker's death its job returns to the queue. The job may
+                therefore be processed more than once.
+
+        Returns:
+            An async context manager that yields the `Job`.
         """
         return JobContext(self._session, self._name, self.codec, ttl_s)
 
 
 class JobContext(LeaseContext[Job[T]]):
-    """The block that has an element."""
+    """A context manager that claims the next job of a queue in the cluster."""
 
     def __init__(self, session: Session, name: str, codec: Codec, ttl_s: float) -> None:
         super().__init__(ttl_s, session, name, is_exclusive=False)
@@ -147,18 +168,20 @@ class JobContext(LeaseContext[Job[T]]):
         self._keys = name, f"{name}:until", f"{name}:taken"
         self._codec = codec
 
-    async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - the script's
+    async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - any reply
+        """Run a job script with the queue's keys, this worker's lease key, and `arguments`."""
         keys = self._keys
         return await self._session.write("EVAL", script, len(keys), *keys, self._key, *arguments)
 
     async def _try_acquire(self) -> Job[T] | None:
-        found = await self._run_script(scripts.TAKE_JOB, self._ttl_ms)
-        if found is None:
+        """Claim the first waiting job; return None if the queue is empty."""
+        reply = await self._run_script(scripts.TAKE_JOB, self._ttl_ms)
+        if reply is None:
             return None
-        number, _, data = found.partition(b" ")
+        number, _, data = reply.partition(b" ")
         return Job(int(number), cast("T", self._codec.decode(from_bytes(data))))
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - a key has one
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_key` identifies it
         return bool(await self._run_script(scripts.RENEW_JOB, self._ttl_ms))
 
     async def _wait_until_free(self) -> None:

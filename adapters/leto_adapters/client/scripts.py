@@ -1,6 +1,6 @@
-"""What the cluster does at once for a lock or a queue, in Lua.
+"""Lua scripts that make the operations on locks and queues atomic.
 
-Responsible for the scripts, and for the keys that they are given. Time is the log's, the same on every node.
+`TIME` in a script returns the log's time, which is the same on every node.
 """
 
 from typing import Final
@@ -18,7 +18,11 @@ redis.call('HSET', KEYS[1], 'key', ARGV[1], 'token', token, 'holder', ARGV[3])
 redis.call('PEXPIRE', KEYS[1], ARGV[2])
 return {tonumber(token), 0}
 """
-"""Of a lock and its last token; for a key, milliseconds and the holder's name. The token, or how long it is held."""
+"""The script that acquires or renews a lock.
+
+KEYS are the lock and its token counter. ARGV is the lease key, the TTL in milliseconds and the
+holder's name. The result is `{token, 0}`, or `{0, remaining TTL}` if the lock has another holder.
+"""
 
 RELEASE_LOCK: Final = """
 if redis.call('HGET', KEYS[1], 'key') == ARGV[1] then redis.call('DEL', KEYS[1]) end
@@ -46,7 +50,11 @@ end
 return job
 """
 )
-"""Of what waits, when the time of each job is up, and who has it; for a key and milliseconds."""
+"""The script that requeues expired jobs and then claims the first waiting job.
+
+KEYS are the list of waiting jobs, the sorted set of lease deadlines, and the hash of claimed jobs.
+ARGV is the lease key and the TTL in milliseconds. `RENEW_JOB` and `FINISH_JOB` take the same KEYS.
+"""
 
 RENEW_JOB: Final = (
     _NOW

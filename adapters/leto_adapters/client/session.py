@@ -1,7 +1,7 @@
-"""Writes that are done once, at whichever node: a session of Leto's on redis-py.
+"""Client sessions on top of redis-py: retries with failover, and deduplicated writes.
 
-Responsible for sending a command until it is answered, to one node after the other. In a session Leto knows it
-again, and answers as it did at first.
+A command is sent to one node after another until one replies. Each write carries a session id and a
+sequence number (§6.3), so the cluster recognizes a retry and returns the original reply.
 """
 
 import asyncio
@@ -22,10 +22,10 @@ from redis.exceptions import (
 from leto.kv.sharding.slots import shard_first_slot_of_session, slot_of
 
 RETRY_S: Final = 0.05
-COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # open at a time in one session
+COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # per session
 
-# Errors that another node, or the same one a little later, may not have. redis-py has classes for some, and
-# takes their first word away.
+# Errors that a retry, on this node or another, may not get. redis-py raises its own exception
+# classes for some of them and strips their prefix; the others are recognized by prefix.
 _TRANSIENT_ERRORS: Final = (
     ConnectionError,
     TimeoutError,
@@ -37,120 +37,144 @@ _TRANSIENT_ERROR_PREFIXES: Final = ("not leader", "UNKNOWN", "MISCONF", "BUSY", 
 
 
 class NoAnswer(Exception):
-    """No node has answered in time. A write may have been done, or may be yet."""
+    """The error for a command that no node answered in time.
+
+    A write may have been applied, or may still be applied later.
+    """
 
 
 class Unknown(Exception):
-    """The session has ended after an idle hour, and with it the memory of whether the write was done."""
+    """The error for a retried write whose session has expired, so that its outcome is unknown.
+
+    The cluster expires a session after an hour without activity.
+    """
 
 
 class Session:
-    """A client of a whole cluster."""
+    """A client that retries commands across a cluster's nodes and deduplicates its writes.
+
+    Each shard keeps its own sessions. A shard is identified by its first hash slot.
+    """
 
     def __init__(self, nodes: Sequence[redis.asyncio.Redis], timeout_s: float) -> None:
         self._all_nodes = nodes
         self._node_cycle = itertools.cycle(nodes)
         self._node = next(self._node_cycle)
         self._timeout_s = timeout_s
-        self._session_by_shard: dict[int, int] = {}  # by group: each group has sessions of its own
-        self._shard_by_slot: dict[int, int] = {}  # by slot, as far as a NOSESSION has shown
+        self._session_by_shard: dict[int, int] = {}  # session ids
+        self._shard_by_slot: dict[int, int] = {}  # learned from NOSESSION errors
         self._register_lock = asyncio.Lock()
         self._command_numbers = itertools.count(1)
-        self._pending_numbers: dict[int, None] = {}  # ascending
+        self._pending_numbers: dict[int, None] = {}  # an ordered set, lowest first
         self._in_flight_limit = asyncio.Semaphore(COMMANDS_IN_FLIGHT_MAX)
 
-    async def read(self, *command: Any) -> Any:  # noqa: ANN401 - as redis-py has commands and replies
-        """Do a command that may be repeated."""
+    async def read(self, *command: Any) -> Any:  # noqa: ANN401 - untyped in redis-py
+        """Send a command that is safe to repeat, and return its reply."""
         reply, _ = await self._send_with_retry(command)
         return reply
 
-    async def write(self, *command: Any) -> Any:  # noqa: ANN401 - the same
-        """Do a command once.
+    async def write(self, *command: Any) -> Any:  # noqa: ANN401 - untyped in redis-py
+        """Send a write that is applied at most once, however often it is retried; return its reply.
 
         Raises:
-            NoAnswer: there was none in time.
-            Unknown: the session has ended, and it may have been done.
+            NoAnswer: No node replied in time.
+            Unknown: The session expired after an attempt that may have been applied.
         """
         key = str(command[3] if command[0] == "EVAL" else command[1]).encode()
         async with self._in_flight_limit:
             while True:
-                session = await self._ensure_session(key)
-                number = next(self._command_numbers)
-                self._pending_numbers[number] = None
-                numbers = (session, number, next(iter(self._pending_numbers)))
+                session_id = await self._ensure_session(key)
+                command_number = next(self._command_numbers)
+                self._pending_numbers[command_number] = None
+                session_args = (session_id, command_number, next(iter(self._pending_numbers)))
                 try:
-                    reply, was_repeated = await self._send_with_retry(
-                        ("SESSION", "PERFORM", *numbers, *command)
+                    reply, may_have_executed = await self._send_with_retry(
+                        ("SESSION", "PERFORM", *session_args, *command)
                     )
                 finally:
-                    del self._pending_numbers[number]
+                    del self._pending_numbers[command_number]
                 if not _is_error_with_prefix(reply, "NOSESSION"):
                     return reply
-                await self._replace_session(session, key)
-                if was_repeated:
+                await self._replace_session(session_id, key)
+                if may_have_executed:
                     raise Unknown(str(reply))
 
     async def close(self) -> None:
-        """Close all connections."""
+        """Close the connections to all nodes."""
         for node in self._all_nodes:
             await node.aclose()
 
     async def _ensure_session(self, key: bytes) -> int:
-        """The session for a key. Until a group has refused one, all keys use the first session."""
+        """Return the session id for `key`, registering the first session if there is none."""
         async with self._register_lock:
             if not self._session_by_shard:
-                session, _ = await self._send_with_retry(("SESSION", "REGISTER"))
-                self._session_by_shard[shard_first_slot_of_session(session)] = session
+                session_id, _ = await self._send_with_retry(("SESSION", "REGISTER"))
+                self._session_by_shard[shard_first_slot_of_session(session_id)] = session_id
             return self._session_for(key)
 
     def _session_for(self, key: bytes) -> int:
+        """Return the session id of the shard that owns `key`; if unknown, the first session."""
         return self._session_by_shard[
             self._shard_by_slot.get(slot_of(key), next(iter(self._session_by_shard)))
         ]
 
-    async def _replace_session(self, unknown: int, key: bytes) -> None:
-        """The group that owns the key does not know this session: it has ended, or belongs to another group."""
+    async def _replace_session(self, rejected_id: int, key: bytes) -> None:
+        """Register a session with the shard that owns `key`, after it replied NOSESSION.
+
+        The rejected session has either expired or belongs to another shard. If this client already
+        has a different session with the shard, keep that one and close the new one.
+        """
         async with self._register_lock:
-            if self._session_for(key) != unknown:
-                return  # another command has replaced it
+            if self._session_for(key) != rejected_id:
+                return  # a concurrent command has already replaced it
             try:
-                session, _ = await self._send_with_retry(("SESSION", "REGISTER", "FOR", key))
-            except ResponseError:  # the cluster is too old to have groups
-                session, _ = await self._send_with_retry(("SESSION", "REGISTER"))
-            group = self._shard_by_slot[slot_of(key)] = shard_first_slot_of_session(session)
-            if self._session_by_shard.get(group, unknown) == unknown:
-                self._session_by_shard[group] = session
+                session_id, _ = await self._send_with_retry(("SESSION", "REGISTER", "FOR", key))
+            except ResponseError:  # the cluster's release predates sharding
+                session_id, _ = await self._send_with_retry(("SESSION", "REGISTER"))
+            shard = self._shard_by_slot[slot_of(key)] = shard_first_slot_of_session(session_id)
+            if self._session_by_shard.get(shard, rejected_id) == rejected_id:
+                self._session_by_shard[shard] = session_id
             else:
-                await self._send_with_retry(("SESSION", "CLOSE", session, "FOR", key))
+                await self._send_with_retry(("SESSION", "CLOSE", session_id, "FOR", key))
 
     async def _send_with_retry(self, command: Sequence[Any]) -> tuple[Any, bool]:
-        """The reply, and whether an earlier attempt may have been executed."""
-        reason: Exception | None = None
-        is_in_doubt = False
-        limit = asyncio.timeout(self._timeout_s)
+        """Send a command, moving on to the next node after each transient error.
+
+        Returns:
+            The reply, and whether an earlier attempt may have been executed. A NOSESSION error is
+            returned as the reply instead of being raised.
+
+        Raises:
+            NoAnswer: No node replied within the timeout.
+        """
+        last_error: Exception | None = None
+        may_have_executed = False
+        timeout = asyncio.timeout(self._timeout_s)
         try:
-            async with limit:
+            async with timeout:
                 while True:
                     node: Any = self._node
                     try:
-                        return await node.execute_command(*command), is_in_doubt
+                        return await node.execute_command(*command), may_have_executed
                     except _TRANSIENT_ERRORS as error:
-                        reason = error
+                        last_error = error
                     except ResponseError as error:
                         if _is_error_with_prefix(error, "NOSESSION"):
-                            return error, is_in_doubt
+                            return error, may_have_executed
                         if not str(error).startswith(_TRANSIENT_ERROR_PREFIXES):
                             raise
-                        reason = error
-                    is_in_doubt = is_in_doubt or not isinstance(reason, MovedError)
-                    if self._node is node:  # another command may have gone on already
+                        last_error = error
+                    may_have_executed = may_have_executed or not isinstance(last_error, MovedError)
+                    if self._node is node:  # a concurrent command may have switched nodes already
                         self._node = next(self._node_cycle)
                     await asyncio.sleep(RETRY_S)
-        except asyncio.TimeoutError:  # noqa: UP041 - redis-py's has the same name
-            if not limit.expired():
+        except asyncio.TimeoutError:  # noqa: UP041 - the import from redis-py shadows the builtin
+            if not timeout.expired():
                 raise
-            raise NoAnswer(f"no node has answered in {self._timeout_s:g} s: {reason}") from reason
+            raise NoAnswer(
+                f"no node has answered in {self._timeout_s:g} s: {last_error}"
+            ) from last_error
 
 
-def _is_error_with_prefix(reply: object, beginning: str) -> bool:
-    return isinstance(reply, ResponseError) and str(reply).startswith(beginning)
+def _is_error_with_prefix(reply: object, prefix: str) -> bool:
+    return isinstance(reply, ResponseError) and str(reply).startswith(prefix)

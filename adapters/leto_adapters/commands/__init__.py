@@ -1,12 +1,17 @@
-"""The commands beside the server: `leto status`, `leto backup` and the like.
+"""The subcommands of the `leto` program, such as `leto status` and `leto backup`.
 
-Each is the module of its name, with `main(arguments) -> int`, the exit code: 0 if all is well, 1 if
-not, 2 for wrong arguments. It is imported when it is called. `status` asks every member of a cluster.
-`backup` makes a file of all data, and `restore` a new cluster of that. `check` and `inspect` read the
-data of a stopped node. `import` copies a redis-server (`leto_adapters.importing`), and `export` writes a file for one. `certs`
-makes certificates. `divide` makes two groups of one, and `move` replaces a member.
-They share `subcommand` (how they connect and complain), `shards` (how they find all groups), `backup_file` and `stored_node` (the data of a
-node that does not run).
+Each subcommand is a module that is imported on demand. Its `main(arguments)` returns the exit code:
+0 for success, 1 for failure, and 2 for invalid arguments.
+
+- `status` reports the health of every member of a cluster.
+- `backup` saves all data to a file, and `restore` creates a new cluster from that file.
+- `check` and `inspect` read the data directory of a stopped node.
+- `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
+- `certs` creates TLS certificates.
+- `divide` splits a shard, and `move` replaces a member.
+
+They share `subcommand` (flags, error reporting and a blocking client), `shards` (discovery of
+shards and their leaders), `backup_file` (the backup format) and `stored_node` (offline reading).
 """
 
 from collections.abc import Mapping
@@ -24,4 +29,4 @@ COMMANDS: Final[Mapping[str, str]] = {
     "inspect": "Print the log of a stopped node.",
     "certs": "Create a CA, and certificates for nodes and clients.",
 }
-"""What each does, in the order in which a reader meets them."""
+"""The summary of each subcommand, in the order of `leto -h`."""

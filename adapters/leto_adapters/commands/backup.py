@@ -1,7 +1,7 @@
-"""`leto backup`: one file with all data of a running cluster.
+"""`leto backup`: save all data of a running cluster to one file.
 
-Responsible for choosing the node of each group that gives it, a follower if there is one, and for fetching it a
-piece at a time (`leto.server.admin.backups`). The file is `leto_adapters.commands.backup_file`'s business.
+The command picks one node of each shard, preferably a follower, and fetches its snapshot in chunks
+(see `leto.server.admin.backups`). `leto_adapters.commands.backup_file` defines the file format.
 """
 
 import sys
@@ -22,7 +22,7 @@ from leto_adapters.commands.shards import ALL_SLOTS, Shard, parse_other_shards, 
 from leto_adapters.commands.status import parse_members
 from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable
 
-ATTEMPTS_MAX: Final = 3  # since a node may stop meanwhile, and another one is elected
+ATTEMPTS_MAX: Final = 3  # a node may stop, or an election may occur, during a backup
 RETRY_DELAY_S: Final = 2.0
 
 _OLD_NODE_ERRORS: Final = ("ERR unknown subcommand", "ERR wrong number of arguments")
@@ -30,15 +30,18 @@ _PROGRESS_EVERY_S: Final = 0.5
 
 
 BackupConsumer: TypeAlias = Callable[[Sequence[Description], Iterator[tuple[int, bytes]]], int]
-"""Takes the description of each group, and all pieces with the numbers of their groups; returns an exit code."""
+"""A callback that stores a backup and returns an exit code.
+
+It takes the description of each shard, and an iterator of (shard index, chunk) pairs.
+"""
 
 
 class NoLeaderYet(Failed):
-    """There is no leader, which lasts a second or two as a rule."""
+    """A transient failure, such as an election or a split, after which the backup is retried."""
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Write a backup; 0 if the file is there and was read back."""
+    """Run `leto backup`; return 0 once the file has been written and verified."""
     parser = subcommand.Parser("backup")
     parser.add_path(
         "file", "file to write; an old file is replaced only when the new one is complete"
@@ -50,51 +53,60 @@ def main(arguments: Sequence[str]) -> int:
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
 
-    def back_up(descriptions: Sequence[Description], pieces: Iterator[tuple[int, bytes]]) -> int:
-        for written in write_backup(options.file, descriptions, pieces):
+    def write_file(descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]) -> int:
+        for backup in write_backup(options.file, descriptions, chunks):
             print(
-                f"{options.file}: {describe_backup(written.description)}; {written.size_bytes} bytes, read back and whole"
+                f"{options.file}: {describe_backup(backup.description)}; {backup.size_bytes} bytes, read back and whole"
             )
         return 0
 
-    return subcommand.run("backup", lambda: fetch_backup(options, back_up, is_local=options.local))
+    return subcommand.run(
+        "backup", lambda: fetch_backup(options, write_file, is_local=options.local)
+    )
 
 
-def describe_backup(told: Description) -> str:
-    """What a copy of one group holds, and from which node it comes."""
-    slots = told.get("slots", ALL_SLOTS)
-    of_slots = "" if slots == ALL_SLOTS else f" of the slots {slots}"
-    return f"{told['keys']} keys{of_slots} as of entry {told['index']}, from {told['node']}"
+def describe_backup(description: Description) -> str:
+    """Summarize one shard's backup: key count, hash slots, log index and source node."""
+    slots = description.get("slots", ALL_SLOTS)
+    slots_text = "" if slots == ALL_SLOTS else f" of the slots {slots}"
+    return f"{description['keys']} keys{slots_text} as of entry {description['index']}, from {description['node']}"
 
 
 def fetch_backup(
-    options: Namespace, take: BackupConsumer, *, is_local: bool = False, is_dump: bool = False
+    options: Namespace, consume: BackupConsumer, *, is_local: bool = False, is_dump: bool = False
 ) -> int:
-    """Have all data of a cluster taken, again if a node is lost meanwhile.
+    """Stream a snapshot of every shard to `consume`, and return its exit code.
+
+    Start over, a limited number of times, if a node or leader is lost. With `is_local`, fetch only
+    the addressed node's data, without a read barrier. With `is_dump`, request the RDB format.
 
     Raises:
-        Failed: no node gives it.
+        Failed: No node could provide the data.
     """
-    access = subcommand.load_credentials(options)
-    subcommand.connect(options.address, access).close()  # what is wrong there is told at once
-    words = [word for word, is_said in (("LOCAL", is_local), ("RDB", is_dump)) if is_said]
+    credentials = subcommand.load_credentials(options)
+    subcommand.connect(options.address, credentials).close()  # fail at once on a wrong address
+    flags = [flag for flag, is_set in (("LOCAL", is_local), ("RDB", is_dump)) if is_set]
 
     def fetch_once() -> int:
+        """Connect to a node of each shard, begin the backups, and pass them to `consume`."""
         with ExitStack() as connections:
-            sources = [connections.enter_context(subcommand.connect(options.address, access))]
+            sources = [connections.enter_context(subcommand.connect(options.address, credentials))]
             if not is_local:
-                groups = parse_other_shards(subcommand.fetch_info(sources[0]))
+                shards = parse_other_shards(subcommand.fetch_info(sources[0]))
                 sources += [
-                    connections.enter_context(_connect_to_shard(one, access)) for one in groups
+                    connections.enter_context(_connect_to_shard(shard, credentials))
+                    for shard in shards
                 ]
-                followers = [_connect_to_follower(source, access) or source for source in sources]
+                followers = [
+                    _connect_to_follower(source, credentials) or source for source in sources
+                ]
                 sources = [connections.enter_context(source) for source in followers]
-            for source in sources:  # all groups freeze their data at about the same moment
-                source.send([subcommand.make_request("RAFT", "BACKUP", "BEGIN", *words)])
+            for source in sources:  # so that all shards take their snapshots at about the same time
+                source.send([subcommand.make_request("RAFT", "BACKUP", "BEGIN", *flags)])
             descriptions = [_receive_description(source) for source in sources]
             if not is_local:
                 _check_slots(descriptions)
-            return take(descriptions, _fetch_chunks(sources))
+            return consume(descriptions, _fetch_chunks(sources))
 
     for _ in range(ATTEMPTS_MAX - 1):
         with suppress(NoLeaderYet, Unreachable):
@@ -103,38 +115,45 @@ def fetch_backup(
     return fetch_once()
 
 
-def _connect_to_shard(group: Shard, access: Credentials) -> Client:
+def _connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
+    """Connect to the first reachable node of `shard`."""
     try:
-        if group.nodes:
-            return subcommand.connect(group.nodes.values(), access)
-        raise Failed(f"no node is known for the slots {group.slots}")
+        if shard.nodes:
+            return subcommand.connect(shard.nodes.values(), credentials)
+        raise Failed(f"no node is known for the slots {shard.slots}")
     except Unreachable as unreachable:
-        raise Unreachable(f"the group of the slots {group.slots}: {unreachable}") from unreachable
+        raise Unreachable(f"the group of the slots {shard.slots}: {unreachable}") from unreachable
 
 
 def _check_slots(descriptions: Sequence[Description]) -> None:
-    """Each slot must be in exactly one copy: a group may have divided since the first node was asked."""
+    """Raise `NoLeaderYet` unless the shards' snapshots cover each hash slot exactly once.
+
+    A shard may have split since the list of shards was fetched.
+    """
     slots = [
         slot
-        for told in descriptions
-        for slot in parse_slot_range(str(told.get("slots", ALL_SLOTS)))
+        for description in descriptions
+        for slot in parse_slot_range(str(description.get("slots", ALL_SLOTS)))
     ]
     if sorted(slots) != list(range(SLOT_COUNT)):
         raise NoLeaderYet("a group is being divided: try again in a moment")
 
 
-def _connect_to_follower(first: Client, access: Credentials) -> Client | None:
-    """A connection to a member that does not lead, and so has time; None if that is the first."""
-    told = subcommand.fetch_info(first)
-    if told.get("raft_role") != "leader":
+def _connect_to_follower(node: Client, credentials: Credentials) -> Client | None:
+    """If `node` is the leader, connect to a healthy follower, to keep the load off the leader.
+
+    Return None if `node` is not the leader, or no follower is reachable.
+    """
+    info = subcommand.fetch_info(node)
+    if info.get("raft_role") != "leader":
         return None
-    for member in parse_members(told, first.address):
+    for member in parse_members(info, node.address):
         address = parse_address(member.address)
-        is_other = member.node_id != told["node_id"] and member.member_role != "dividing"
-        if member.link != "up" or not is_other or address is None:
+        is_candidate = member.node_id != info["node_id"] and member.member_role != "dividing"
+        if member.link != "up" or not is_candidate or address is None:
             continue
         with suppress(Failed):
-            client = Client(address, access)
+            client = Client(address, credentials)
             if subcommand.fetch_info(client).get("node_id") == member.node_id:
                 return client
             client.close()
@@ -142,19 +161,22 @@ def _connect_to_follower(first: Client, access: Credentials) -> Client | None:
 
 
 def _receive_description(source: Client) -> Description:
-    """Read the answer to RAFT BACKUP BEGIN."""
+    """Receive the reply to RAFT BACKUP BEGIN, and return its fields with an ISO 8601 `time`."""
     (reply,) = source.receive(1)
     if isinstance(reply, ErrorReply) and reply.message.startswith(_OLD_NODE_ERRORS):
         raise Failed(f"the node at {source.address} is of a Leto that has none: upgrade it")
     if isinstance(reply, ErrorReply):
-        is_passing = reply.message.startswith(("CLUSTERDOWN", "LOADING"))
-        raise (NoLeaderYet if is_passing else Failed)(f"{source.address} answers: {reply.message}")
-    told = _parse_fields(reply)
-    taken = datetime.fromtimestamp(int(told["unix_ms"]) // 1000, UTC)
-    return {**told, "time": taken.isoformat().replace("+00:00", "Z")}
+        is_transient = reply.message.startswith(("CLUSTERDOWN", "LOADING"))
+        raise (NoLeaderYet if is_transient else Failed)(
+            f"{source.address} answers: {reply.message}"
+        )
+    fields = _parse_fields(reply)
+    taken_at = datetime.fromtimestamp(int(fields["unix_ms"]) // 1000, UTC)
+    return {**fields, "time": taken_at.isoformat().replace("+00:00", "Z")}
 
 
 def _parse_fields(reply: Reply) -> Mapping[str, str | int]:
+    """Convert a flat RESP2 array of names and values to a dict."""
     assert isinstance(reply, tuple), "RESP2 has no maps"
     names, values = reply[::2], reply[1::2]
     return {
@@ -165,21 +187,24 @@ def _parse_fields(reply: Reply) -> Mapping[str, str | int]:
 
 
 def _fetch_chunks(sources: Sequence[Client]) -> Iterator[tuple[int, bytes]]:
-    """Ask the groups in turns: a node gives up a copy for which no client asks."""
-    size_bytes, shown_at, is_shown = 0, time.monotonic(), sys.stderr.isatty()
+    """Yield (shard index, chunk) pairs from all sources, showing progress on a terminal.
+
+    The sources are read round-robin, because a node abandons a backup that is not being read.
+    """
+    size_bytes, progress_printed_at, is_terminal = 0, time.monotonic(), sys.stderr.isatty()
     unfinished = deque(enumerate(sources))
     while unfinished:
-        number, source = unfinished.popleft()
-        piece = source.execute_checked("RAFT", "BACKUP", "NEXT")
-        if piece is None:
+        shard_index, source = unfinished.popleft()
+        chunk = source.execute_checked("RAFT", "BACKUP", "NEXT")
+        if chunk is None:
             continue
-        unfinished.append((number, source))
-        if not isinstance(piece, bytes):
+        unfinished.append((shard_index, source))
+        if not isinstance(chunk, bytes):
             raise Unreachable(f"{source.address} does not answer as a node of Leto does")
-        size_bytes += len(piece)
-        yield number, piece
-        if is_shown and time.monotonic() - shown_at > _PROGRESS_EVERY_S:
-            shown_at = time.monotonic()
+        size_bytes += len(chunk)
+        yield shard_index, chunk
+        if is_terminal and time.monotonic() - progress_printed_at > _PROGRESS_EVERY_S:
+            progress_printed_at = time.monotonic()
             print(f"\r{size_bytes / 1e6:.0f} MB ", end="", file=sys.stderr, flush=True)
-    if is_shown:
+    if is_terminal:
         print("\r", end="", file=sys.stderr)

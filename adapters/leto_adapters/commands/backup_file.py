@@ -1,15 +1,17 @@
-"""The file of a backup: one line about it, a snapshot of the state machine, a checksum of all that.
+"""The backup file format: a header line, state machine snapshots, and a checksum.
 
-Responsible for its bytes, and for there being a whole file of that name or none. The first line is
-text, so that `head -1` shows what the file is:
+The header is text, so `head -1` identifies the file. In format 1, one snapshot follows it:
 
     leto-backup 1 {"index": 1234, "time": "2026-01-31T04:00:00Z", ...}
 
-The last 32 bytes of the file are the SHA-256 of everything before them. The backup of a cluster with several groups has
-format 2. Its first line lists the groups, and the pieces of their snapshots follow in any order:
+A cluster with several shards uses format 2. The header lists the shards, and the chunks of their
+snapshots follow, interleaved:
 
     leto-backup 2 [{"slots": "0-8191", "index": 1234, ...}, {"slots": "8192-16383", ...}]
-    the group's place in that list (2 bytes) | the size of the piece (4 bytes) | the piece
+    shard index in that list (2 bytes) | chunk size (4 bytes) | chunk
+
+In both formats, the last 32 bytes are the SHA-256 of everything before them. The file is written
+atomically, so an incomplete backup never has the final name.
 """
 
 import json
@@ -40,120 +42,128 @@ _CHUNK_BYTES: Final = 1 << 20
 
 @attrs.frozen(kw_only=True)
 class Backup:
-    """The snapshot of one group, in a file that was read through and found whole."""
+    """One shard's snapshot in a backup file whose checksum has been verified."""
 
     path: Path
     description: Description
-    shard_index: int  # its place among the groups of the file
-    size_bytes: int  # of the snapshot
-    checksum: int  # CRC-32 of it, as a node's log wants it
+    shard_index: int  # its position in the header's list of shards
+    size_bytes: int  # the size of the snapshot
+    checksum: int  # the snapshot's CRC-32, which a node's log records
 
     def read_chunks(self) -> Iterator[bytes]:
-        """The bytes of the snapshot."""
+        """Yield the bytes of this shard's snapshot in chunks."""
         with self.path.open("rb") as file:
-            line = file.readline(_LINE_BYTES_MAX)
+            header = file.readline(_LINE_BYTES_MAX)
             yield from (
-                piece for number, piece in _read_chunks(file, line) if number == self.shard_index
+                chunk
+                for shard_index, chunk in _read_chunks(file, header)
+                if shard_index == self.shard_index
             )
 
 
 def write_backup(
-    path: Path, descriptions: Sequence[Description], pieces: Iterable[tuple[int, bytes]]
+    path: Path, descriptions: Sequence[Description], chunks: Iterable[tuple[int, bytes]]
 ) -> Sequence[Backup]:
-    """Write the file aside, read it back, and only then give it its name. Each piece comes with the number of its group.
+    """Write a backup to a temporary file, verify it, and rename it to `path`.
+
+    `chunks` yields (shard index, chunk) pairs. Return the backup of each shard.
 
     Raises:
-        Failed: it did not come back as it was written.
-        OSError: it cannot be written.
+        Failed: Verification failed.
+        OSError: The file cannot be written.
     """
-    with atomic_write(path) as (file, aside):
-        whole = sha256()
-        for data in _encode_backup(descriptions, pieces):
+    with atomic_write(path) as (file, temporary_path):
+        checksum = sha256()
+        for data in _encode_backup(descriptions, chunks):
             file.write(data)
-            whole.update(data)
-        file.write(whole.digest())
+            checksum.update(data)
+        file.write(checksum.digest())
         file.flush()
-        written = read_backup(aside)
-    return [attrs.evolve(backup, path=path) for backup in written]
+        backups = read_backup(temporary_path)
+    return [attrs.evolve(backup, path=path) for backup in backups]
 
 
 def _encode_backup(
-    descriptions: Sequence[Description], pieces: Iterable[tuple[int, bytes]]
+    descriptions: Sequence[Description], chunks: Iterable[tuple[int, bytes]]
 ) -> Iterator[bytes]:
+    """Yield the bytes of a backup file, except for the final checksum."""
     if len(descriptions) == 1:
         yield _SINGLE_SHARD_MAGIC + json.dumps(descriptions[0]).encode() + b"\n"
-        yield from (piece for _, piece in pieces)
+        yield from (chunk for _, chunk in chunks)
         return
     yield _MULTI_SHARD_MAGIC + json.dumps(descriptions).encode() + b"\n"
-    for number, piece in pieces:
-        yield _CHUNK_HEADER.pack(number, len(piece)) + piece
+    for shard_index, chunk in chunks:
+        yield _CHUNK_HEADER.pack(shard_index, len(chunk)) + chunk
 
 
 @contextmanager
 def atomic_write(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
-    """Give a file its name only when it is written and synced; until then there is the old one."""
+    """Yield a temporary file and its path; on success, sync it and rename it to `path`."""
     try:
         descriptor, name = mkstemp(prefix=f"{path.name}.", suffix=".partial", dir=path.parent)
-        aside = Path(name)  # only its owner may read the file
+        temporary_path = Path(name)  # `mkstemp` makes the file readable only by its owner
         try:
             with os.fdopen(descriptor, "wb") as file:
-                yield file, aside
+                yield file, temporary_path
                 file.flush()
                 os.fsync(descriptor)
-            aside.replace(path)
+            temporary_path.replace(path)
         finally:
-            aside.unlink(missing_ok=True)
+            temporary_path.unlink(missing_ok=True)
     except OSError as error:
-        error.filename = str(path)  # the name that the user knows
+        error.filename = str(path)  # report the user's path, not the temporary one
         raise
     sync_directory(path.absolute().parent)
 
 
 def read_backup(path: Path) -> Sequence[Backup]:
-    """Read all of a file; return the backup of each group in it.
+    """Verify a backup file, and return the backup of each shard in it.
 
     Raises:
-        Failed: it is not a backup, or not as it was written.
-        OSError: it cannot be read.
+        Failed: The file is not a backup, or is corrupt.
+        OSError: The file cannot be read.
     """
     with path.open("rb") as file:
-        line = file.readline(_LINE_BYTES_MAX)
-        if not line.startswith((_SINGLE_SHARD_MAGIC, _MULTI_SHARD_MAGIC)) or not line.endswith(
+        header = file.readline(_LINE_BYTES_MAX)
+        if not header.startswith((_SINGLE_SHARD_MAGIC, _MULTI_SHARD_MAGIC)) or not header.endswith(
             b"\n"
         ):
             raise Failed(f"{path} is not a backup that this Leto can read")
-        whole = sha256(line)
-        for _, piece in _read_chunks(file, _SINGLE_SHARD_MAGIC):
-            whole.update(piece)
-        if file.read() != whole.digest():
+        file_checksum = sha256(header)
+        for _, chunk in _read_chunks(file, _SINGLE_SHARD_MAGIC):
+            file_checksum.update(chunk)
+        if file.read() != file_checksum.digest():
             raise Failed(f"{path} is damaged: its checksum does not match; take another backup")
-        told = json.loads(line[len(_SINGLE_SHARD_MAGIC) :])
-        descriptions = [told] if line.startswith(_SINGLE_SHARD_MAGIC) else told
+        header_json = json.loads(header[len(_SINGLE_SHARD_MAGIC) :])
+        descriptions = [header_json] if header.startswith(_SINGLE_SHARD_MAGIC) else header_json
         sizes, checksums = [0] * len(descriptions), [0] * len(descriptions)
-        file.seek(len(line))
-        for number, piece in _read_chunks(file, line):
-            sizes[number] += len(piece)
-            checksums[number] = crc32(piece, checksums[number])
+        file.seek(len(header))
+        for shard_index, chunk in _read_chunks(file, header):
+            sizes[shard_index] += len(chunk)
+            checksums[shard_index] = crc32(chunk, checksums[shard_index])
     return [
         Backup(
             path=path,
             description=description,
-            shard_index=number,
-            size_bytes=sizes[number],
-            checksum=checksums[number],
+            shard_index=shard_index,
+            size_bytes=sizes[shard_index],
+            checksum=checksums[shard_index],
         )
-        for number, description in enumerate(descriptions)
+        for shard_index, description in enumerate(descriptions)
     ]
 
 
-def _read_chunks(file: BinaryIO, first_line: bytes) -> Iterator[tuple[int, bytes]]:
-    """The pieces between the first line, which has been read, and the checksum; each with the number of its group."""
+def _read_chunks(file: BinaryIO, header: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield (shard index, chunk) pairs from the current file position up to the checksum.
+
+    `header` selects the format: only format 2 has chunk headers.
+    """
     end = os.fstat(file.fileno()).st_size - _CHECKSUM_BYTES
-    while (rest := end - file.tell()) > 0:
-        number, size_bytes = 0, min(rest, _CHUNK_BYTES)
-        if first_line.startswith(_MULTI_SHARD_MAGIC):
-            number, size_bytes = _CHUNK_HEADER.unpack(file.read(_CHUNK_HEADER.size))
-        piece = file.read(size_bytes)
-        if size_bytes and not piece:
-            return  # the file has become shorter
-        yield number, piece
+    while (remaining_bytes := end - file.tell()) > 0:
+        shard_index, size_bytes = 0, min(remaining_bytes, _CHUNK_BYTES)
+        if header.startswith(_MULTI_SHARD_MAGIC):
+            shard_index, size_bytes = _CHUNK_HEADER.unpack(file.read(_CHUNK_HEADER.size))
+        chunk = file.read(size_bytes)
+        if size_bytes and not chunk:
+            return  # the file was truncated while being read
+        yield shard_index, chunk

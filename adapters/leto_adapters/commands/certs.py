@@ -1,7 +1,8 @@
-"""`leto certs DIR [name or address ...]`: certificates of a cluster's own.
+"""`leto certs DIR [name or address ...]`: create a private CA and certificates for a cluster.
 
-Responsible for a CA, a certificate for nodes and one for clients. In a directory that has a CA
-of this command, that one signs new ones. An organization with its own CA needs none of this.
+The command writes a CA, one certificate for all nodes, and one for clients. If the directory
+already has a CA from this command, that CA signs the new certificates. An organization with its own
+CA does not need this command.
 """
 
 import re
@@ -25,7 +26,7 @@ try:
         load_pem_private_key,
     )
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-except ImportError:  # an extra
+except ImportError:  # an optional dependency
     HAS_LIBRARY = False
 else:
     HAS_LIBRARY = True
@@ -33,14 +34,14 @@ else:
 _CA_NAME: Final = "Leto CA"
 _CA_VALIDITY: Final = timedelta(days=3650)
 _CLOCK_SKEW: Final = timedelta(hours=1)
-# Apple's clients accept none that last longer than 825 days, the first and the last second included.
+# Apple's clients reject certificates valid for more than 825 days, counting both end seconds.
 _CERTIFICATE_VALIDITY: Final = timedelta(days=825, seconds=-1) - _CLOCK_SKEW
 _LOCAL_NAMES: Final = ("localhost", "127.0.0.1", "::1")
 _HOST_PATTERN: Final = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*\.?", re.ASCII)
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command; the result is the exit code."""
+    """Run `leto certs` and return the exit code."""
     parser = Parser("certs")
     parser.add_argument(
         "directory", type=Path, help="folder for the files; created if it does not exist"
@@ -56,13 +57,14 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _create_and_print(directory: Path, names: Sequence[str]) -> int:
+    """Create the certificates, print how to use them, and return exit code 0."""
     if not HAS_LIBRARY:
         raise Failed(
             "the package cryptography is missing: in a checkout of Leto, run `pip install '.[certs]'`"
         )
-    until = create_certificates(directory, names)
+    expires_at = create_certificates(directory, names)
     print(
-        f"Valid until {until:%Y-%m-%d}. Start every node with\n"
+        f"Valid until {expires_at:%Y-%m-%d}. Start every node with\n"
         f"    -tls-cert {directory}/node.crt -tls-key {directory}/node.key"
         f" -tls-ca {directory}/ca.crt\n"
         f"and connect with\n"
@@ -73,6 +75,7 @@ def _create_and_print(directory: Path, names: Sequence[str]) -> int:
 
 
 def _parse_host(name: str) -> str:
+    """Validate a command-line argument that must be a host name or an IP address."""
     if _HOST_PATTERN.fullmatch(name) or _parse_ip_address(name) is not None:
         return name
     raise ArgumentTypeError(f"{name!r} is neither the name of a host nor an address")
@@ -86,51 +89,57 @@ def _parse_ip_address(name: str) -> IPv4Address | IPv6Address | None:
 
 
 def create_certificates(directory: Path, names: Sequence[str]) -> datetime:
-    """Write the files; until when the certificates are valid.
+    """Write node and client certificates, and a CA if there is none; return their expiry time.
 
     Raises:
-        OSError: the directory cannot be used.
-        Failed: it holds other certificates.
+        OSError: The directory cannot be used.
+        Failed: The directory holds certificates that this command did not create.
     """
-    reached_at = [_subject_alt_name(name) for name in dict.fromkeys([*_LOCAL_NAMES, *names])]
+    alt_names = [_subject_alt_name(name) for name in dict.fromkeys([*_LOCAL_NAMES, *names])]
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    authority_key, authority_ends = _load_or_create_ca(directory)
-    until = min(datetime.now(UTC) + _CERTIFICATE_VALIDITY, authority_ends)
-    server, client = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
-    of_node = x509.ExtendedKeyUsage([server, client]), x509.SubjectAlternativeName(reached_at)
-    for who, extensions in (("node", of_node), ("client", (x509.ExtendedKeyUsage([client]),))):
+    ca_key, ca_expires_at = _load_or_create_ca(directory)
+    expires_at = min(datetime.now(UTC) + _CERTIFICATE_VALIDITY, ca_expires_at)
+    server_auth, client_auth = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+    node_extensions = (
+        x509.ExtendedKeyUsage([server_auth, client_auth]),
+        x509.SubjectAlternativeName(alt_names),
+    )
+    for subject, extensions in (
+        ("node", node_extensions),
+        ("client", (x509.ExtendedKeyUsage([client_auth]),)),
+    ):
         key = ec.generate_private_key(ec.SECP256R1())
-        _write_atomically(directory / f"{who}.key", _encode_private_key(key))
+        _write_atomically(directory / f"{subject}.key", _encode_private_key(key))
         _write_atomically(
-            directory / f"{who}.crt",
-            _sign_certificate(f"Leto {who}", key, until, extensions, authority_key),
+            directory / f"{subject}.crt",
+            _sign_certificate(f"Leto {subject}", key, expires_at, extensions, ca_key),
         )
-    return until
+    return expires_at
 
 
 def _load_or_create_ca(directory: Path) -> "tuple[ec.EllipticCurvePrivateKey, datetime]":
-    """The key of the directory's CA, made if there is none, and when its time ends."""
-    file, key_file = directory / "ca.crt", directory / "ca.key"
-    if file.exists():
-        known = x509.load_pem_x509_certificate(file.read_bytes())
-        known_key = load_pem_private_key(key_file.read_bytes(), password=None)
-        if known.subject == _x509_name(_CA_NAME) and isinstance(
-            known_key, ec.EllipticCurvePrivateKey
+    """Return the private key and expiry time of the directory's CA, creating it if necessary."""
+    certificate_file, key_file = directory / "ca.crt", directory / "ca.key"
+    if certificate_file.exists():
+        certificate = x509.load_pem_x509_certificate(certificate_file.read_bytes())
+        existing_key = load_pem_private_key(key_file.read_bytes(), password=None)
+        if certificate.subject == _x509_name(_CA_NAME) and isinstance(
+            existing_key, ec.EllipticCurvePrivateKey
         ):
-            return known_key, known.not_valid_after_utc
+            return existing_key, certificate.not_valid_after_utc
         raise Failed(f"the CA in {directory} is another one: choose another directory")
     for name in ("ca.key", "node.crt", "node.key", "client.crt", "client.key"):
         if (directory / name).exists():
             raise Failed(f"{directory} has {name}, but no ca.crt: choose another directory")
-    key, until = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC) + _CA_VALIDITY
+    key, expires_at = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC) + _CA_VALIDITY
     _write_atomically(key_file, _encode_private_key(key))
     _write_atomically(
-        file,
+        certificate_file,
         _sign_certificate(
-            _CA_NAME, key, until, (x509.BasicConstraints(ca=True, path_length=0),), key
+            _CA_NAME, key, expires_at, (x509.BasicConstraints(ca=True, path_length=0),), key
         ),
     )
-    return key, until
+    return key, expires_at
 
 
 def _subject_alt_name(name: str) -> "x509.GeneralName":
@@ -145,16 +154,19 @@ def _x509_name(name: str) -> "x509.Name":
 def _sign_certificate(
     name: str,
     key: "ec.EllipticCurvePrivateKey",
-    until: datetime,
+    expires_at: datetime,
     extensions: "Sequence[x509.ExtensionType]",
-    authority_key: "ec.EllipticCurvePrivateKey",
+    ca_key: "ec.EllipticCurvePrivateKey",
 ) -> bytes:
-    """A certificate in PEM, with all that strict clients (Python 3.13) look for."""
-    is_authority = key is authority_key
+    """Return a PEM certificate for `key`, signed with `ca_key`.
+
+    It has all extensions that strict clients, such as Python 3.13, require.
+    """
+    is_ca = key is ca_key
     usage = x509.KeyUsage(
-        digital_signature=not is_authority,
-        key_cert_sign=is_authority,
-        crl_sign=is_authority,
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,
@@ -169,18 +181,18 @@ def _sign_certificate(
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(datetime.now(UTC) - _CLOCK_SKEW)
-        .not_valid_after(until)
+        .not_valid_after(expires_at)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key()),
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()),
             critical=False,
         )
     )
     for extension in extensions:
         is_critical = isinstance(extension, x509.BasicConstraints)
         builder = builder.add_extension(extension, critical=is_critical)
-    return builder.sign(authority_key, hashes.SHA256()).public_bytes(Encoding.PEM)
+    return builder.sign(ca_key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
 def _encode_private_key(key: "ec.EllipticCurvePrivateKey") -> bytes:
@@ -188,9 +200,9 @@ def _encode_private_key(key: "ec.EllipticCurvePrivateKey") -> bytes:
 
 
 def _write_atomically(path: Path, content: bytes) -> None:
-    """Write a file, all of it or nothing; a key is for its owner alone, a certificate for all."""
-    new = path.with_name(f"{path.name}.new")
-    new.unlink(missing_ok=True)
-    new.touch(mode=0o600 if path.suffix == ".key" else 0o644, exist_ok=False)
-    new.write_bytes(content)
-    new.replace(path)
+    """Replace a file atomically. A `.key` file is readable only by its owner."""
+    temporary_path = path.with_name(f"{path.name}.new")
+    temporary_path.unlink(missing_ok=True)
+    temporary_path.touch(mode=0o600 if path.suffix == ".key" else 0o644, exist_ok=False)
+    temporary_path.write_bytes(content)
+    temporary_path.replace(path)

@@ -1,6 +1,6 @@
-"""`leto check`: whether the data of a stopped node, or a backup, is whole.
+"""`leto check`: verify a backup file, or the data directory of a stopped node.
 
-Responsible for the words. Everything is read, and judged as a start of the node would.
+A directory is read completely, with the same checks as at a node's startup.
 """
 
 import json
@@ -23,41 +23,42 @@ from leto_adapters.commands.subcommand import Failed
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Say what a directory holds; 0 if it is whole."""
+    """Run `leto check`; print a summary and return 0 if the data is intact."""
     parser = subcommand.Parser("check")
     parser.add_path("path", "data directory of a stopped node, or a backup", "DIR")
     parser.add_switch("--json", "print JSON, for programs")
     options = parser.parse_args(arguments)
 
-    def work() -> int:
+    def check() -> int:
         path: Path = options.path
-        found = _check_backup(path) if path.is_file() else check_directory(path)
+        summary = _check_backup(path) if path.is_file() else check_directory(path)
         if options.json:
-            print(json.dumps(found, indent=2))
+            print(json.dumps(summary, indent=2))
         else:
             print(f"{path} is whole.")
-            for name, value in found.items():
+            for name, value in summary.items():
                 print(f"{name.replace('_', ' '):<14}{_format_value(value)}")
         return 0
 
-    return subcommand.run("check", work)
+    return subcommand.run("check", check)
 
 
 def _check_backup(path: Path) -> Mapping[str, object]:
+    """Verify a backup file and return a summary of its contents."""
     descriptions = [backup.description for backup in read_backup(path)]
     if len(descriptions) == 1:
         return descriptions[0]
     return {
         "time": descriptions[0]["time"],
-        "groups": [describe_backup(told) for told in descriptions],
+        "groups": [describe_backup(description) for description in descriptions],
     }
 
 
 def check_directory(path: Path) -> Mapping[str, object]:
-    """Read all that is in a data directory.
+    """Verify the log and snapshot in a data directory, and return a summary of them.
 
     Raises:
-        Failed: something is damaged, there is no node, or it runs.
+        Failed: The data is corrupt or missing, or a node is using the directory.
     """
     with open_stopped_directory(path) as directory:
         outcome = read_log(directory).outcome
@@ -65,18 +66,19 @@ def check_directory(path: Path) -> Mapping[str, object]:
             raise Failed(f"{path} is damaged: {outcome}")
         if outcome.head is None:
             raise Failed(f"{path} holds no data of a node")
-        mark = outcome.head.snapshot
-        machine = None if mark is None else read_snapshot(directory, mark)
+        snapshot = outcome.head.snapshot
+        machine = None if snapshot is None else read_snapshot(directory, snapshot)
     if isinstance(machine, Corrupt):
         raise Failed(f"{path} is damaged: {machine}")
     return _describe_node(outcome, machine)
 
 
 def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Mapping[str, object]:
+    """Summarize a recovered log and its snapshot, as the fields that `leto check` prints."""
     head = recovered.head
     assert head is not None, "there is a node"
-    mark = head.snapshot
-    found: dict[str, object] = {
+    snapshot = head.snapshot
+    summary: dict[str, object] = {
         "node": head.identity.name,
         "node_id": f"{head.identity.node_id:016x}",
         "cluster_id": f"{head.cluster_id:016x}",
@@ -86,19 +88,19 @@ def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Map
         ],
         "term": head.hard_state.current_term,
         "last_entry": head.last_index,
-        "first_entry": 1 if mark is None else mark.before_log.index + 1,
+        "first_entry": 1 if snapshot is None else snapshot.before_log.index + 1,
         "segments": [segment_name(segment.number) for segment in recovered.segments],
     }
-    if mark is not None and has_file(mark):
-        found["snapshot"] = _describe_snapshot(mark, machine)
+    if snapshot is not None and has_file(snapshot):
+        summary["snapshot"] = _describe_snapshot(snapshot, machine)
     if recovered.dropped_tail is not None:
-        found["torn_end"] = f"{recovered.dropped_tail}; it was never synced, and a start drops it"
-    return found
+        summary["torn_end"] = f"{recovered.dropped_tail}; it was never synced, and a start drops it"
+    return summary
 
 
-def _describe_snapshot(mark: SnapshotMark, machine: KeyValueMachine | None) -> str:
+def _describe_snapshot(snapshot: SnapshotMark, machine: KeyValueMachine | None) -> str:
     keys = "" if machine is None else f", {machine.key_count} keys"
-    return f"up to entry {mark.last_included.index}{keys}, {mark.size_bytes} bytes"
+    return f"up to entry {snapshot.last_included.index}{keys}, {snapshot.size_bytes} bytes"
 
 
 def _format_value(value: object) -> str:

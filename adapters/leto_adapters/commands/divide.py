@@ -1,7 +1,8 @@
-"""`leto divide`: some members of a group become a new group, which owns half of the data.
+"""`leto divide`: split a shard, so that some members form a new shard with half of the data.
 
-Responsible for the checks before a division, and for its steps: `RAFT ROLE name LEARNER` for each node, `RAFT WEIGH`,
-`RAFT DIVIDE`. The command keeps no state. It looks at the cluster before each step, so a repeated command continues.
+After checking the preconditions, the command sends `RAFT ROLE name LEARNER` for each node, then
+`RAFT WEIGH` to find the split point, then `RAFT DIVIDE`. It inspects the cluster before each step
+and stores no state, so running it again resumes an interrupted split.
 """
 
 import sys
@@ -25,13 +26,13 @@ from leto_adapters.commands.shards import (
 from leto_adapters.commands.status import format_size
 from leto_adapters.commands.subcommand import Failed, Unreachable
 
-CROSSSLOT_WINDOW_S: Final = 86_400  # commands across slots that are older do not count
+CROSSSLOT_WINDOW_S: Final = 86_400  # older cross-slot commands do not prevent a split
 
 _CROSSSLOT_FIELD_PREFIX: Final = "crossslot_"
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Divide a group; 0 when both groups serve and have deleted the keys of the other."""
+    """Split a shard; return 0 once both shards serve and have deleted each other's keys."""
     parser = subcommand.Parser("divide")
     parser.add_argument(
         "names", nargs="+", metavar="NAME", help="the members that become the new group"
@@ -50,20 +51,27 @@ def main(arguments: Sequence[str]) -> int:
     if len(set(options.names)) < len(options.names):
         parser.error("name each node once")
 
-    def work() -> int:
-        access = subcommand.load_credentials(options)
-        leaders = LeaderFinder(options.address, access)
+    def split() -> int:
+        credentials = subcommand.load_credentials(options)
+        leaders = LeaderFinder(options.address, credentials)
         retry_until_done(
             _Split(leaders, options.names, options.slot, is_checked=options.anyway).run_next_step
         )
         return 0
 
-    return subcommand.run("divide", work)
+    return subcommand.run("divide", split)
 
 
 @attrs.define
 class _Split:
-    """One run of the command."""
+    """A split in progress, in which the members `names` become a new shard.
+
+    Attributes:
+        leaders: Finds the leader of each shard.
+        names: The members of the new shard.
+        first_slot: The new shard's first hash slot, or None until it is chosen.
+        is_checked: Whether the check for cross-slot commands has passed or is to be skipped.
+    """
 
     leaders: LeaderFinder
     names: Sequence[str]
@@ -71,17 +79,17 @@ class _Split:
     is_checked: bool = attrs.field(kw_only=True)
 
     def run_next_step(self) -> None:
-        """Do the next step. Return only when the division has ended.
+        """Perform the next step of the split, and return only if the split is complete.
 
         Raises:
-            NotYet: there are more steps.
-            Failed: the division is not possible.
+            RetryLater: More steps remain.
+            Failed: The split is not possible.
         """
         leader = self.leaders.find_for_member(self.names[0])
         if leader.first_slot and set(leader.members) == set(self.names):
             self._check_finished(leader)
             return
-        if any(set(group.nodes) == set(self.names) for group in parse_other_shards(leader.info)):
+        if any(set(shard.nodes) == set(self.names) for shard in parse_other_shards(leader.info)):
             raise RetryLater("waiting until the new group has a leader")
         self._check_preconditions(leader)
         for name in self.names:
@@ -93,32 +101,33 @@ class _Split:
         raise RetryLater("waiting until the new group has a leader")
 
     def _check_preconditions(self, leader: Leader) -> None:
+        """Raise `Failed` if the shard cannot split, or if clients rely on cross-slot commands."""
         if "slots" not in leader.info:
             raise Failed(
                 f"{leader.info['name']} cannot divide: it needs Leto 0.3 or newer, and keys"
             )
-        strangers = [name for name in self.names if name not in leader.members]
-        if strangers:
+        non_members = [name for name in self.names if name not in leader.members]
+        if non_members:
             raise Failed(
-                f"{strangers[0]} is not in the group of {self.names[0]}: start it with -join {leader.address}"
+                f"{non_members[0]} is not in the group of {self.names[0]}: start it with -join {leader.address}"
             )
-        roles = [
+        remaining_roles = [
             fields["role"] for name, fields in leader.members.items() if name not in self.names
         ]
-        if "voter" not in roles:
+        if "voter" not in remaining_roles:
             raise Failed("no voter would stay: name only the nodes of the new group")
         if self.is_checked:
             return
-        told = list(self._fetch_member_infos(leader))
-        crossings = _describe_crossslot_commands(told)
-        if crossings:
+        infos = list(self._fetch_member_infos(leader))
+        crossslot_commands = _describe_crossslot_commands(infos)
+        if crossslot_commands:
             raise Failed(
-                f"applications have used keys of several slots in one command in the last day: {crossings}."
+                f"applications have used keys of several slots in one command in the last day: {crossslot_commands}."
                 " After a division, these commands get CROSSSLOT. Give their keys a common {hash tag}, or"
                 " repeat with --anyway"
             )
         self.is_checked = True
-        if any(one.get("writes") in {"refuse", "readonly"} for one in told):
+        if any(info.get("writes") in {"refuse", "readonly"} for info in infos):
             print(
                 "note: only clients of Redis Cluster follow MOVED, and they need -writes moved."
                 " All other clients need -writes forward",
@@ -126,7 +135,7 @@ class _Split:
             )
 
     def _fetch_member_infos(self, leader: Leader) -> Iterator[InfoFields]:
-        """Each node counts the commands of its own clients."""
+        """Yield the INFO of each reachable member, since each counts only its own clients."""
         for fields in leader.members.values():
             address = parse_address(fields["client_address"])
             if address is not None:
@@ -134,6 +143,7 @@ class _Split:
                     yield subcommand.fetch_info_at(address, leader.access)
 
     def _find_split_point(self, leader: Leader) -> int:
+        """Get the hash slot that halves the data from the leader; print the plan and return it."""
         match leader.execute("RAFT", "WEIGH"):
             case (_, int(slot), _, int(lower_bytes), _, int(upper_bytes)):
                 first, last = leader.slots.split("-")
@@ -145,31 +155,37 @@ class _Split:
                 return slot
         raise Failed(f"{leader.address} does not answer as a node of Leto does")
 
-    def _check_finished(self, new: Leader) -> None:
-        """Wait until the old group has removed the nodes, and both have deleted the keys of the other."""
+    def _check_finished(self, new_leader: Leader) -> None:
+        """Print both shards if the split is complete, otherwise raise `RetryLater`.
+
+        It is complete when the old shard has removed the nodes that moved, and both shards have
+        deleted each other's keys.
+        """
         leaders = self.leaders.find_all()
-        before = [one for one in leaders if one.slots.endswith(f"-{new.first_slot - 1}")]
-        if not before:
+        old_leaders = [
+            leader for leader in leaders if leader.slots.endswith(f"-{new_leader.first_slot - 1}")
+        ]
+        if not old_leaders:
             raise RetryLater("waiting for a leader in the old group")
-        both = (before[0], new)
-        percent = min([int(leader.info["swept_percent"]) for leader in both])
-        if percent < 100:  # noqa: PLR2004 - all
+        both_leaders = (old_leaders[0], new_leader)
+        percent = min([int(leader.info["swept_percent"]) for leader in both_leaders])
+        if percent < 100:  # noqa: PLR2004 - 100 % means done
             raise RetryLater(f"both groups serve, and delete the keys of the other: {percent} %")
-        if waited_for := before[0].info["division_waits_for"]:
+        if pending_nodes := old_leaders[0].info["division_waits_for"]:
             raise RetryLater(
-                f"both groups serve; waiting until these nodes have moved: {waited_for}"
+                f"both groups serve; waiting until these nodes have moved: {pending_nodes}"
             )
-        for leader in both:
+        for leader in both_leaders:
             names = ", ".join(sorted(leader.members))
             print(f"slots {leader.slots}: {leader.info['keys']} keys at {names}")
 
 
-def _describe_crossslot_commands(told: Sequence[InfoFields]) -> str:
-    """The commands that have lately had keys of several slots, with how often."""
+def _describe_crossslot_commands(infos: Sequence[InfoFields]) -> str:
+    """List recent commands with keys in several hash slots, and their counts over all nodes."""
     calls: dict[str, int] = {}
-    for field, line in [item for one in told for item in one.items()]:
-        parts = parse_subfields(line) if field.startswith(_CROSSSLOT_FIELD_PREFIX) else None
-        if parts is not None and int(parts["seconds_ago"]) < CROSSSLOT_WINDOW_S:
+    for field, line in [item for info in infos for item in info.items()]:
+        stats = parse_subfields(line) if field.startswith(_CROSSSLOT_FIELD_PREFIX) else None
+        if stats is not None and int(stats["seconds_ago"]) < CROSSSLOT_WINDOW_S:
             name = field.removeprefix(_CROSSSLOT_FIELD_PREFIX).upper()
-            calls[name] = calls.get(name, 0) + int(parts["calls"])
+            calls[name] = calls.get(name, 0) + int(stats["calls"])
     return ", ".join([f"{name} ({count})" for name, count in sorted(calls.items())])

@@ -1,7 +1,7 @@
-"""`leto export`: one file with all keys of a running cluster, that redis-server loads.
+"""`leto export`: write all keys of a running cluster to an RDB file that redis-server can load.
 
-Responsible for that file. It is fetched as a backup is (`leto_adapters.commands.backup`), in the form
-that `leto.kv.rdb` writes: to go back to Redis, or for the tools that people have for its dumps.
+The data is fetched like a backup (see `leto_adapters.commands.backup`), but the nodes encode it
+with `leto.kv.rdb`. Use it to migrate back to Redis, or with tools that analyze RDB files.
 """
 
 import sys
@@ -21,13 +21,12 @@ from leto_adapters.commands.subcommand import quote_arg
 LISTED_KEYS_MAX: Final = 20
 
 _CHUNK_BYTES: Final = 1 << 20
-_SUBEXPIRY_FIELD: Final = (
-    ",subexpiry="  # in INFO, and behind it how many hashes have fields that expire
-)
+# In INFO keyspace: the number of hashes with expiring fields.
+_SUBEXPIRY_FIELD: Final = ",subexpiry="
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Write a dump; 0 if the file is there."""
+    """Run `leto export`; return 0 once the file has been written."""
     parser = subcommand.Parser("export")
     parser.add_path(
         "file",
@@ -37,48 +36,51 @@ def main(arguments: Sequence[str]) -> int:
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
 
-    def write(descriptions: Sequence[Description], pieces: Iterator[tuple[int, bytes]]) -> int:
+    def write_files(
+        descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]
+    ) -> int:
         paths = [options.file]
-        if len(descriptions) > 1:  # as in Redis Cluster, where each master has a dump of its own
+        if len(descriptions) > 1:  # one file per shard, as with the masters of Redis Cluster
             paths = [
-                options.file.with_stem(f"{options.file.stem}.{one['slots']}")
-                for one in descriptions
+                options.file.with_stem(f"{options.file.stem}.{description['slots']}")
+                for description in descriptions
             ]
         with ExitStack() as stack:
             files = [stack.enter_context(atomic_write(path)) for path in paths]
-            for number, piece in pieces:
-                files[number][0].write(piece)
+            for shard_index, chunk in chunks:
+                files[shard_index][0].write(chunk)
             if len(files) > 1 or _has_expiring_fields(options):
-                for file, aside in files:
+                for file, temporary_path in files:
                     file.flush()
-                    _warn_about_expiring_fields(aside)
+                    _warn_about_expiring_fields(temporary_path)
         for path, description in zip(paths, descriptions, strict=True):
             print(
                 f"{path}: {describe_backup(description)}; {path.stat().st_size} bytes. Users are not in it"
             )
         return 0
 
-    return subcommand.run("export", lambda: fetch_backup(options, write, is_dump=True))
+    return subcommand.run("export", lambda: fetch_backup(options, write_files, is_dump=True))
 
 
 def _has_expiring_fields(options: Namespace) -> bool:
+    """Return whether the addressed node's INFO reports any hash with expiring fields."""
     with closing(
         subcommand.connect(options.address, subcommand.load_credentials(options))
     ) as client:
-        told = subcommand.fetch_info(client)
+        info = subcommand.fetch_info(client)
     counts = [
-        value.partition(_SUBEXPIRY_FIELD)[2] for name, value in told.items() if name[:2] == "db"
+        value.partition(_SUBEXPIRY_FIELD)[2] for name, value in info.items() if name[:2] == "db"
     ]
     return any(count not in {"", "0"} for count in counts)
 
 
 def _warn_about_expiring_fields(path: Path) -> None:
-    """Name the keys of a dump that older servers cannot load."""
+    """Warn about hashes with expiring fields in an RDB file: Redis before 7.4 cannot load them."""
     names: list[str] = []
     count = 0
     with path.open("rb") as file:
-        pieces = iter(lambda: file.read(_CHUNK_BYTES), b"")
-        for item in read_dump(RdbInput(pieces, is_checksum_verified=True)):
+        chunks = iter(lambda: file.read(_CHUNK_BYTES), b"")
+        for item in read_dump(RdbInput(chunks, is_checksum_verified=True)):
             if not isinstance(item, Key) or not isinstance(item.value, ChunkedCollection):
                 continue
             if item.value.kind is ExpiringHash:

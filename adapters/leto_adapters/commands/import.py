@@ -1,6 +1,6 @@
-"""`leto import`: all that a redis-server has, into a running cluster.
+"""`leto import`: copy the data of a Redis server, or of its files, into a running cluster.
 
-Responsible for what is asked for. How data comes and goes is `leto_adapters.importing`'s business.
+This module parses the arguments and chooses the method; `leto_adapters.importing` does the work.
 """
 
 import os
@@ -31,16 +31,16 @@ DEFAULT_PAUSE_S: Final = 60
 
 @attrs.frozen
 class Origin:
-    """The redis-server to be read."""
+    """The Redis server to import from, as parsed from a `redis://` URL."""
 
     address: Address
     access: Credentials
     is_tls: bool
-    database: int | None  # None: all
+    database: int | None  # None means all databases
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Copy keys; 0 if all were taken."""
+    """Run `leto import`; return 0 if no key was skipped."""
     parser = subcommand.Parser("import")
     parser.add_argument(
         "origin",
@@ -77,44 +77,44 @@ def main(arguments: Sequence[str]) -> int:
     if options.pause < 0:
         parser.error(f"--pause {options.pause} is not a time to wait")
 
-    def work() -> int:
-        access = subcommand.load_credentials(options)
+    def run_import() -> int:
+        credentials = subcommand.load_credentials(options)
         origin: Origin | Path = options.origin
         report = Report()
         if isinstance(origin, Path):
             with closing(DataFiles(origin)) as files:
                 has_writes = check_files(files, report, skips_unknown=options.skip_unknown)
-                with closing(_connect_to_target(options, access, report)) as target:
+                with closing(_connect_to_target(options, credentials, report)) as target:
                     write_files(files, target, report, has_writes=has_writes)
         else:
-            with closing(_connect_to_target(options, access, report)) as target:
+            with closing(_connect_to_target(options, credentials, report)) as target:
                 server = Server(origin.address, _origin_credentials(origin, options))
                 _copy_from_server(server, target, report, origin.database, options)
         return report.print_result()
 
-    return subcommand.run("import", work)
+    return subcommand.run("import", run_import)
 
 
-def _connect_to_target(options: Namespace, access: Credentials, report: Report) -> Target:
-    """The cluster, which is empty unless the operator says otherwise."""
-    target = Target(options.address, access, report.record_skipped)
-    there = target.key_count()
-    if there and not options.replace:
+def _connect_to_target(options: Namespace, credentials: Credentials, report: Report) -> Target:
+    """Connect to the destination cluster, which must be empty unless `--replace` was given."""
+    target = Target(options.address, credentials, report.record_skipped)
+    key_count = target.key_count()
+    if key_count and not options.replace:
         target.close()
-        raise Failed(f"the cluster has {there} keys: say --replace to write over them")
+        raise Failed(f"the cluster has {key_count} keys: say --replace to write over them")
     return target
 
 
 def _copy_from_server(
     server: Server, target: Target, report: Report, database: int | None, options: Namespace
 ) -> None:
-    """Follow a running server, or copy its keys."""
+    """Replicate from a running server if `--follow` is given and allowed, else copy key by key."""
     if options.follow:
         try:
             LiveImport(server, target, report, options.pause).run()
-        except PsyncRejected as refused:
+        except PsyncRejected as error:
             report.print_message(
-                f"{refused}. So its keys are copied one by one: let no application write there"
+                f"{error}. So its keys are copied one by one: let no application write there"
             )
         else:
             return
@@ -124,6 +124,7 @@ def _copy_from_server(
 
 
 def _parse_origin(text: str) -> Origin | Path:
+    """Parse the source argument: a `redis://` or `rediss://` URL, or else a file path."""
     if "://" not in text:
         return Path(text)
     try:
@@ -131,18 +132,19 @@ def _parse_origin(text: str) -> Origin | Path:
         port, path = url.port or REDIS_PORT, url.path.strip("/")
     except ValueError as error:
         raise ArgumentTypeError(f"{text!r} is not an address: {error}") from error
-    is_number = not path or (path.isascii() and path.isdigit())
-    if url.scheme not in {"redis", "rediss"} or not url.hostname or not is_number:
+    is_valid_database = not path or (path.isascii() and path.isdigit())
+    if url.scheme not in {"redis", "rediss"} or not url.hostname or not is_valid_database:
         raise ArgumentTypeError(f"{text!r} is not an address: write redis://10.0.0.1:{REDIS_PORT}")
     password = unquote(url.password or "") or os.environ.get("REDISCLI_AUTH", "")
-    access = Credentials(user=unquote(url.username or ""), password=password)
+    credentials = Credentials(user=unquote(url.username or ""), password=password)
     is_tls, database = url.scheme == "rediss", int(path) if path else None
-    return Origin(Address(url.hostname, port), access, is_tls, database)
+    return Origin(Address(url.hostname, port), credentials, is_tls, database)
 
 
 def _origin_credentials(origin: Origin, options: Namespace) -> Credentials:
+    """Return the source server's credentials, with a TLS context for a `rediss://` URL."""
     if not origin.is_tls:
         return origin.access
-    authority = options.from_cacert or options.cacert
-    tls = subcommand.tls_context(authority, options.from_cert, options.from_key)
+    ca_path = options.from_cacert or options.cacert
+    tls = subcommand.tls_context(ca_path, options.from_cert, options.from_key)
     return attrs.evolve(origin.access, tls=tls)

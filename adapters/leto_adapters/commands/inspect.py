@@ -1,7 +1,6 @@
-"""`leto inspect`: the entries of a stopped node's log, readably.
+"""`leto inspect`: print the log entries of a stopped node.
 
-Responsible for the text. Whatever bytes clients have written stay text: none of them reaches a
-terminal as a command to it.
+Client data is escaped, so it cannot inject control sequences into the terminal.
 """
 
 import json
@@ -22,7 +21,7 @@ _NO_LIMIT: Final = 1 << 30
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Print entries; 0 if the log is whole."""
+    """Run `leto inspect`; return 0 if the log is intact."""
     parser = subcommand.Parser("inspect")
     parser.add_path("path", "data directory of a stopped node", "DIR")
     parser.add_argument("--from", type=int, default=1, metavar="INDEX", help="first entry")
@@ -30,7 +29,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_switch("--json", "print a line of JSON for each entry")
     options = parser.parse_args(arguments)
 
-    def work() -> int:
+    def print_entries() -> int:
         with open_stopped_directory(options.path) as directory:
             log = read_log(directory)
         first, last = getattr(options, "from"), options.to
@@ -45,49 +44,52 @@ def main(arguments: Sequence[str]) -> int:
             raise Failed(f"{options.path} is damaged: {log.outcome}")
         return 0
 
-    return subcommand.run("inspect", work)
+    return subcommand.run("inspect", print_entries)
 
 
 def entry_to_json(entry: Entry) -> Mapping[str, object]:
-    r"""An entry for programs; bytes that are no UTF-8 are written as `\xff`."""
-    told: dict[str, object] = {"index": entry.id.index, "term": entry.id.term}
+    r"""Convert a log entry to JSON data. Bytes that are not UTF-8 are escaped, as in `\xff`."""
+    fields: dict[str, object] = {"index": entry.id.index, "term": entry.id.term}
     match entry.payload:
         case Command(data=data):
-            told["unix_ms"], requests = _decode_batch(data)
-            told["requests"] = [[_decode_arg(word) for word in request] for request in requests]
+            fields["unix_ms"], requests = _decode_batch(data)
+            fields["requests"] = [[_decode_arg(arg) for arg in request] for request in requests]
         case Configuration() as configuration:
-            told["members"] = [
+            fields["members"] = [
                 {"name": member.name, "role": member.role.value, "address": member.address}
                 for member in configuration.members
             ]
         case _:
-            pass  # a leader has begun its term
-    return told
+            pass  # a new leader's no-op entry
+    return fields
 
 
 def format_entry(entry: Entry) -> Iterator[str]:
-    """A line for each request of an entry: index, term, time, what was asked for."""
-    place = f"{entry.id.index} {entry.id.term}"
+    """Format a log entry as text, with one line per request: index, term, time and arguments."""
+    prefix = f"{entry.id.index} {entry.id.term}"
     match entry.payload:
         case Command(data=data):
             unix_ms, requests = _decode_batch(data)
             time = datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(timespec="milliseconds")
             for request in requests or [(b"time", b"passes")]:
-                yield f"{place} {time[:-6]}Z {' '.join(map(quote_arg, request))}"
+                yield f"{prefix} {time[:-6]}Z {' '.join(map(quote_arg, request))}"
         case Configuration() as configuration:
-            members = [f"{m.name}={m.role.value}@{m.address}" for m in configuration.members]
-            yield f"{place} members: {' '.join(members)}"
+            members = [
+                f"{member.name}={member.role.value}@{member.address}"
+                for member in configuration.members
+            ]
+            yield f"{prefix} members: {' '.join(members)}"
         case _:
-            yield f"{place} a leader begins its term"
+            yield f"{prefix} a leader begins its term"
 
 
 def _decode_batch(data: bytes) -> tuple[int, Sequence[Request]]:
-    """The time and the requests of an entry."""
+    """Return the timestamp (Unix milliseconds) and the requests of a command entry's data."""
     parser = RequestParser()
     for _, _, start, end in batch_spans(data):
         parser.feed(data[start:end])
     return decode_stamp(data), parser.take(_NO_LIMIT)
 
 
-def _decode_arg(word: bytes) -> str:
-    return word.decode("utf-8", "backslashreplace")
+def _decode_arg(arg: bytes) -> str:
+    return arg.decode("utf-8", "backslashreplace")

@@ -1,7 +1,7 @@
-"""`leto move`: a new node takes the place of a member, so that a group goes to other machines.
+"""`leto move`: replace a member of a shard with a new node, for example on another host.
 
-Responsible for the order of the steps: the old member leaves only when the new node has all data and the same role. The command
-keeps no state, so a repeated command continues.
+The old member is removed only after the new node has caught up and has the same role. The command
+stores no state, so running it again resumes an interrupted move.
 """
 
 from collections.abc import Sequence
@@ -17,11 +17,11 @@ from leto_adapters.commands.shards import (
 )
 from leto_adapters.commands.subcommand import Failed
 
-LAG_MAX: Final = 1_000  # entries: half a second of a busy cluster
+LAG_MAX: Final = 1_000  # log entries; about half a second of writes on a busy cluster
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Replace a member; 0 when the new node serves in its place."""
+    """Run `leto move`; return 0 once the new node has replaced the old member."""
     parser = subcommand.Parser("move")
     parser.add_argument("old", metavar="OLD", help="the name of the member that leaves")
     parser.add_argument(
@@ -32,51 +32,60 @@ def main(arguments: Sequence[str]) -> int:
     if options.old == options.new:
         parser.error("the new node needs a name of its own")
 
-    def work() -> int:
-        access = subcommand.load_credentials(options)
-        leaders = LeaderFinder(options.address, access)
+    def move() -> int:
+        credentials = subcommand.load_credentials(options)
+        leaders = LeaderFinder(options.address, credentials)
         retry_until_done(lambda: _run_next_step(leaders, options.old, options.new))
         return 0
 
-    return subcommand.run("move", work)
+    return subcommand.run("move", move)
 
 
-def _run_next_step(leaders: LeaderFinder, old: str, new: str) -> None:
-    """Do the next step. Return only when the old member has left."""
+def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
+    """Perform the next step of the move, raising `RetryLater` until the old member has left."""
     try:
-        leader = leaders.find_for_member(old)
+        leader = leaders.find_for_member(old_name)
     except NoSuchMember:
-        found = [one for one in leaders.find_all() if new in one.members]
-        if not found:
+        new_node_leaders = [
+            shard_leader for shard_leader in leaders.find_all() if new_name in shard_leader.members
+        ]
+        if not new_node_leaders:
             raise
-        names = ", ".join(sorted(found[0].members))
-        print(f"{old} is not a member any more. Slots {found[0].slots} are at {names}")
+        names = ", ".join(sorted(new_node_leaders[0].members))
+        print(
+            f"{old_name} is not a member any more. Slots {new_node_leaders[0].slots} are at {names}"
+        )
         return
-    if new not in leader.members:
-        if any(new in one.members for one in leaders.find_all()):
+    if new_name not in leader.members:
+        if any(new_name in shard_leader.members for shard_leader in leaders.find_all()):
             raise Failed(
-                f"{new} belongs to another group: LEAVE it, and start it empty with -join {leader.address}"
+                f"{new_name} belongs to another group: LEAVE it, and start it empty with -join {leader.address}"
             )
-        raise RetryLater(f"waiting for {new}: start it with leto -id {new} -join {leader.address}")
-    _prepare_replacement(leader, old, new)
-    if leader.info["name"] == old:
+        raise RetryLater(
+            f"waiting for {new_name}: start it with leto -id {new_name} -join {leader.address}"
+        )
+    _prepare_replacement(leader, old_name, new_name)
+    if leader.info["name"] == old_name:
         leader.execute("RAFT", "TRANSFER")
-        raise RetryLater(f"{old} hands its leadership over")
-    leader.execute("LEAVE", old)
-    raise RetryLater(f"{old} leaves")
+        raise RetryLater(f"{old_name} hands its leadership over")
+    leader.execute("LEAVE", old_name)
+    raise RetryLater(f"{old_name} leaves")
 
 
-def _prepare_replacement(leader: Leader, old: str, new: str) -> None:
-    """Give the new node the role and the priority of the old one, and wait until it has the data."""
-    leaving, coming = leader.members[old], leader.members[new]
-    role = "learner" if leaving["role"] == "learner" else "voter"
-    if coming["role"] not in {role, "joining"} or (coming["role"], role) == ("joining", "learner"):
-        leader.execute("RAFT", "ROLE", new, role)
-    if coming["priority"] != leaving["priority"]:
-        leader.execute("RAFT", "PRIORITY", new, leaving["priority"])
+def _prepare_replacement(leader: Leader, old_name: str, new_name: str) -> None:
+    """Give the new node the old one's role and priority; raise `RetryLater` until it catches up."""
+    old_member, new_member = leader.members[old_name], leader.members[new_name]
+    role = "learner" if old_member["role"] == "learner" else "voter"
+    if new_member["role"] not in {role, "joining"} or (new_member["role"], role) == (
+        "joining",
+        "learner",
+    ):
+        leader.execute("RAFT", "ROLE", new_name, role)
+    if new_member["priority"] != old_member["priority"]:
+        leader.execute("RAFT", "PRIORITY", new_name, old_member["priority"])
     commit_index = int(leader.info["commit_index"])
-    lag = commit_index - int(coming.get("match_index", commit_index))
-    if coming["link"] != "up":
-        raise RetryLater(f"waiting for a link to {new}")
-    if lag > LAG_MAX or coming["role"] != role:
-        raise RetryLater(f"waiting until {new} has all data: it is {lag} entries behind")
+    lag = commit_index - int(new_member.get("match_index", commit_index))
+    if new_member["link"] != "up":
+        raise RetryLater(f"waiting for a link to {new_name}")
+    if lag > LAG_MAX or new_member["role"] != role:
+        raise RetryLater(f"waiting until {new_name} has all data: it is {lag} entries behind")

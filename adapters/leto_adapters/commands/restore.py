@@ -1,8 +1,7 @@
-"""`leto restore`: from a backup to the first node of a new cluster.
+"""`leto restore`: create the data directory of a new single-node cluster from a backup.
 
-Responsible for a data directory that `leto` starts with as if the node had always been alone: of
-a new cluster, with an id of its own, and the backup as its only snapshot. Nodes of the old cluster
-and of the new one never listen to each other.
+The backup becomes the node's only snapshot. The cluster gets a new id, so its nodes and those of
+the old cluster reject each other's messages.
 """
 
 import os
@@ -34,7 +33,7 @@ from leto_adapters.disk import Files
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Make the data directory; 0 if a node can start with it."""
+    """Run `leto restore`; return 0 once the data directory is ready."""
     parser = subcommand.Parser("restore")
     parser.add_path("file", "a file from `leto backup`")
     parser.add_argument(
@@ -59,7 +58,7 @@ def main(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
 
-    def work() -> int:
+    def restore_and_report() -> int:
         backup = _select_backup(read_backup(options.file), options.slot)
         restore(backup, options.raftdir, options.id)
         print(
@@ -69,31 +68,33 @@ def main(arguments: Sequence[str]) -> int:
         slots = _slots_of(backup)
         missing = [part for part in (range(slots.start), range(slots.stop, SLOT_COUNT)) if part]
         if missing:
-            named = " and ".join([format_slot_range(part) for part in missing])
+            missing_text = " and ".join([format_slot_range(part) for part in missing])
             print(
-                f"This group has the slots {backup.description['slots']}. The slots {named} are missing until"
+                f"This group has the slots {backup.description['slots']}. The slots {missing_text} are missing until"
                 " you send RAFT MEET to this node, with the address of a node of another group"
             )
         return 0
 
-    return subcommand.run("restore", work)
+    return subcommand.run("restore", restore_and_report)
 
 
 def _slots_of(backup: Backup) -> range:
+    """Return the hash slots that a shard's backup covers."""
     return parse_slot_range(str(backup.description.get("slots", ALL_SLOTS)))
 
 
 def _select_backup(backups: Sequence[Backup], slot: int | None) -> Backup:
-    """The backup of the group that owns a slot."""
-    found = [backup for backup in backups if slot is None or slot in _slots_of(backup)]
-    if len(found) != 1:
+    """Return the backup of the shard that owns `slot`; None is allowed if there is only one."""
+    matches = [backup for backup in backups if slot is None or slot in _slots_of(backup)]
+    if len(matches) != 1:
         ranges = sorted([_slots_of(backup) for backup in backups], key=lambda slots: slots.start)
-        named = ", ".join([format_slot_range(slots) for slots in ranges])
-        raise Failed(f"{backups[0].path} has the slots {named}: choose one group with --slot")
-    return found[0]
+        ranges_text = ", ".join([format_slot_range(slots) for slots in ranges])
+        raise Failed(f"{backups[0].path} has the slots {ranges_text}: choose one group with --slot")
+    return matches[0]
 
 
 def _parse_node_name(name: str) -> Settings:
+    """Validate a node name, and return default settings with that name."""
     try:
         return Settings(name=name)
     except InvalidSettings as error:
@@ -101,11 +102,11 @@ def _parse_node_name(name: str) -> Settings:
 
 
 def restore(backup: Backup, path: Path, settings: Settings) -> None:
-    """Make a data directory of the backup.
+    """Create a data directory at `path` from a backup. On failure, leave the directory empty.
 
     Raises:
-        Failed: the directory has data, or the backup needs a newer Leto.
-        OSError: it cannot be written.
+        Failed: The directory is not empty, or the backup needs a newer release of Leto.
+        OSError: The directory cannot be written.
     """
     if int(backup.description["command_level"]) > COMMAND_LEVEL:
         raise Failed(f"{backup.path} was written by a newer Leto: restore it with that one")
@@ -114,13 +115,15 @@ def restore(backup: Backup, path: Path, settings: Settings) -> None:
     except DirectoryUnusable as error:
         raise Failed(str(error)) from error
     with closing(directory):
-        found = directory.files()
-        if found:
-            raise Failed(f"{path} is not empty, it has {found[0].name}: give another directory")
+        existing_files = directory.files()
+        if existing_files:
+            raise Failed(
+                f"{path} is not empty, it has {existing_files[0].name}: give another directory"
+            )
         try:
             _write_data_directory(backup, directory, settings)
         except BaseException:
-            # Half a directory is not a node: let it be empty again.
+            # Delete the partial data, so that no node starts from it.
             for file in directory.files():
                 with suppress(OSError):
                     os.unlink(file.name, dir_fd=directory.descriptor)
@@ -128,10 +131,11 @@ def restore(backup: Backup, path: Path, settings: Settings) -> None:
 
 
 def _write_data_directory(backup: Backup, directory: DataDirectory, settings: Settings) -> None:
+    """Write the backup as a snapshot file, and bootstrap a new cluster's log on top of it."""
     last_included = EntryId(term=1, index=int(backup.description["index"]))
-    name = snapshot_name(last_included)
-    content = SnapshotMark(
-        configuration=EMPTY_CONFIGURATION,  # there will be another one
+    file_name = snapshot_name(last_included)
+    snapshot = SnapshotMark(
+        configuration=EMPTY_CONFIGURATION,  # `bootstrap_log` supplies the real one
         last_included=last_included,
         before_log=last_included,
         size_bytes=backup.size_bytes,
@@ -139,19 +143,19 @@ def _write_data_directory(backup: Backup, directory: DataDirectory, settings: Se
     )
     with closing(Files(directory.descriptor)) as files:
         offset = 0
-        for piece in backup.read_chunks():
-            files.perform(WriteAt(name, offset, piece))
-            offset += len(piece)
-        files.perform(SyncFile(name))
-        opened = bootstrap_log(Recovered(), settings, random.SystemRandom(), content)
+        for chunk in backup.read_chunks():
+            files.perform(WriteAt(file_name, offset, chunk))
+            offset += len(chunk)
+        files.perform(SyncFile(file_name))
+        opened = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
         steps = opened.steps
         if int(backup.description["command_level"]) >= SHARDING_LEVEL:
-            # The backup may have a table of groups, in which the restored group needs its new id.
+            # The backup may contain a shard map, which must learn this shard's new cluster id.
             request = changes.restored_shard_command(
                 opened.log.cluster_id, time.time_ns() // 1_000_000
             )
             command = Command(encode_entry(0, [encode_request(request)]).joined())
-            first = Entry(EntryId(last_included.term, last_included.index + 1), command)
-            steps += opened.log.steps_for(Write(seq=1, entries=(first,)))
+            first_entry = Entry(EntryId(last_included.term, last_included.index + 1), command)
+            steps += opened.log.steps_for(Write(seq=1, entries=(first_entry,)))
         for step in steps:
             files.perform(step)

@@ -1,7 +1,7 @@
-"""The groups of a cluster, as a node's INFO names them, and orders to the leader of one group.
+"""Discovery of a cluster's shards from INFO, and admin commands to a shard's leader.
 
-Responsible for what `leto status`, `leto backup`, `leto divide` and `leto move` need to find all groups. A cluster that has not
-divided has one group.
+`leto status`, `leto backup`, `leto divide` and `leto move` use this module. A cluster that has
+never split has one shard.
 """
 
 import sys
@@ -20,9 +20,7 @@ from leto_adapters.commands import subcommand
 from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable
 
 ALL_SLOTS: Final = f"0-{SLOT_COUNT - 1}"
-PROGRESS_TIMEOUT_S: Final = (
-    600.0  # without any progress: a learner may have to load a large snapshot
-)
+PROGRESS_TIMEOUT_S: Final = 600.0  # generous, because a learner may have to load a large snapshot
 RETRY_S: Final = 0.1
 
 _PROGRESS_INTERVAL_S: Final = 1.0
@@ -40,130 +38,153 @@ InfoFields = Mapping[str, str]
 
 
 class RetryLater(Failed):
-    """The cluster is not ready for the next step; the message says what it waits for."""
+    """A signal that a step must be retried. The message says what it is waiting for."""
 
 
 @attrs.frozen(kw_only=True)
 class Shard:
-    """A group of nodes with a log of its own."""
+    """One Raft group of a sharded cluster: its hash slots and its nodes."""
 
-    slots: str  # first-last
-    nodes: Mapping[str, Address]  # client addresses by name; empty if the group has to be restored
+    slots: str  # as `first-last`
+    nodes: Mapping[str, Address]  # client addresses by name; empty if the shard is missing
 
 
-def numbered_fields(told: InfoFields, name: str) -> Iterator[str]:
-    """The fields `name0`, `name1` and so on."""
-    for number in count():
-        if f"{name}{number}" not in told:
+def numbered_fields(info: InfoFields, name: str) -> Iterator[str]:
+    """Yield the values of the INFO fields `name0`, `name1` and so on, until one is missing."""
+    for index in count():
+        if f"{name}{index}" not in info:
             return
-        yield told[f"{name}{number}"]
+        yield info[f"{name}{index}"]
 
 
 def parse_subfields(line: str) -> InfoFields:
-    """The parts of a field such as `name=id1,role=voter`."""
+    """Parse an INFO value such as `name=id1,role=voter` into a dict."""
     return dict([part.partition("=")[::2] for part in line.split(",")])
 
 
 def parse_slot_range(text: str) -> range:
-    """The slots that a text such as `0-8191` names."""
+    """Parse an inclusive range of hash slots such as `0-8191`. Empty text gives an empty range."""
     first, _, last = text.partition("-")
     return range(int(first), int(last) + 1) if last else range(0)
 
 
-def parse_other_shards(told: InfoFields) -> Sequence[Shard]:
-    """All groups except that of the node whose INFO this is, in the order of their slots."""
-    groups: list[Shard] = []
-    for fields in map(parse_subfields, numbered_fields(told, "group")):
-        named = [node.partition("@") for node in fields["nodes"].split(";")]
-        nodes = {name: address for name, _, text in named if (address := parse_address(text))}
+def parse_other_shards(info: InfoFields) -> Sequence[Shard]:
+    """Return the shards listed in a node's INFO, except its own, in the order of their slots."""
+    shards: list[Shard] = []
+    for fields in map(parse_subfields, numbered_fields(info, "group")):
+        name_address_pairs = [node.partition("@") for node in fields["nodes"].split(";")]
+        nodes = {
+            name: address
+            for name, _, text in name_address_pairs
+            if (address := parse_address(text))
+        }
         if fields["state"] != "own":
-            groups.append(Shard(slots=fields["slots"], nodes=nodes))
-    return groups
+            shards.append(Shard(slots=fields["slots"], nodes=nodes))
+    return shards
 
 
-def parse_member_fields(told: InfoFields) -> Mapping[str, InfoFields]:
-    """The members of the node's own group, by name."""
+def parse_member_fields(info: InfoFields) -> Mapping[str, InfoFields]:
+    """Return the fields of each member listed in a node's INFO, by member name."""
     return {
-        fields["name"]: fields for fields in map(parse_subfields, numbered_fields(told, "member"))
+        fields["name"]: fields for fields in map(parse_subfields, numbered_fields(info, "member"))
     }
 
 
 class LeaderFinder:
-    """Finds the leaders of a cluster's groups, also when the node that was asked first has left."""
+    """A locator of each shard's leader.
 
-    def __init__(self, addresses: Sequence[Address], access: Credentials) -> None:
+    It remembers all addresses that it learns, so it keeps working after the first node has left.
+    """
+
+    def __init__(self, addresses: Sequence[Address], credentials: Credentials) -> None:
         self._addresses = list(addresses)
-        self._access = access
-        subcommand.connect(addresses, access).close()  # a wrong address fails at once
+        self._access = credentials
+        subcommand.connect(addresses, credentials).close()  # fail at once on a wrong address
 
     def find_all(self) -> Sequence["Leader"]:
-        """The leader of each group that has one.
+        """Return the leader of each shard that currently has one.
 
         Raises:
-            NotYet: no node answers.
+            RetryLater: No node responds.
         """
-        told = self._fetch_info(self._addresses)
-        groups = [list(group.nodes.values()) for group in parse_other_shards(told)]
-        self._addresses += [one for nodes in groups for one in nodes if one not in self._addresses]
+        info = self._fetch_info(self._addresses)
+        other_shard_addresses = [list(shard.nodes.values()) for shard in parse_other_shards(info)]
+        self._addresses += [
+            address
+            for addresses in other_shard_addresses
+            for address in addresses
+            if address not in self._addresses
+        ]
         leaders: list[Leader] = []
-        for nodes in [None, *filter(None, groups)]:
+        for addresses in [None, *filter(None, other_shard_addresses)]:
             with suppress(RetryLater):
                 leaders.append(
-                    self._resolve_leader(told if nodes is None else self._fetch_info(nodes))
+                    self._resolve_leader(info if addresses is None else self._fetch_info(addresses))
                 )
         return leaders
 
     def find_for_member(self, name: str) -> "Leader":
-        """The leader of the group that has this member. While the member moves, that is the new group.
+        """Return the leader of the shard that has the member `name`.
+
+        During a split, the member is in both shards; return the leader of the new one.
 
         Raises:
-            NotYet: the group has no leader.
-            Failed: there is no such member.
+            RetryLater: The member was not found, but some shard has no leader.
+            NoSuchMember: No shard has such a member.
         """
         leaders = self.find_all()
-        found = [leader for leader in leaders if name in leader.members]
-        if found:
-            return max(found, key=lambda leader: leader.first_slot)
+        matches = [leader for leader in leaders if name in leader.members]
+        if matches:
+            return max(matches, key=lambda leader: leader.first_slot)
         if not leaders or len(leaders) < int(leaders[0].info.get("groups", 1)):
             raise RetryLater(f"waiting for a leader in the group of {name}")
         names = ", ".join(sorted([member for leader in leaders for member in leader.members]))
         raise NoSuchMember(f"no node is named '{name}': the members are {names}")
 
     def _fetch_info(self, addresses: Sequence[Address]) -> InfoFields:
-        """The INFO of the first of these nodes that knows a leader, or else answers."""
-        answers: list[InfoFields] = []
+        """Return the INFO of the first node that knows a leader, or else the first that responds.
+
+        Also remember the member addresses that the nodes report. Raise `RetryLater` if none
+        responds.
+        """
+        infos: list[InfoFields] = []
         for address in list(addresses):
             try:
-                answers.append(subcommand.fetch_info_at(address, self._access))
+                infos.append(subcommand.fetch_info_at(address, self._access))
             except Unreachable:
                 continue
-            known = [
-                parse_address(m["client_address"])
-                for m in parse_member_fields(answers[-1]).values()
+            member_addresses = [
+                parse_address(member["client_address"])
+                for member in parse_member_fields(infos[-1]).values()
             ]
-            self._addresses += [one for one in known if one and one not in self._addresses]
-            if answers[-1].get("leader_address"):
-                return answers[-1]
-        if not answers:
+            self._addresses += [
+                member_address
+                for member_address in member_addresses
+                if member_address and member_address not in self._addresses
+            ]
+            if infos[-1].get("leader_address"):
+                return infos[-1]
+        if not infos:
             raise RetryLater("waiting for a node that answers")
-        return answers[0]
+        return infos[0]
 
-    def _resolve_leader(self, told: InfoFields) -> "Leader":
-        address = parse_address(told.get("leader_address", ""))
-        if address is not None and told.get("raft_role") != "leader":
-            told = self._fetch_info([address])
-        if address is None or told.get("raft_role") != "leader":
+    def _resolve_leader(self, info: InfoFields) -> "Leader":
+        """Return the leader that a node's INFO names, once that node confirms that it leads."""
+        address = parse_address(info.get("leader_address", ""))
+        if address is not None and info.get("raft_role") != "leader":
+            info = self._fetch_info([address])
+        if address is None or info.get("raft_role") != "leader":
             raise RetryLater("waiting for a leader")
-        return Leader(address, self._access, told)
+        return Leader(address, self._access, info)
 
 
 class NoSuchMember(Failed):
-    """No group has a member of that name."""
+    """The error for a name that is not a member of any shard."""
 
 
 @attrs.frozen
 class Leader:
-    """The leader of a group, and its INFO."""
+    """The leader of a shard, with the INFO that it returned when it was found."""
 
     address: Address
     access: Credentials
@@ -171,29 +192,29 @@ class Leader:
 
     @property
     def members(self) -> Mapping[str, InfoFields]:
-        """The members of its group, by name."""
+        """The INFO fields of each member of the shard, by name."""
         return parse_member_fields(self.info)
 
     @property
     def slots(self) -> str:
-        """The slots of its group."""
+        """The shard's hash slots, as `first-last`."""
         return self.info.get("slots") or ALL_SLOTS
 
     @property
     def first_slot(self) -> int:
-        """The first slot of its group."""
+        """The shard's first hash slot."""
         return parse_slot_range(self.slots).start
 
-    def execute(self, *words: str | int) -> Reply:
-        """Send a command that may be repeated.
+    def execute(self, *args: str | int) -> Reply:
+        """Send the leader a command that is safe to repeat, and return its reply.
 
         Raises:
-            NotYet: the command may succeed later.
-            Failed: the leader refuses the command.
+            RetryLater: The leader is unreachable, or replied with a transient error.
+            Failed: The leader rejected the command.
         """
         try:
             with Client(self.address, self.access) as client:
-                reply = client.execute(*words)
+                reply = client.execute(*args)
         except Unreachable as unreachable:
             raise RetryLater(str(unreachable)) from unreachable
         if isinstance(reply, ErrorReply):
@@ -205,23 +226,23 @@ class Leader:
 
 
 def retry_until_done(step: Callable[[], None]) -> None:
-    """Repeat a step until it raises no `RetryLater`, and show what it waits for.
+    """Call `step` until it no longer raises `RetryLater`, printing what it is waiting for.
 
     Raises:
-        Failed: nothing has changed for a long time.
+        Failed: The reason for waiting has not changed for `PROGRESS_TIMEOUT_S`.
     """
-    reason, changed_at, shown_at = "", time.monotonic(), 0.0
+    reason, changed_at, printed_at = "", time.monotonic(), 0.0
     while True:
         try:
             step()
-        except RetryLater as waiting:
+        except RetryLater as error:
             now = time.monotonic()
-            if str(waiting) != reason:
-                reason, changed_at = str(waiting), now
+            if str(error) != reason:
+                reason, changed_at = str(error), now
             elif now - changed_at > PROGRESS_TIMEOUT_S:
-                raise Failed(f"{reason}; repeat this command to continue") from waiting
-            if changed_at > shown_at and now - shown_at >= _PROGRESS_INTERVAL_S:
-                shown_at = now
+                raise Failed(f"{reason}; repeat this command to continue") from error
+            if changed_at > printed_at and now - printed_at >= _PROGRESS_INTERVAL_S:
+                printed_at = now
                 print(reason, file=sys.stderr, flush=True)
             time.sleep(RETRY_S)
         else:

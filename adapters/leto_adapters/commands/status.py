@@ -1,7 +1,7 @@
-"""`leto status`: how a cluster is, as each of its members tells.
+"""`leto status`: report the health of a cluster.
 
-Responsible for asking one node for the groups and their members, then each member, and for what in their
-answers is a *problem*, which the exit code tells, and what deserves a *warning* only.
+The command gets the shards and members from one node (the seed), and then fetches each member's
+INFO. A *problem* makes the exit code non-zero; a *warning* is only printed.
 """
 
 import json
@@ -29,53 +29,53 @@ from leto_adapters.commands.subcommand import Credentials, Failed
 
 MEMBER_TIMEOUT_S: Final = 3.0
 PARALLEL_REQUESTS_MAX: Final = 16
-LAG_MAX: Final = 1_000  # entries: half a second of a busy cluster, whose members answer in turn
+LAG_MAX: Final = 1_000  # log entries; about half a second, as members are not queried at once
 
 
 @attrs.define(kw_only=True)
 class Member:
-    """A member: what the node that was asked first knows of it, and what it says itself."""
+    """A cluster member: the seed node's view of it, and its own INFO."""
 
     name: str
     node_id: str
     member_role: str  # voter, learner or joining
-    link: str  # from the node that was asked first
-    link_error: str  # why that node refuses a link; empty if it does not
-    address: str  # of its clients; empty if that is not known
+    link: str  # the state of the seed node's link to it
+    link_error: str  # why the seed node rejects the link; empty if it does not
+    address: str  # the client address; empty if unknown
     info: InfoFields = attrs.field(factory=dict[str, str])
-    error: str = ""  # why it has told nothing
+    error: str = ""  # why `info` could not be fetched
 
     @property
     def role(self) -> str:
-        """Its part in the cluster."""
-        own = self.info.get("raft_role", "")
-        return own if own == "leader" or self.member_role == "voter" else self.member_role
+        """The role to display: a voter's or leader's Raft state, otherwise the membership role."""
+        raft_role = self.info.get("raft_role", "")
+        return (
+            raft_role if raft_role == "leader" or self.member_role == "voter" else self.member_role
+        )
 
 
 @attrs.frozen(kw_only=True)
 class Report:
-    """What is known of a cluster."""
+    """The status of one shard, which is the whole cluster unless it has split."""
 
     cluster: str = ""
     leader: str = ""
-    last_index: int = 0  # up to where the log is committed, as far as any member knows
-    check_result: str = (
-        ""  # whether the members hold the same, and as of when; empty if that is not known
-    )
+    last_index: int = 0  # the highest commit index that any member reports
+    check_result: str = ""  # the result and time of the last consistency check, if known
     members: Sequence[Member] = ()
     problems: Sequence[str]
     warnings: Sequence[str] = ()
     slots: str = ALL_SLOTS
-    other_shards: Sequence[Shard] = ()  # the other groups of a cluster that has divided
+    other_shards: Sequence[Shard] = ()
 
     @property
     def leader_info(self) -> InfoFields:
-        """The INFO of the leader; empty if there is none."""
+        """The leader's INFO, or an empty dict if there is no leader."""
         return next((member.info for member in self.members if member.name == self.leader), {})
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Print the state of a cluster; 0 if it is well."""
+    """Run `leto status`; return 0 if there are no problems."""
     parser = subcommand.Parser("status")
     parser.add_argument(
         "target",
@@ -88,89 +88,101 @@ def main(arguments: Sequence[str]) -> int:
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
 
-    def work() -> int:
-        access = subcommand.load_credentials(options)
-        report = collect_report(options.target or options.address, access)
-        groups = [report, *[_collect_shard_report(group, access) for group in report.other_shards]]
-        groups.sort(key=lambda group: parse_slot_range(group.slots).start)
-        whole = _merge_reports(report, groups)
+    def print_status() -> int:
+        credentials = subcommand.load_credentials(options)
+        report = collect_report(options.target or options.address, credentials)
+        shard_reports = [
+            report,
+            *[_collect_shard_report(shard, credentials) for shard in report.other_shards],
+        ]
+        shard_reports.sort(key=lambda shard: parse_slot_range(shard.slots).start)
+        merged_report = _merge_reports(report, shard_reports)
         print(
-            json.dumps(report_to_json(whole, groups), indent=2)
+            json.dumps(report_to_json(merged_report, shard_reports), indent=2)
             if options.json
-            else format_report(whole, groups)
+            else format_report(merged_report, shard_reports)
         )
-        return subcommand.EXIT_FAILURE if whole.problems else 0
+        return subcommand.EXIT_FAILURE if merged_report.problems else 0
 
-    return subcommand.run("status", work)
+    return subcommand.run("status", print_status)
 
 
-def collect_report(addresses: Sequence[Address], access: Credentials) -> Report:
-    """Ask the first node that knows a leader, or else answers, then every member.
+def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Report:
+    """Build the report of one shard from the INFO of all its members.
+
+    The list of members comes from the seed: the first node that knows a leader, or failing that,
+    one that responds.
 
     Raises:
-        Failed: none answers, or it belongs to no cluster.
+        Failed: No node responds, or the seed is not in a cluster yet.
     """
-    with subcommand.connect(addresses, access) as client:
-        first, asked = subcommand.fetch_info(client), client.address
-    for address in [] if first.get("leader") else addresses:  # it may have started just now
+    with subcommand.connect(addresses, credentials) as client:
+        seed_info, seed_address = subcommand.fetch_info(client), client.address
+    for address in [] if seed_info.get("leader") else addresses:  # it may have only just started
         with suppress(Failed):
-            told = subcommand.fetch_info_at(address, access, MEMBER_TIMEOUT_S)
-            if told.get("leader"):
-                first, asked = told, address
+            info = subcommand.fetch_info_at(address, credentials, MEMBER_TIMEOUT_S)
+            if info.get("leader"):
+                seed_info, seed_address = info, address
                 break
-            if "member0" in told and "member0" not in first:
-                first, asked = told, address
-    members = parse_members(first, asked)
+            if "member0" in info and "member0" not in seed_info:
+                seed_info, seed_address = info, address
+    members = parse_members(seed_info, seed_address)
     if not members:
-        state = "is still starting" if first.get("loading") == "1" else "belongs to no cluster yet"
-        waits_for = first.get("waits_for")
-        raise Failed(f"the node at {asked} {state}" + (f": {waits_for}" if waits_for else ""))
+        state = (
+            "is still starting" if seed_info.get("loading") == "1" else "belongs to no cluster yet"
+        )
+        waits_for = seed_info.get("waits_for")
+        raise Failed(
+            f"the node at {seed_address} {state}" + (f": {waits_for}" if waits_for else "")
+        )
     if any(not member.address for member in members):
-        _find_missing_addresses(members, addresses, access)
+        _find_missing_addresses(members, addresses, credentials)
     with ThreadPoolExecutor(PARALLEL_REQUESTS_MAX) as threads:
-        list(threads.map(lambda member: _fetch_member_info(member, access), members))
+        list(threads.map(lambda member: _fetch_member_info(member, credentials), members))
     last_index = max([_int_field(member, "commit_index") or 0 for member in members])
     return Report(
-        cluster=first["cluster_id"],
+        cluster=seed_info["cluster_id"],
         leader=_leader_name(members),
         last_index=last_index,
         check_result=_latest_check_result(members),
         members=members,
-        problems=tuple(_find_problems(members, first["cluster_id"], last_index)),
+        problems=tuple(_find_problems(members, seed_info["cluster_id"], last_index)),
         warnings=tuple(_find_warnings(members)),
-        slots=first.get("slots") or ALL_SLOTS,
-        other_shards=parse_other_shards(first),
+        slots=seed_info.get("slots") or ALL_SLOTS,
+        other_shards=parse_other_shards(seed_info),
     )
 
 
-def _collect_shard_report(group: Shard, access: Credentials) -> Report:
-    """Ask the members of another group. If none answers, that is the group's problem."""
+def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
+    """Build the report of another shard; if it is unreachable, report that as its problem."""
     problem = "no node is known, so these slots are not served"
     try:
-        if group.nodes:
+        if shard.nodes:
             return attrs.evolve(
-                collect_report(list(group.nodes.values()), access), slots=group.slots
+                collect_report(list(shard.nodes.values()), credentials), slots=shard.slots
             )
-    except Failed as failed:
-        problem = str(failed)
-    return Report(problems=(problem,), slots=group.slots)
+    except Failed as error:
+        problem = str(error)
+    return Report(problems=(problem,), slots=shard.slots)
 
 
-def _merge_reports(asked: Report, groups: Sequence[Report]) -> Report:
-    """The report of the group that was asked, with the problems and warnings of all groups."""
-    if len(groups) == 1:
-        return asked
-    problems = [f"slots {group.slots}: {text}" for group in groups for text in group.problems]
-    warnings = dict.fromkeys([text for group in groups for text in group.warnings])
-    return attrs.evolve(asked, problems=problems, warnings=list(warnings))
+def _merge_reports(seed_report: Report, shard_reports: Sequence[Report]) -> Report:
+    """Return the seed shard's report, with the problems and warnings of all shards."""
+    if len(shard_reports) == 1:
+        return seed_report
+    problems = [
+        f"slots {shard.slots}: {text}" for shard in shard_reports for text in shard.problems
+    ]
+    warnings = dict.fromkeys([text for shard in shard_reports for text in shard.warnings])
+    return attrs.evolve(seed_report, problems=problems, warnings=list(warnings))
 
 
-def parse_members(told: InfoFields, asked: Address) -> Sequence[Member]:
-    """The members as a node's INFO names them; `asked` is where that node has answered."""
+def parse_members(info: InfoFields, node_address: Address) -> Sequence[Member]:
+    """Return the members listed in the INFO of the node at `node_address`, sorted by name."""
     members: list[Member] = []
-    for fields in parse_member_fields(told).values():
+    for fields in parse_member_fields(info).values():
         address = fields.get("client_address", "")
-        is_asked = fields["id"] == told["node_id"]
+        is_reporting_node = fields["id"] == info["node_id"]
         members.append(
             Member(
                 name=fields["name"],
@@ -178,51 +190,53 @@ def parse_members(told: InfoFields, asked: Address) -> Sequence[Member]:
                 member_role=fields["role"],
                 link=fields["link"],
                 link_error=fields.get("refused_for", ""),
-                address=address or (str(asked) if is_asked else ""),
-                info=told if is_asked else {},
+                address=address or (str(node_address) if is_reporting_node else ""),
+                info=info if is_reporting_node else {},
             )
         )
     return sorted(members, key=lambda member: member.name)
 
 
 def _find_missing_addresses(
-    members: Sequence[Member], addresses: Sequence[Address], access: Credentials
+    members: Sequence[Member], addresses: Sequence[Address], credentials: Credentials
 ) -> None:
-    """Look for members whose address the node does not know that was asked: older ones say none."""
+    """Fill in members' client addresses by querying the addresses that the user gave.
+
+    The seed may not know a member's address, because older releases do not announce it.
+    """
     for address in addresses:
         with suppress(Failed):
-            told = subcommand.fetch_info_at(address, access, MEMBER_TIMEOUT_S)
+            info = subcommand.fetch_info_at(address, credentials, MEMBER_TIMEOUT_S)
             for member in members:
-                if member.node_id == told.get("node_id"):
-                    member.address, member.info = str(address), told
-                elif not member.address and member.name == told.get("name"):
-                    member.address = str(
-                        address
-                    )  # `_fetch_member_info` says what is wrong with the node there
+                if member.node_id == info.get("node_id"):
+                    member.address, member.info = str(address), info
+                elif not member.address and member.name == info.get("name"):
+                    member.address = str(address)  # `_fetch_member_info` reports the mismatch
 
 
-def _fetch_member_info(member: Member, access: Credentials) -> None:
+def _fetch_member_info(member: Member, credentials: Credentials) -> None:
+    """Fetch a member's INFO into `member.info`, or record the failure in `member.error`."""
     if member.info:
-        return  # it was asked first
+        return  # already fetched
     address = parse_address(member.address)
     if address is None:
         member.error = "its address for clients is unknown, because the node that was asked has not reached it yet"
         return
     try:
-        told = subcommand.fetch_info_at(address, access, MEMBER_TIMEOUT_S)
-    except Failed as failed:
-        member.error = str(failed)
+        info = subcommand.fetch_info_at(address, credentials, MEMBER_TIMEOUT_S)
+    except Failed as error:
+        member.error = str(error)
         return
-    if told.get("node_id", member.node_id) == member.node_id:
-        member.info = told
-    elif told.get("name") == member.name:
+    if info.get("node_id", member.node_id) == member.node_id:
+        member.info = info
+    elif info.get("name") == member.name:
         member.error = f"the node at {member.address} has started without the data of {member.name}"
     else:
-        member.error = f"{member.address} is another node, {told.get('name')}"
+        member.error = f"{member.address} is another node, {info.get('name')}"
 
 
 def _latest_check_result(members: Sequence[Member]) -> str:
-    """The latest result of RAFT COMPARE."""
+    """Format the newest consistency check (RAFT COMPARE) result of any member; empty if none."""
     results = [
         (at_ms, member.info["compared"])
         for member in members
@@ -235,32 +249,34 @@ def _latest_check_result(members: Sequence[Member]) -> str:
 
 
 def _leader_name(members: Sequence[Member]) -> str:
-    leading = [member for member in members if member.role == "leader"]
-    leading.sort(key=lambda member: _int_field(member, "term") or 0)
-    return leading[-1].name if leading else ""
+    """Return the name of the member that leads in the highest term, or an empty string."""
+    leaders = [member for member in members if member.role == "leader"]
+    leaders.sort(key=lambda member: _int_field(member, "term") or 0)
+    return leaders[-1].name if leaders else ""
 
 
-# --- what is wrong -----------------------------------------------------------------------
+# --- problems and warnings ---------------------------------------------------------------
 
 
-def _find_problems(members: Sequence[Member], cluster: str, last_index: int) -> Iterator[str]:
+def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int) -> Iterator[str]:
+    """Yield a message for each condition that makes the shard unhealthy."""
     if not _leader_name(members):
         yield "the cluster has no leader, and refuses writes"
     yield from dict.fromkeys(filter(None, [member.info.get("two_clusters") for member in members]))
     for member in members:
-        told = member.info
+        info = member.info
         if member.error:
             yield f"{member.name}: {member.error}"
-        elif told.get("loading") == "1":
+        elif info.get("loading") == "1":
             yield f"{member.name} is still starting"
-        elif told.get("cluster_id") != cluster:
-            yield f"{member.name} belongs to another cluster, {told.get('cluster_id')}"
+        elif info.get("cluster_id") != cluster_id:
+            yield f"{member.name} belongs to another cluster, {info.get('cluster_id')}"
         elif member.link != "up":
             reason = f": {member.link_error}" if member.link_error else ""
             yield f"{member.name} has no link to the node that was asked{reason}"
-        elif (lag := _lag(member, last_index) or 0) > LAG_MAX:
+        elif (lag := _lag(member, commit_index) or 0) > LAG_MAX:
             yield f"{member.name} is {lag} log entries behind"
-        if told.get("aof_last_write_status") == "err":
+        if info.get("aof_last_write_status") == "err":
             yield f"the disk of {member.name} is full: make room"
         if (
             0
@@ -269,32 +285,33 @@ def _find_problems(members: Sequence[Member], cluster: str, last_index: int) -> 
         ):
             yield (
                 f"{member.name} holds as much data as -maxmemory allows, and refuses writes:"
-                f" {memory_remedy(derives=told.get('maxmemory_auto') == '1')}"
+                f" {memory_remedy(derives=info.get('maxmemory_auto') == '1')}"
             )
 
 
 def _find_warnings(members: Sequence[Member]) -> Iterator[str]:
+    """Yield a message for mixed versions, each node's own warnings, and missing passwords."""
     versions = sorted({member.info["leto_version"] for member in members if member.info})
     if len(versions) > 1:
         yield f"the members run different versions: {', '.join(versions)}"
-    told = [text for member in members for text in numbered_fields(member.info, "warning")]
-    yield from dict.fromkeys(told)  # several may say the same of the cluster
+    node_warnings = [text for member in members for text in numbered_fields(member.info, "warning")]
+    yield from dict.fromkeys(node_warnings)  # several nodes may report the same warning
     for member in members:
         if member.info.get("serves_everybody") == "1":
             yield f"{member.name} has no password: everybody who can reach {member.address} can read and change all data"
 
 
-# --- how it is shown ---------------------------------------------------------------------
+# --- output ------------------------------------------------------------------------------
 
 
-def report_to_json(report: Report, groups: Sequence[Report]) -> Mapping[str, object]:
-    """The report for programs. The fields outside of `groups` describe the group that was asked."""
+def report_to_json(report: Report, shard_reports: Sequence[Report]) -> Mapping[str, object]:
+    """Convert the reports to JSON data. Fields outside "groups" describe the seed's shard."""
     return {
         "healthy": not report.problems,
         "problems": report.problems,
         "warnings": report.warnings,
         **_shard_to_json(report),
-        "groups": [_shard_to_json(group) for group in groups],
+        "groups": [_shard_to_json(shard) for shard in shard_reports],
     }
 
 
@@ -322,45 +339,47 @@ def _shard_to_json(report: Report) -> Mapping[str, object]:
     }
 
 
-def format_report(report: Report, groups: Sequence[Report]) -> str:
-    """The report for people: a line for each group if there are several, a line for each member, then what is wrong."""
+def format_report(report: Report, shard_reports: Sequence[Report]) -> str:
+    """Format the reports as text: a table of shards if several, one of members, and problems."""
     lines: list[str] = []
-    if len(groups) > 1:
+    if len(shard_reports) > 1:
         header = ("SLOTS", "LEADER", "MEMBERS", "KEYS", "DATA", "REQUESTS/S")
-        lines += [*_format_table(header, [_shard_row(group) for group in groups]), ""]
+        lines += [*_format_table(header, [_shard_row(shard) for shard in shard_reports]), ""]
     lines += _format_table(
         ("NAME", "ROLE", "ADDRESS", "LINK", "LAG", "TERM", "DISK FREE", "MEMORY", "VERSION"),
-        [_member_row(member, group) for group in groups for member in group.members],
+        [_member_row(member, shard) for shard in shard_reports for member in shard.members],
     )
-    for group in groups:
-        if group.check_result:
-            of_group = f" of slots {group.slots}" if len(groups) > 1 else ""
-            lines.append(f"content{of_group}: {group.check_result}")
+    for shard in shard_reports:
+        if shard.check_result:
+            slots_text = f" of slots {shard.slots}" if len(shard_reports) > 1 else ""
+            lines.append(f"content{slots_text}: {shard.check_result}")
     lines += [f"problem: {problem}" for problem in report.problems]
     return "\n".join([*lines, *[f"warning: {warning}" for warning in report.warnings]])
 
 
-def _shard_row(group: Report) -> Sequence[object]:
-    told = group.leader_info
-    rates = [_int_field(member, "instantaneous_ops_per_sec") or 0 for member in group.members]
+def _shard_row(shard: Report) -> Sequence[object]:
+    """Return the cells of one shard's row in the table of shards."""
+    info = shard.leader_info
+    rates = [_int_field(member, "instantaneous_ops_per_sec") or 0 for member in shard.members]
     return (
-        group.slots,
-        group.leader,
-        ",".join([member.name for member in group.members]),
-        told.get("keys"),
-        format_size(int(told["used_memory_dataset"])) if told else None,
+        shard.slots,
+        shard.leader,
+        ",".join([member.name for member in shard.members]),
+        info.get("keys"),
+        format_size(int(info["used_memory_dataset"])) if info else None,
         sum(rates) if rates else None,
     )
 
 
-def _member_row(member: Member, group: Report) -> Sequence[object]:
+def _member_row(member: Member, shard: Report) -> Sequence[object]:
+    """Return the cells of one member's row in the table of members."""
     free_bytes = _int_field(member, "disk_free_bytes")
     return (
         member.name,
         member.role or ("down" if member.address else None),
         member.address,
         member.link,
-        _lag(member, group.last_index),
+        _lag(member, shard.last_index),
         _int_field(member, "term"),
         None if free_bytes is None or free_bytes < 0 else format_size(free_bytes),
         _format_memory_use(member),
@@ -369,31 +388,39 @@ def _member_row(member: Member, group: Report) -> Sequence[object]:
 
 
 def _format_table(header: Sequence[str], cells: Sequence[Sequence[object]]) -> list[str]:
+    """Return the lines of a left-aligned table, with "-" for empty cells."""
     rows = [header, *[["-" if cell in {None, ""} else str(cell) for cell in row] for row in cells]]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 def _format_memory_use(member: Member) -> str | None:
-    """What the process takes of the memory that it may have."""
-    taken, most = _int_field(member, "used_memory_rss"), _int_field(member, "total_system_memory")
-    return f"{100 * taken / most:.0f} %" if taken is not None and most else None
+    """Format a member's resident memory as a percentage of its limit; None if unknown."""
+    used_bytes, limit_bytes = (
+        _int_field(member, "used_memory_rss"),
+        _int_field(member, "total_system_memory"),
+    )
+    return (
+        f"{100 * used_bytes / limit_bytes:.0f} %"
+        if used_bytes is not None and limit_bytes
+        else None
+    )
 
 
 def format_size(size_bytes: int) -> str:
-    """A size as people read it."""
+    """Format a size with a binary unit, such as `1.5 MiB`."""
     size = float(size_bytes)
     for unit in ("B", "KiB", "MiB", "GiB"):
-        if size < 1024:  # noqa: PLR2004 - the ratio of the units
+        if size < 1024:  # noqa: PLR2004 - the factor between units
             return f"{size:.4g} {unit}"
         size /= 1024
     return f"{size:.4g} TiB"
 
 
-def _lag(member: Member, last_index: int) -> int | None:
-    """How many entries it has yet to apply."""
+def _lag(member: Member, commit_index: int) -> int | None:
+    """Return how many committed entries the member has not applied yet; None if unknown."""
     applied = _int_field(member, "last_applied")
-    return None if applied is None else last_index - applied
+    return None if applied is None else commit_index - applied
 
 
 def _int_field(member: Member, field: str) -> int | None:

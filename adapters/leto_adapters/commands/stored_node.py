@@ -1,7 +1,7 @@
-"""The data directory of a node that does not run: read as a start would, and not changed.
+"""Read-only access to the data directory of a stopped node.
 
-Responsible for keeping a node from starting meanwhile, for the reads that `leto.wal` asks for, and
-for whether the state machine can read the snapshot. What is damaged is said in the words of a start.
+A shared lock keeps a node from starting meanwhile. The log and the snapshot are read with the
+recovery code of `leto.wal`, so corruption is reported as it would be at startup.
 """
 
 import fcntl
@@ -21,12 +21,12 @@ from leto.wal import Corrupt, ReadAt, Recovered, Recovery, SnapshotReader, has_f
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import LOCK_FILE
 
-KV_SNAPSHOT_MAGIC = b"leto-kv"  # a snapshot of keys and values; a program's own machine has another
+KV_SNAPSHOT_MAGIC = b"leto-kv"  # snapshots of other state machines start differently
 
 
 @attrs.frozen(kw_only=True)
 class StoredLog:
-    """What the log holds; if it is damaged, `entries` are those before the damage."""
+    """The result of reading a log. If it is corrupt, `entries` holds the intact prefix."""
 
     outcome: Recovered | Corrupt
     entries: tuple[Entry, ...]
@@ -34,18 +34,18 @@ class StoredLog:
 
 @contextmanager
 def open_stopped_directory(path: Path) -> Iterator[int]:
-    """Open a data directory that no node uses, nor begins to use; yields its descriptor.
+    """Open and lock a data directory so that no node can start in it, and yield its descriptor.
 
     Raises:
-        Failed: a node runs there.
-        OSError: it cannot be read.
+        Failed: A node is running in the directory.
+        OSError: The directory cannot be read.
     """
-    with ExitStack() as opened:
+    with ExitStack() as exit_stack:
         directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        opened.callback(os.close, directory)
-        if LOCK_FILE in os.listdir(directory):  # noqa: PTH208 - the one that was opened
+        exit_stack.callback(os.close, directory)
+        if LOCK_FILE in os.listdir(directory):  # noqa: PTH208 - pathlib cannot list a descriptor
             lock = os.open(LOCK_FILE, os.O_RDONLY, dir_fd=directory)
-            opened.callback(os.close, lock)
+            exit_stack.callback(os.close, lock)
             try:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError as error:
@@ -54,9 +54,9 @@ def open_stopped_directory(path: Path) -> Iterator[int]:
 
 
 def read_log(directory: int) -> StoredLog:
-    """Read the log to its end, or to where it is damaged."""
-    with os.scandir(directory) as found:
-        files = [(file.name, file.stat().st_size) for file in found if file.is_file()]
+    """Read the log in the open `directory` up to its end or the first corruption."""
+    with os.scandir(directory) as listing:
+        files = [(file.name, file.stat().st_size) for file in listing if file.is_file()]
     recovery = Recovery(files, chunk_bytes=DEFAULT_RAFT_CONFIG.snapshot_chunk_bytes)
     while (step := recovery.step) is not None:
         recovery.feed(_perform_read(directory, step))
@@ -64,32 +64,36 @@ def read_log(directory: int) -> StoredLog:
     return StoredLog(outcome=recovery.outcome, entries=recovery.entries)
 
 
-def read_snapshot(directory: int, mark: SnapshotMark) -> KeyValueMachine | Corrupt | None:
-    """The keys of the snapshot; None if it is none of keys, or only names the founders."""
-    if not has_file(mark):
+def read_snapshot(directory: int, snapshot: SnapshotMark) -> KeyValueMachine | Corrupt | None:
+    """Verify a snapshot file and load it into a new key-value machine.
+
+    Return `Corrupt` if it is damaged. Return None if the snapshot has no file (it only holds the
+    bootstrap configuration), or belongs to another kind of state machine.
+    """
+    if not has_file(snapshot):
         return None
-    reader, machine, is_first = SnapshotReader(mark), KeyValueMachine(), True
-    has_keys = False
+    reader, machine, is_first_chunk = SnapshotReader(snapshot), KeyValueMachine(), True
+    is_key_value = False
     machine.begin_restore()
     try:
         while (step := reader.step) is not None:
-            piece = _perform_read(directory, step)
-            damage = reader.feed(piece)
+            chunk = _perform_read(directory, step)
+            damage = reader.feed(chunk)
             if damage is not None:
                 return damage
-            has_keys |= is_first and piece.startswith(KV_SNAPSHOT_MAGIC)
-            is_first = False
-            if has_keys:
-                machine.restore_chunk(piece)
-        if has_keys:
+            is_key_value |= is_first_chunk and chunk.startswith(KV_SNAPSHOT_MAGIC)
+            is_first_chunk = False
+            if is_key_value:
+                machine.restore_chunk(chunk)
+        if is_key_value:
             machine.finish_restore()
-    except SnapshotUnreadable as unreadable:
-        return Corrupt(snapshot_name(mark.last_included), 0, str(unreadable))
-    return machine if has_keys else None
+    except SnapshotUnreadable as error:
+        return Corrupt(snapshot_name(snapshot.last_included), 0, str(error))
+    return machine if is_key_value else None
 
 
 def latest_configuration(recovered: Recovered) -> Configuration:
-    """The members by the last word of the log."""
+    """Return the last configuration in the log, or else the one in the snapshot."""
     for entry in reversed(recovered.entries):
         if isinstance(entry.payload, Configuration):
             return entry.payload

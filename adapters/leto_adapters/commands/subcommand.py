@@ -1,8 +1,4 @@
-"""What the subcommands of `leto` share: flags, errors of one line, and a client.
-
-Responsible for how a subcommand reaches a node (address, password, TLS) and for asking it one
-command after the other. It blocks: a subcommand has nothing else to do meanwhile.
-"""
+"""Shared code of the `leto` subcommands: flags, one-line errors and a blocking Redis client."""
 
 import os
 import socket
@@ -26,34 +22,34 @@ from leto_adapters.options import read_options
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 PORT: Final = 5379
-DISPLAY_LENGTH_MAX: Final = 200  # of what is shown of a key or value
-REPLY_TIMEOUT_S: Final = 10.0  # a node answers within 4 s, if only that it could not
+DISPLAY_LENGTH_MAX: Final = 200  # characters printed of a key or value
+REPLY_TIMEOUT_S: Final = 10.0  # a node replies within 4 s, if only with an error
 
 _RECV_BYTES: Final = 1 << 20
 _CERT_EXPIRED_CODE: Final = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
 
 
 class Failed(Exception):
-    """The subcommand cannot do what it was asked; the message is one line that says what helps."""
+    """An error that ends a subcommand. The message is one line and suggests a remedy."""
 
 
 class Unreachable(Failed):
-    """No node answers there."""
+    """The error for a node that does not respond."""
 
 
-def run(name: str, work: Callable[[], int]) -> int:
-    """Do the work of a subcommand; its exit code. An error is one line."""
+def run(name: str, body: Callable[[], int]) -> int:
+    """Run the body of the subcommand `name` and return its exit code; print errors as one line."""
     try:
-        return work()
+        return body()
     except Failed as failed:
         print(f"leto {name}: {failed}", file=sys.stderr)
         return EXIT_FAILURE
-    except BrokenPipeError:  # such as `leto inspect DIR | head`: all is well, and no reader is left
+    except BrokenPipeError:  # the reader has exited, as in `leto inspect DIR | head`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_FAILURE
     except OSError as error:
-        where = "" if error.filename is None else f"{error.filename}: "
-        print(f"leto {name}: {where}{error.strerror or error}", file=sys.stderr)
+        path_prefix = "" if error.filename is None else f"{error.filename}: "
+        print(f"leto {name}: {path_prefix}{error.strerror or error}", file=sys.stderr)
         return EXIT_FAILURE
     except KeyboardInterrupt:
         print(f"leto {name}: interrupted", file=sys.stderr)
@@ -61,30 +57,30 @@ def run(name: str, work: Callable[[], int]) -> int:
 
 
 class Parser(ArgumentParser):
-    """Reads the arguments of a subcommand; what is wrong ends it with exit code 2."""
+    """The argument parser of a subcommand. Invalid arguments exit with code 2."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"leto {name}", description=COMMANDS[name], allow_abbrev=False)
 
-    def add_path(self, name: str, meaning: str, metavar: str = "FILE") -> None:
-        """Add an argument or a flag that names a file or a folder."""
-        self.add_argument(name, type=Path, metavar=metavar, help=meaning)
+    def add_path(self, name: str, help_text: str, metavar: str = "FILE") -> None:
+        """Add a positional argument or flag whose value is a path."""
+        self.add_argument(name, type=Path, metavar=metavar, help=help_text)
 
-    def add_switch(self, flag: str, meaning: str) -> None:
-        """Add a flag without a value."""
-        self.add_argument(flag, action="store_true", help=meaning)
+    def add_switch(self, flag: str, help_text: str) -> None:
+        """Add a boolean flag."""
+        self.add_argument(flag, action="store_true", help=help_text)
 
     def error(self, message: str) -> NoReturn:
-        """Say in one line what is wrong, and where help is."""
+        """Print a one-line usage error that points to `-h`, and exit."""
         self.exit(EXIT_USAGE, f"{self.prog}: {message}; see {self.prog} -h\n")
 
 
-# --- how a node is reached ---------------------------------------------------------------
+# --- connecting to a node ----------------------------------------------------------------
 
 
 @attrs.frozen(kw_only=True)
 class Credentials:
-    """What a node wants to know of its clients."""
+    """The user, password and TLS context with which to connect to a node."""
 
     user: str = ""
     password: str = ""
@@ -92,7 +88,7 @@ class Credentials:
 
 
 def add_client_flags(parser: Parser) -> None:
-    """The flags by which a subcommand finds a node and is let in."""
+    """Add the flags for the nodes' addresses, authentication and TLS."""
     parser.add_argument(
         "--config",
         metavar="FILE",
@@ -114,106 +110,123 @@ def add_client_flags(parser: Parser) -> None:
 
 
 def parse_addresses(text: str) -> Sequence[Address]:
-    """Client addresses with commas between them; a port alone is one of this machine.
+    """Parse comma-separated client addresses. The host defaults to 127.0.0.1.
 
     Raises:
-        ArgumentTypeError: one is none.
+        ArgumentTypeError: An address is malformed.
     """
-    found: list[Address] = []
-    for typed in text.split(","):
-        address = parse_partial_address(typed.strip(), PORT)
+    addresses: list[Address] = []
+    for part in text.split(","):
+        address = parse_partial_address(part.strip(), PORT)
         if address is None:
-            raise ArgumentTypeError(f"{typed!r} is not an address: write it as 10.0.0.1:{PORT}")
-        found.append(address if address.host else Address("127.0.0.1", address.port))
-    return found
+            raise ArgumentTypeError(f"{part!r} is not an address: write it as 10.0.0.1:{PORT}")
+        addresses.append(address if address.host else Address("127.0.0.1", address.port))
+    return addresses
 
 
 def load_credentials(options: Namespace) -> Credentials:
-    """What the flags say, and for what they leave open the settings of a node.
+    """Build credentials from the flags, falling back to a node's config file and environment.
+
+    If `options.address` is None, also set it from those settings.
 
     Raises:
-        Failed: a file cannot be read.
+        Failed: A file cannot be read.
     """
     try:
-        named = ["-config", options.config] if options.config else []
-        settings = read_options(named, os.environ).values
+        config_args = ["-config", options.config] if options.config else []
+        settings = read_options(config_args, os.environ).values
         user, password = "default", read_secret(settings, "requirepass")
     except WrongOption as error:
         raise Failed(str(error)) from error
     if options.address is None:
         options.address = _addresses_from_settings(settings)
-    authority, certificate, key = options.cacert, options.cert, options.key
-    if authority is None and not options.tls and settings["tls-ca"]:
-        authority = Path(settings["tls-ca"])
+    ca_path, certificate, key = options.cacert, options.cert, options.key
+    if ca_path is None and not options.tls and settings["tls-ca"]:
+        ca_path = Path(settings["tls-ca"])
         if certificate is None and settings["tls-cert"]:
             certificate, key = settings["tls-cert"], settings["tls-key"]
-    path = options.password_file
+    password_path = options.password_file
     try:
-        if path is not None or options.user:
+        if password_path is not None or options.user:
             user = options.user
-            password = "" if path is None else path.read_text("utf-8").strip("\r\n")
+            password = (
+                "" if password_path is None else password_path.read_text("utf-8").strip("\r\n")
+            )
     except (OSError, UnicodeError) as error:
         reason = _describe_os_error(error) if isinstance(error, OSError) else "it is not text"
-        raise Failed(f"cannot use {path}: {reason}") from error
-    tls = tls_context(authority, certificate, key) if options.tls or authority else None
+        raise Failed(f"cannot use {password_path}: {reason}") from error
+    tls = tls_context(ca_path, certificate, key) if options.tls or ca_path else None
     return Credentials(user=user, password=password, tls=tls)
 
 
-def tls_context(
-    authority: Path | None, certificate: Path | None, key: Path | None
-) -> ssl.SSLContext:
-    """The context of a client that trusts this CA, or else the system's CAs.
+def tls_context(ca_path: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
+    """Create a client TLS context that trusts `ca_path`, or the system's CAs if that is None.
 
     Raises:
-        Failed: a file cannot be used.
+        Failed: A file cannot be used.
     """
-    path = authority
+    current_path = ca_path
     try:
-        tls = ssl.create_default_context(cafile=path)
+        tls = ssl.create_default_context(cafile=current_path)
         if certificate is not None:
-            path = certificate
-            tls.load_cert_chain(path, key)
+            current_path = certificate
+            tls.load_cert_chain(current_path, key)
     except OSError as error:
-        raise Failed(f"cannot use {path}: {_describe_os_error(error)}") from error
+        raise Failed(f"cannot use {current_path}: {_describe_os_error(error)}") from error
     return tls
 
 
 def _addresses_from_settings(settings: Mapping[str, str]) -> Sequence[Address]:
-    """The node of this machine, then those that it joins."""
-    own = parse_partial_address(settings["listen"], PORT) or Address("", PORT)
-    here = own if own.has_specific_host else Address("127.0.0.1", own.port)
-    others = [parse_partial_address(each.strip(), PORT) for each in settings["join"].split(",")]
-    return [here, *[other for other in others if other is not None and other.has_specific_host]]
+    """Return the local node's client address, followed by the addresses in its `join` setting."""
+    listen_address = parse_partial_address(settings["listen"], PORT) or Address("", PORT)
+    local_address = (
+        listen_address
+        if listen_address.has_specific_host
+        else Address("127.0.0.1", listen_address.port)
+    )
+    join_addresses = [
+        parse_partial_address(text.strip(), PORT) for text in settings["join"].split(",")
+    ]
+    return [
+        local_address,
+        *[
+            address
+            for address in join_addresses
+            if address is not None and address.has_specific_host
+        ],
+    ]
 
 
 class Client:
-    """A connection to one node.
+    """A blocking RESP connection to one node, which authenticates when it is created.
 
     Raises:
-        Unreachable: no node answers there, or the node is still starting.
-        Failed: the node does not let this client in.
+        Unreachable: The node does not respond, or is still starting.
+        Failed: Authentication failed.
     """
 
     def __init__(
-        self, address: Address, access: Credentials, timeout_s: float = REPLY_TIMEOUT_S
+        self, address: Address, credentials: Credentials, timeout_s: float = REPLY_TIMEOUT_S
     ) -> None:
         self.address = address
         self._parser = ReplyParser()
-        self.socket: socket.socket  # also for what is not a reply, once all replies were received
+        self.socket: socket.socket  # callers may use it directly while no replies are pending
         try:
-            self.socket = _open_socket(address, access.tls, timeout_s)
+            self.socket = _open_socket(address, credentials.tls, timeout_s)
         except OSError as error:
             raise Unreachable(f"{address} {_describe_connection_error(error)}") from error
-        if access.password:
-            words = (access.user, access.password) if access.user else (access.password,)
-            reply = self.execute("AUTH", *words)
+        if credentials.password:
+            auth_args = (
+                (credentials.user, credentials.password)
+                if credentials.user
+                else (credentials.password,)
+            )
+            reply = self.execute("AUTH", *auth_args)
             if isinstance(reply, ErrorReply):
                 self.close()
                 if reply.message.startswith("LOADING"):
-                    needs = (
-                        ", but its disk is full: make room" if reply == LOADING_DISK_FULL else ""
-                    )
-                    raise Unreachable(f"{address} is still starting{needs}")
+                    hint = ", but its disk is full: make room" if reply == LOADING_DISK_FULL else ""
+                    raise Unreachable(f"{address} is still starting{hint}")
                 raise Failed(f"{address} does not let us in: {reply.message}")
 
     def __enter__(self) -> Self:
@@ -223,40 +236,40 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self.socket.close()
 
-    def execute(self, *words: str | bytes | int) -> Reply:
-        """Send one command; its reply.
+    def execute(self, *args: str | bytes | int) -> Reply:
+        """Send one command and return its reply, which may be an error reply.
 
         Raises:
-            Unreachable: the connection is lost, or the node takes too long.
+            Unreachable: The connection was lost or timed out.
         """
-        return self.execute_pipeline([make_request(*words)])[0]
+        return self.execute_pipeline([make_request(*args)])[0]
 
     def execute_pipeline(self, requests: Sequence[Request]) -> Sequence[Reply]:
-        """Send several commands at once; their replies.
+        """Send several commands as a pipeline and return their replies.
 
         Raises:
-            Unreachable: the connection is lost, or the node takes too long.
+            Unreachable: The connection was lost or timed out.
         """
         self.send(requests)
         return self.receive(len(requests))
 
     def send(self, requests: Sequence[Request]) -> None:
-        """Send several commands at once, whose replies will be received.
+        """Send commands without waiting; call `receive` for their replies.
 
         Raises:
-            Unreachable: the connection is lost.
+            Unreachable: The connection was lost.
         """
         with self._translate_socket_errors():
             self.socket.sendall(encode_requests(requests))
 
     def receive(self, count: int) -> Sequence[Reply]:
-        """The next replies.
+        """Wait for the next `count` replies and return them.
 
         Raises:
-            Unreachable: the connection is lost, or the node takes too long.
+            Unreachable: The connection was lost or timed out.
         """
         replies: list[Reply] = []
         with self._translate_socket_errors():
@@ -268,6 +281,7 @@ class Client:
 
     @contextmanager
     def _translate_socket_errors(self) -> Iterator[None]:
+        """Close the connection and raise `Unreachable` if the block raises an `OSError`."""
         try:
             yield
         except OSError as error:
@@ -275,6 +289,7 @@ class Client:
             raise Unreachable(f"{self.address} {_describe_connection_error(error)}") from error
 
     def _read_socket(self) -> None:
+        """Receive more bytes and feed them to the reply parser."""
         if self._parser.error is not None:
             raise Failed(f"{self.address} does not speak Redis's protocol: {self._parser.error}")
         data = self.socket.recv(_RECV_BYTES)
@@ -282,21 +297,21 @@ class Client:
             raise ConnectionResetError("the connection was closed")
         self._parser.feed(data)
 
-    def execute_checked(self, *words: str | bytes | int) -> Reply:
+    def execute_checked(self, *args: str | bytes | int) -> Reply:
         """Send one command and return its reply, which must not be an error.
 
         Raises:
             Failed: the reply is an error.
         """
-        reply = self.execute(*words)
+        reply = self.execute(*args)
         if isinstance(reply, ErrorReply):
-            needs = "; see --password-file" if reply.message.startswith("NOAUTH") else ""
-            raise Failed(f"{self.address} answers: {reply.message}{needs}")
+            hint = "; see --password-file" if reply.message.startswith("NOAUTH") else ""
+            raise Failed(f"{self.address} answers: {reply.message}{hint}")
         return reply
 
 
-def _open_socket(address: Address, tls: ssl.SSLContext | None, within_s: float) -> socket.socket:
-    connection = socket.create_connection((address.host, address.port), within_s)
+def _open_socket(address: Address, tls: ssl.SSLContext | None, timeout_s: float) -> socket.socket:
+    connection = socket.create_connection((address.host, address.port), timeout_s)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if tls is None:
         return connection
@@ -307,61 +322,68 @@ def _open_socket(address: Address, tls: ssl.SSLContext | None, within_s: float) 
         raise
 
 
-def connect(found: Iterable[Address], access: Credentials) -> Client:
-    """A connection to the first node that answers.
+def connect(addresses: Iterable[Address], credentials: Credentials) -> Client:
+    """Connect to the first of `addresses` that responds.
 
     Raises:
-        Unreachable: none does.
-        Failed: the node does not let this client in.
+        Unreachable: No node responds.
+        Failed: Authentication failed.
     """
-    admission: dict[str, list[str]] = {}  # the addresses by the reason
-    for address in found:
+    addresses_by_reason: dict[str, list[str]] = {}
+    for address in addresses:
         try:
-            return Client(address, access)
+            return Client(address, credentials)
         except Unreachable as unreachable:
             reason = str(unreachable).removeprefix(f"{address} ")
-            admission.setdefault(reason, []).append(str(address))
-    raise Unreachable("; ".join([f"{', '.join(there)} {why}" for why, there in admission.items()]))
+            addresses_by_reason.setdefault(reason, []).append(str(address))
+    raise Unreachable(
+        "; ".join(
+            [
+                f"{', '.join(failed_addresses)} {reason}"
+                for reason, failed_addresses in addresses_by_reason.items()
+            ]
+        )
+    )
 
 
-def make_request(*words: str | bytes | int) -> Request:
-    """A command as it is sent."""
-    return tuple([word if isinstance(word, bytes) else str(word).encode() for word in words])
+def make_request(*args: str | bytes | int) -> Request:
+    """Build a request, encoding string and integer arguments as bytes."""
+    return tuple([arg if isinstance(arg, bytes) else str(arg).encode() for arg in args])
 
 
 def fetch_info(client: Client) -> Mapping[str, str]:
-    """What INFO says, by the names of its fields.
+    """Send INFO and return its fields by name.
 
     Raises:
-        Failed: the reply is an error.
+        Failed: The reply is an error.
     """
     return parse_info(client.execute_checked("INFO"))
 
 
 def fetch_info_at(
-    address: Address, access: Credentials, timeout_s: float = REPLY_TIMEOUT_S
+    address: Address, credentials: Credentials, timeout_s: float = REPLY_TIMEOUT_S
 ) -> Mapping[str, str]:
-    """The INFO of the node at this address, over a connection of its own.
+    """Fetch the INFO fields of the node at `address` over a temporary connection.
 
     Raises:
-        Failed: the node does not answer, or answers with an error.
+        Failed: The node does not respond, or replies with an error.
     """
-    with Client(address, access, timeout_s) as client:
+    with Client(address, credentials, timeout_s) as client:
         return fetch_info(client)
 
 
 def parse_info(reply: Reply) -> Mapping[str, str]:
-    """The fields that a reply of INFO has."""
+    """Parse an INFO reply into fields by name. Any other reply gives an empty dict."""
     text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else ""
     lines = [line.partition(":") for line in text.split("\r\n") if not line.startswith("#")]
     return {name: value for name, colon, value in lines if colon}
 
 
-def key_counts(told: Mapping[str, str]) -> Mapping[int, int]:
-    """How many keys each database has, as INFO tells: `db0:keys=5,expires=0,avg_ttl=0`."""
+def key_counts(info: Mapping[str, str]) -> Mapping[int, int]:
+    """Return the key count of each database, from INFO fields such as `db0:keys=5,expires=0`."""
     return {
         int(name.removeprefix("db")): int(value.partition(",")[0].removeprefix("keys="))
-        for name, value in told.items()
+        for name, value in info.items()
         if name.startswith("db") and value.startswith("keys=")
     }
 
@@ -371,7 +393,7 @@ def _describe_os_error(error: OSError) -> str:
 
 
 def _describe_connection_error(error: OSError) -> str:
-    """What is wrong with a node, to be written behind its address."""
+    """Describe a connection error as a phrase that follows the node's address in a message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code == _CERT_EXPIRED_CODE:
             return (
@@ -382,16 +404,17 @@ def _describe_connection_error(error: OSError) -> str:
     return f"does not answer: {_describe_os_error(error)}"
 
 
-# --- what clients have written ----------------------------------------------------------
+# --- displaying client data -------------------------------------------------------------
 
 
-def quote_arg(word: bytes) -> str:
-    """A word as one would type it into redis-cli, in quotes if it has to be."""
-    text = word[: 4 * DISPLAY_LENGTH_MAX].decode("utf-8", "surrogateescape")  # 4 bytes a character
-    shown = "".join(map(_escape_character, text[:DISPLAY_LENGTH_MAX]))
-    if not shown or set(shown) & set(" \"'\\"):
-        shown = f'"{shown}"'
-    return shown if len(text) <= DISPLAY_LENGTH_MAX else f"{shown}... ({len(word)} bytes)"
+def quote_arg(arg: bytes) -> str:
+    """Format an argument as redis-cli accepts it: escaped, quoted if needed, and cut if long."""
+    # 4 bytes per character.
+    text = arg[: 4 * DISPLAY_LENGTH_MAX].decode("utf-8", "surrogateescape")
+    escaped = "".join(map(_escape_character, text[:DISPLAY_LENGTH_MAX]))
+    if not escaped or set(escaped) & set(" \"'\\"):
+        escaped = f'"{escaped}"'
+    return escaped if len(text) <= DISPLAY_LENGTH_MAX else f"{escaped}... ({len(arg)} bytes)"
 
 
 def _escape_character(character: str) -> str:

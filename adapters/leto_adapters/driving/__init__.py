@@ -1,5 +1,5 @@
-"""What a driver of your own needs beside `leto.raft.Node`, whatever it waits with.
+"""Building blocks for your own driver around `leto.raft.Node`, with any concurrency model.
 
-Reading order: `disk` (a node's files), `applier` (requests, and the state machine), `peers` (what nodes say to
-each other). The drivers in `examples/` are built on it.
+`disk` stores a node's log and snapshots, `applier` applies entries and completes requests, and
+`peers` encodes the messages between nodes. The drivers in `examples/` use this package.
 """

@@ -1,7 +1,7 @@
-"""What is the same for every driver: requests and their answers, and the state machine.
+"""Request tracking and state machine access for custom drivers.
 
-It blocks nowhere and knows no driver. All but `request` is called from the one place that
-calls `Node.handle`, so the state machine is never touched by two threads.
+`Applier` never blocks. Except for `request`, its methods must be called from the code that calls
+`Node.handle`, so only one thread ever touches the state machine.
 """
 
 import itertools
@@ -17,43 +17,43 @@ from leto.raft.types import EntryId, Micros, RequestId
 from leto_adapters.driving.disk import Content, Done, Order
 
 NodeT = TypeVar("NodeT")
-Request: TypeAlias = Callable[[RequestId], Event]  # `ReadRequested` is one; `proposal` makes one
+Request: TypeAlias = Callable[[RequestId], Event]  # `ReadRequested`, or from `proposal`
 
 RETRY_S = 0.05
 IDLE_S = 3_600.0
 
 
 class NotDone(Exception):
-    """What a caller is told instead of a result: a `Refused`, or an `Unknown`.
+    """The error for a request without a result. Its argument is a `Refused` or an `Unknown`.
 
-    Refused is certainly not done, so another node may be asked. Unknown may still happen: a
-    program that must not count twice wraps its machine in `leto.sessions.Sessions`.
+    A refused request was not applied, so it can be sent to another node. An unknown one may still
+    be applied; to retry it safely, wrap the machine in `leto.sessions.Sessions`.
     """
 
     @property
     def is_safe_to_repeat(self) -> bool:
-        """Whether it was certainly not done."""
+        """True if the request was certainly not applied."""
         return isinstance(self.args[0], Refused)
 
 
 class Waiting(Protocol):
-    """The caller's end of a request, such as a future of asyncio or of `concurrent.futures`."""
+    """The future of a request, such as an `asyncio.Future` or a `concurrent.futures.Future`."""
 
     def cancelled(self) -> bool:
-        """Whether the caller has given up."""
+        """Return whether the caller has stopped waiting."""
         ...
 
     def set_result(self, result: bytes, /) -> None:
-        """The request was done, with this result."""
+        """Complete the request with its result."""
         ...
 
     def set_exception(self, exception: NotDone, /) -> None:
-        """The request was refused, or its fate is unknown."""
+        """Fail a request that was refused, or whose outcome is unknown."""
         ...
 
 
 class Applier:
-    """Applies what is committed, and keeps the results until they are asked for."""
+    """The owner of a state machine, which applies committed entries and completes requests."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
@@ -62,13 +62,16 @@ class Applier:
         self._pending: dict[RequestId, Waiting] = {}
 
     def request(self, request: Request, waiting: Waiting) -> Event:
-        """Give the request a number, which its one answer will bear."""
+        """Assign a request id, register the future `waiting`, and return the event for the node."""
         request_id = next(self._request_ids)
         self._pending[request_id] = waiting
         return request(request_id)
 
     def apply(self, order: Apply) -> Applied:
-        """Apply these entries; the answers to those who proposed them follow at once."""
+        """Apply committed entries, and return the event that reports this to the node.
+
+        The results are kept until the next call, because the node answers their proposals at once.
+        """
         self._results = {
             entry.id: self._machine.apply(entry.payload.data)
             for entry in order.entries
@@ -77,26 +80,28 @@ class Applier:
         return Applied(order.entries[-1].id.index)
 
     def settle(self, answer: Answer) -> None:
-        """Tell the caller the result of a command, or for a read the content as it is now."""
-        waiting = self._pending.pop(answer.request_id)
-        if waiting.cancelled():
+        """Complete a request's future with the command's result, a snapshot for a read, or an
+        error.
+        """
+        future = self._pending.pop(answer.request_id)
+        if future.cancelled():
             return
         match answer.outcome:
             case Committed(id=entry_id):
-                waiting.set_result(self._results[entry_id])
+                future.set_result(self._results[entry_id])
             case Readable():
-                waiting.set_result(self._machine.snapshot())
-            case refusal:
-                waiting.set_exception(NotDone(refusal))
+                future.set_result(self._machine.snapshot())
+            case failure:
+                future.set_exception(NotDone(failure))
 
     def frozen(self, order: Order | TakeSnapshot) -> Order:
-        """The order, with the content as it is now if it is to take a snapshot."""
+        """Replace a `TakeSnapshot` with the machine's `Content`; return others unchanged."""
         if isinstance(order, TakeSnapshot):
             return Content(order.last_included, self._machine.snapshot())
         return order
 
     def restored(self, event: Event | Done) -> Event:
-        """The event; but if the disk has brought a snapshot's content, become that first."""
+        """Restore the machine from a `Content` and report that; return other events unchanged."""
         if isinstance(event, Content):
             self._machine.restore(event.data)
             return SnapshotRestored(event.last_included)
@@ -104,17 +109,17 @@ class Applier:
 
 
 def proposal(command: bytes) -> Request:
-    """The request to have a command replicated, and applied on every node."""
+    """Return a request that proposes `command` for replication."""
     return lambda request_id: CommandsProposed((Proposal(request_id, command),))
 
 
 def now_us() -> Micros:
-    """The core's time: any monotonic clock will do."""
+    """Return the monotonic time in microseconds, for `Node.handle`."""
     return time.monotonic_ns() // 1000
 
 
 def seconds_until(deadline: Micros | None) -> float:
-    """How long to wait for the next event, at most. Only a failed node has no deadline."""
+    """Return the time until the node's deadline. A failed node has none, and waits `IDLE_S`."""
     return IDLE_S if deadline is None else max(0, deadline - now_us()) / 1_000_000
 
 
@@ -123,25 +128,31 @@ async def try_each_node(
     ask: Callable[[NodeT], Awaitable[int]],
     sleep: Callable[[float], Awaitable[None]],
 ) -> int:
-    """Ask one node after the other until one does it; a client without hints."""
+    """Call `ask` with each node in turn until one succeeds, and return its result.
+
+    Refused requests are retried indefinitely, with a `sleep` after each round.
+
+    Raises:
+        NotDone: The outcome of an attempt is unknown, so a retry could apply it twice.
+    """
     while True:
         for node in nodes:
             try:
                 return await ask(node)
-            except NotDone as refusal:
-                if not refusal.is_safe_to_repeat:
+            except NotDone as error:
+                if not error.is_safe_to_repeat:
                     raise
         await sleep(RETRY_S)
 
 
 def try_each_node_blocking(nodes: Iterable[NodeT], ask: Callable[[NodeT], int]) -> int:
-    """Ask one node after the other until one does it; blocks the thread meanwhile."""
+    """Call `ask` with each node in turn until one succeeds; the blocking `try_each_node`."""
     while True:
         for node in nodes:
             try:
                 return ask(node)
-            except NotDone as refusal:
-                if not refusal.is_safe_to_repeat:
+            except NotDone as error:
+                if not error.is_safe_to_repeat:
                     raise
         time.sleep(RETRY_S)
 

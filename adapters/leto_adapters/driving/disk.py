@@ -1,7 +1,7 @@
-"""The disk of a node with a driver of your own: `leto.wal` says which steps, this performs them.
+"""Log and snapshot storage for custom drivers. It performs the steps that `leto.wal` plans.
 
-Everything here blocks until it is durable. So a driver that must not block gives a `Disk` a
-thread of its own; one is enough, because orders are performed in their order anyway.
+Each call blocks until its data is durable. A driver that must not block should run its `Disk` in a
+separate thread. One thread is enough, because orders must be performed in sequence.
 """
 
 import secrets
@@ -36,7 +36,7 @@ from leto_adapters.disk import Files
 
 @attrs.frozen
 class Content:
-    """A state machine's content, on its way to a snapshot or back from one."""
+    """A serialized state machine, to be saved as a snapshot or just loaded from one."""
 
     last_included: EntryId
     data: bytes
@@ -47,10 +47,14 @@ Done: TypeAlias = Written | WriteFailed | SnapshotTaken | Content | SnapshotChun
 
 
 def bootstrap(root: Path, addresses: Mapping[str, str]) -> None:
-    """Found a cluster: give each node's directory its identity and the first configuration.
+    """Bootstrap a cluster: write each node's identity and the initial configuration.
 
-    Done once, before any node runs. A node whose directory is lost must not be founded again:
-    it would have forgotten what it promised. It comes back as a new member, with a new id.
+    Call this once, before any node runs. Never bootstrap a node again after losing its directory:
+    it would have forgotten its votes and entries. Add it as a new member with a new id instead.
+
+    Args:
+        root: The parent of the data directories, each of which is named after its node.
+        addresses: The `host:port` of each node, by name.
     """
     cluster_id = ClusterId(secrets.randbits(64))
     members = tuple(
@@ -72,7 +76,7 @@ def bootstrap(root: Path, addresses: Mapping[str, str]) -> None:
 
 
 class Disk:
-    """The log and the snapshots of one node, in a directory that `bootstrap` has made."""
+    """The log and snapshots of one node, in a directory that `bootstrap` created."""
 
     def __init__(self, path: Path) -> None:
         self._directory = DataDirectory(path)
@@ -87,23 +91,27 @@ class Disk:
         self.restored = opened.restored
 
     def perform(self, order: Order, tell: Callable[[Done], None]) -> None:
-        """Perform one order of the node, then `tell` what it waits for, if anything."""
+        """Perform one storage order, and call `tell` with its completion event, if it has one.
+
+        An I/O error is reported as `WriteFailed`, and all later orders are ignored.
+        """
         if self._has_failed:
             return
         try:
             done = self._perform(order)
         except OSError as error:
-            self._has_failed = True  # and nothing is ever tried again on these files
+            self._has_failed = True  # fail-stop: retrying a failed sync is not safe
             done = WriteFailed(str(error))
         if done is not None:
             tell(done)
 
     def close(self) -> None:
-        """Let go of the directory."""
+        """Close the files and unlock the directory."""
         self._files.close()
         self._directory.close()
 
     def _perform(self, order: Order) -> Done | None:
+        """Perform one storage order, and return its completion event or None."""
         match order:
             case Write(seq=seq):
                 _perform_steps(self._files, self._log.steps_for(order))
@@ -113,34 +121,36 @@ class Disk:
                 writer = self._log.snapshots.take(last_included)
                 _perform_steps(self._files, writer.append(data))
                 return writer.taken
-            case RestoreSnapshot(snapshot=mark):
-                return Content(mark.last_included, self._read_snapshot(mark))
+            case RestoreSnapshot(snapshot=snapshot):
+                return Content(snapshot.last_included, self._read_snapshot(snapshot))
             case ReadSnapshotChunk(transfer=transfer, offset=offset):
                 data = _perform_steps(self._files, (read_chunk(order),))
                 return SnapshotChunkRead(transfer=transfer, offset=offset, data=data)
-            case ReadEntries(read=read):
+            case ReadEntries(read=read_id):
                 step = self._log.step_for_entries(order)
                 entries = extract_entries(_perform_steps(self._files, (step,)), step, order)
                 if isinstance(entries, Corrupt):
                     raise OSError(str(entries))
-                return EntriesRead(read, entries)
+                return EntriesRead(read_id, entries)
             case Compact():
                 _perform_steps(self._files, self._log.steps_for_compaction(order))
                 return None
             case _:
                 assert_never(order)
 
-    def _read_snapshot(self, mark: SnapshotMark) -> bytes:
-        reader, pieces = SnapshotReader(mark), list[bytes]()
+    def _read_snapshot(self, snapshot: SnapshotMark) -> bytes:
+        """Read a complete snapshot file, and raise `OSError` if its checksum is wrong."""
+        reader, chunks = SnapshotReader(snapshot), list[bytes]()
         while (step := reader.step) is not None:
-            pieces.append(_perform_steps(self._files, (step,)))
-            damage = reader.feed(pieces[-1])
+            chunks.append(_perform_steps(self._files, (step,)))
+            damage = reader.feed(chunks[-1])
             if damage is not None:
                 raise OSError(str(damage))
-        return b"".join(pieces)
+        return b"".join(chunks)
 
 
 def _recover_log(directory: DataDirectory, files: Files) -> Recovered:
+    """Read the log from the directory's files, and raise `OSError` if it is corrupt."""
     listing = ((file.name, file.size_bytes) for file in directory.files())
     recovery = Recovery(listing, chunk_bytes=Config().snapshot_chunk_bytes)
     while (step := recovery.step) is not None:
@@ -151,7 +161,7 @@ def _recover_log(directory: DataDirectory, files: Files) -> Recovered:
 
 
 def _perform_steps(files: Files, steps: Iterable[Step]) -> bytes:
-    """Do the steps in order; what they read."""
+    """Perform disk steps in order, and return the concatenated data that they read."""
     return b"".join([files.perform(step) or b"" for step in steps])
 
 

@@ -1,7 +1,7 @@
-"""What nodes with a driver of your own say to each other, as bytes: a greeting, then Raft's messages.
+"""The peer protocol for custom drivers: a `Hello` frame, followed by Raft messages.
 
-Each node dials each other one, and sends on the connections that it dialled; so whatever arrives
-came on a connection that the other side dialled. A message may be lost: Raft repeats.
+Connections are one-way: each node dials every other node, and sends only on the connections that it
+dialled. Messages may be lost, because Raft retransmits.
 """
 
 import socket
@@ -15,7 +15,7 @@ from leto_adapters.driving.disk import Disk
 
 
 def hello(disk: Disk) -> Hello:
-    """What a node says first on each connection."""
+    """Return the `Hello` that identifies this node at the start of each connection."""
     return Hello(
         cluster_id=disk.cluster_id,
         node_id=disk.restored.node_id,
@@ -28,43 +28,43 @@ def hello(disk: Disk) -> Hello:
 
 
 def greeting(disk: Disk) -> bytes:
-    """The `hello` of this node, as bytes."""
+    """Return this node's encoded `Hello`."""
     return encode(hello(disk))
 
 
 def other_members(raft: Node) -> list[Member]:
-    """The members of the cluster beside this node; the log knows them and their addresses."""
+    """Return the members of the current configuration, except this node."""
     status = raft.status
     return [m for m in status.configuration.members if m.node_id != status.node_id]
 
 
 def listen_address(raft: Node) -> tuple[str, int]:
-    """The host and port at which this node listens."""
-    me = raft.status.configuration.member(raft.status.node_id)
-    assert me is not None, "it was founded as a member"
-    return host_and_port(me)
+    """Return this node's own host and port from the configuration."""
+    own_member = raft.status.configuration.member(raft.status.node_id)
+    assert own_member is not None, "it was founded as a member"
+    return host_and_port(own_member)
 
 
 def is_leading(raft: Node) -> bool:
-    """Whether this node leads, as far as it knows."""
+    """Return whether this node considers itself the leader."""
     return raft.status.leader == raft.status.node_id
 
 
 def host_and_port(member: Member) -> tuple[str, int]:
-    """Where a member listens."""
+    """Split a member's address into host and port."""
     host, _, port = member.address.rpartition(":")
     return host, int(port)
 
 
 def free_address() -> str:
-    """An address of this machine at which no program listens."""
+    """Return a loopback address whose port is currently unused."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 class Inbox:
-    """Turns the bytes of one incoming connection into events."""
+    """A decoder that turns the bytes of one incoming connection into `MessageReceived` events."""
 
     def __init__(self, ours: Hello) -> None:
         self._our_hello = ours
@@ -72,36 +72,37 @@ class Inbox:
         self._frames = FrameReader()
 
     def feed(self, data: bytes) -> list[MessageReceived]:
-        """The messages that these bytes complete.
+        """Consume received bytes, and return an event for each Raft message that is now complete.
 
         Raises:
-            ConnectionError: the other end is not an acceptable peer; close the connection.
+            ConnectionError: The peer broke the protocol or was rejected. Close the connection.
         """
         received: list[MessageReceived] = []
         for frame in self._frames.feed(data):
-            word = decode(frame)
-            match word:
+            message = decode(frame)
+            match message:
                 case Hello():
-                    self._on_hello(word)
+                    self._on_hello(message)
                 case Unreadable(reason=reason):
                     raise ConnectionError(reason)
                 case Ping() | Goodbye() | None:
                     pass
                 case _ if self._peer_hello is None:
                     raise ConnectionError("it did not say hello first")
-                case _ if isinstance(word, Message):  # else it is for a `leto.server`
-                    received.append(MessageReceived(self._peer_hello.node_id, word))
+                case _ if isinstance(message, Message):  # other types are only for `leto.server`
+                    received.append(MessageReceived(self._peer_hello.node_id, message))
         if self._frames.error is not None:
             raise ConnectionError(self._frames.error)
         return received
 
-    def _on_hello(self, theirs: Hello) -> None:
+    def _on_hello(self, peer_hello: Hello) -> None:
+        """Accept the peer's `Hello`, or raise `ConnectionError` if `check_hello` rejects it."""
         rejection = check_hello(
-            self._our_hello, theirs, expected_cluster=self._our_hello.cluster_id
+            self._our_hello, peer_hello, expected_cluster=self._our_hello.cluster_id
         )
         if rejection is not None:
             raise ConnectionError(rejection)
-        self._peer_hello = theirs
+        self._peer_hello = peer_hello
 
 
 # Names from earlier releases.

@@ -1,7 +1,7 @@
-"""What operators and their tools read of a node over HTTP, with `-http`.
+"""A node's HTTP port (`-http`): a status page, health checks and Prometheus metrics.
 
-Reading order: `status_document` (what is told), `metrics` (the same for Prometheus), `server` (the
-port), and the page: `page.html`, `page.css`, `page.js`.
+`status_document` collects the node's status, `metrics` exposes it to Prometheus, and `server`
+handles the requests. The status page consists of `page.html`, `page.css` and `page.js`.
 """
 
 from leto_adapters.http.server import HttpPort

@@ -1,6 +1,6 @@
-"""What Prometheus scrapes of a node.
+"""A node's Prometheus metrics.
 
-Responsible for the metrics' names, which dashboards and alerts rely on: none is renamed.
+Dashboards and alerts depend on the metric names, so never rename one.
 """
 
 from collections.abc import Iterator
@@ -61,7 +61,7 @@ _GAUGES: Final = {
 
 
 def render_metrics(server: ServerStatus) -> bytes:
-    """The answer to a scrape."""
+    """Return the node's and the process's metrics in Prometheus's text format."""
     registry = CollectorRegistry()
     registry.register(_NodeCollector(server))
     ProcessCollector(registry=registry)
@@ -70,6 +70,8 @@ def render_metrics(server: ServerStatus) -> bytes:
 
 @attrs.frozen(eq=False)
 class _NodeCollector(Collector):
+    """A Prometheus collector that reads the node's current status."""
+
     _server: ServerStatus
 
     def collect(self) -> Iterator[Metric]:
@@ -79,10 +81,11 @@ class _NodeCollector(Collector):
         yield CounterMetricFamily("leto_requests", "Commands received from clients", requests)
         yield _commit_histogram(server.commit_latency)
         for name, value in _gauge_values(server):
-            yield GaugeMetricFamily(name, _GAUGES[name], value)  # None: no sample
+            yield GaugeMetricFamily(name, _GAUGES[name], value)  # None yields no sample
         yield from self._member_metrics()
 
     def _member_metrics(self) -> Iterator[Metric]:
+        """Yield the gauges that have one sample per member: link state and replication lag."""
         linked = GaugeMetricFamily(
             "leto_member_linked", "1 while this node is linked to the member", labels=["member"]
         )
@@ -100,10 +103,13 @@ class _NodeCollector(Collector):
 
 
 def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
-    """List the gauges with their values; a value is None if the node does not know it now."""
-    compared, raft = server.last_check_result, server.raft
-    full_in_us, ends_ms = server.disk_space.time_until_full_us, server.certificate_expires_at_ms
-    use = server.process_usage() if server.process_usage is not None else None
+    """Yield each gauge's name and value. The value is None if it is currently unknown."""
+    check_result, raft = server.last_check_result, server.raft
+    full_in_us, certificate_expires_at_ms = (
+        server.disk_space.time_until_full_us,
+        server.certificate_expires_at_ms,
+    )
+    usage = server.process_usage() if server.process_usage is not None else None
     yield "leto_ready", not not_ready_reason(server)
     yield "leto_clients", len(server.clients)
     yield "leto_keys", server.key_count
@@ -111,16 +117,19 @@ def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
     yield "leto_data_max_bytes", server.runtime_config.memory_max_bytes or None
     yield "leto_disk_free_bytes", server.disk_space.free_bytes
     yield "leto_disk_full_in_seconds", full_in_us and full_in_us / 1_000_000
-    yield "leto_certificate_ends_timestamp_seconds", ends_ms and ends_ms / 1000
+    yield (
+        "leto_certificate_ends_timestamp_seconds",
+        certificate_expires_at_ms and certificate_expires_at_ms / 1000,
+    )
     yield "leto_clock_off_seconds", clock_skew_ms(server) / 1000
     yield "leto_spare_voters", spare_voter_count(server)
-    yield "leto_memory_max_bytes", use.memory_max_bytes if use else None
+    yield "leto_memory_max_bytes", usage.memory_max_bytes if usage else None
     yield "leto_two_clusters", bool(describe_cluster_mismatch(server))
-    states = [group["state"] for group in server.shard_fields()]
-    yield "leto_groups", len(states) or 1
-    yield "leto_groups_unreachable", states.count("silent") + states.count("missing")
-    yield "leto_compared_timestamp_seconds", compared.unix_ms / 1000 if compared else None
-    yield "leto_nodes_that_differ", len(compared.diverged_nodes) if compared else None
+    shard_states = [shard["state"] for shard in server.shard_fields()]
+    yield "leto_groups", len(shard_states) or 1
+    yield "leto_groups_unreachable", shard_states.count("silent") + shard_states.count("missing")
+    yield "leto_compared_timestamp_seconds", check_result.unix_ms / 1000 if check_result else None
+    yield "leto_nodes_that_differ", len(check_result.diverged_nodes) if check_result else None
     if raft is not None:
         yield "leto_leader", raft.role is RoleName.LEADER
         yield "leto_has_leader", raft.leader is not None
@@ -130,6 +139,7 @@ def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
 
 
 def _commit_histogram(commits: CommitLatency) -> Metric:
+    """Convert the commit latencies to a Prometheus histogram with cumulative buckets."""
     bounds = [*(str(bound / 1_000_000) for bound in BUCKET_BOUNDS_US), "+Inf"]
     return HistogramMetricFamily(
         "leto_commit_seconds",

@@ -1,11 +1,13 @@
-"""The port of `-http`: a page for people, and what monitors and load balancers ask for.
+"""The HTTP server behind `-http`.
 
-    /          the page                     /status   all that it shows, as JSON
-    /metrics   for Prometheus               /healthz  200 while the node answers
-    /readyz    200 while it can serve clients, else 503 and the reason
+    /          the status page
+    /status    the page's data, as JSON
+    /metrics   Prometheus metrics
+    /healthz   200 while the node's event loop responds
+    /readyz    200 while the node can serve clients, otherwise 503 with the reason
 
-Responsible for answering in threads of its own: a slow reader delays no client, and a node that
-is stuck is seen to be. The node is looked at in its own loop, between two turns.
+Requests are handled in separate threads, so a slow HTTP client never delays Redis clients, and a
+stalled node can be reported. The node's state is read in its own event loop, between turns.
 """
 
 import asyncio
@@ -31,9 +33,9 @@ from leto_adapters.http.status_document import (
     urgent_warning,
 )
 
-RESPONSE_TIMEOUT_S: Final = 2  # the node; then it is called stuck
+RESPONSE_TIMEOUT_S: Final = 2  # after this, the node is reported as unresponsive
 REQUEST_TIMEOUT_S: Final = 5  # for an HTTP client to send its request
-REQUESTS_MAX: Final = 32  # at once
+REQUESTS_MAX: Final = 32  # concurrent requests
 
 _PACKAGE_FILES: Final = files("leto_adapters.http")
 _STATIC_FILES: Final = {
@@ -49,11 +51,11 @@ _CONTENT_SECURITY_POLICY: Final = (
 
 
 class HttpPort:
-    """Serves until closed; made and closed in the node's loop.
+    """The HTTP endpoints of a node. Create and close this object in the node's event loop.
 
     Args:
-        sockets: bound and listening; closed with this port.
-        server: the node to tell about.
+        sockets: Listening sockets, which `close` closes.
+        server: The status of the node to report on.
     """
 
     def __init__(self, sockets: Sequence[socket.socket], server: ServerStatus) -> None:
@@ -61,26 +63,27 @@ class HttpPort:
         self._node = server
         self._history = StatusHistory(server)
         self._sample_timer = self._loop.call_soon(self._sample)
-        self._servers = [_HttpServer(each, self._respond_from_thread) for each in sockets]
-        for each in self._servers:
-            threading.Thread(target=each.serve_forever, name="http", daemon=True).start()
+        self._servers = [_HttpServer(listener, self._respond_from_thread) for listener in sockets]
+        for listener in self._servers:
+            threading.Thread(target=listener.serve_forever, name="http", daemon=True).start()
 
     def close(self) -> None:
-        """Answer no more."""
+        """Stop serving and close the sockets."""
         self._sample_timer.cancel()
-        for each in self._servers:
-            each.shutdown()
-            each.server_close()
+        for http_server in self._servers:
+            http_server.shutdown()
+            http_server.server_close()
 
     def _sample(self) -> None:
+        """Add a sample to the status history, and schedule the next one."""
         self._history.sample(time.time_ns() // 1_000_000)
         self._sample_timer = self._loop.call_later(SAMPLE_INTERVAL_S, self._sample)
 
     def _respond_from_thread(self, path: str) -> "_Response":
-        """Called by the threads: have the loop answer.
+        """Build the response for `path` in the node's event loop, blocking this HTTP thread.
 
         Raises:
-            TimeoutError: the loop does not get round to it.
+            TimeoutError: The event loop did not respond in time.
         """
         return asyncio.run_coroutine_threadsafe(self._build_response(path), self._loop).result(
             RESPONSE_TIMEOUT_S
@@ -102,8 +105,8 @@ class HttpPort:
             case "/metrics":
                 return _Response(render_metrics(node), METRICS_TYPE)
             case _:
-                there = b"there are /, /status, /metrics, /healthz and /readyz\n"
-                return _Response(there, status=HTTPStatus.NOT_FOUND)
+                body = b"there are /, /status, /metrics, /healthz and /readyz\n"
+                return _Response(body, status=HTTPStatus.NOT_FOUND)
 
 
 @attrs.frozen
@@ -114,19 +117,23 @@ class _Response:
 
 
 class _HttpServer(ThreadingHTTPServer):
+    """A threaded HTTP server on an existing socket, with a limit on concurrent requests."""
+
     daemon_threads = True
 
-    def __init__(self, listening: socket.socket, respond: Callable[[str], _Response]) -> None:
-        super().__init__(listening.getsockname()[:2], _Handler, bind_and_activate=False)
+    def __init__(
+        self, listening_socket: socket.socket, respond: Callable[[str], _Response]
+    ) -> None:
+        super().__init__(listening_socket.getsockname()[:2], _Handler, bind_and_activate=False)
         self.socket.close()
-        self.socket = listening
+        self.socket = listening_socket
         self.respond = respond
         self._request_limit = threading.BoundedSemaphore(REQUESTS_MAX)
 
     def process_request_thread(
         self, request: socket.socket | tuple[bytes, socket.socket], client_address: object
     ) -> None:
-        """Answer, unless too many do."""
+        """Handle a request, or close its connection if too many requests are in progress."""
         if not self._request_limit.acquire(blocking=False):
             self.shutdown_request(request)
             return
@@ -136,7 +143,7 @@ class _HttpServer(ThreadingHTTPServer):
             self._request_limit.release()
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """The HTTP client has disconnected, which the node's log need not report."""
+        """Ignore errors such as a client's disconnect, which do not belong in the node's log."""
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -145,29 +152,29 @@ class _Handler(BaseHTTPRequestHandler):
     server_version, sys_version = "leto", ""
 
     def do_GET(self) -> None:
-        """Answer with a file, or with what the node says."""
+        """Serve a static file, or a response from the node's event loop (503 if it is stalled)."""
         path = self.path.partition("?")[0]
         if path in _STATIC_FILES:
-            name, kind = _STATIC_FILES[path]
-            answer = _Response(_PACKAGE_FILES.joinpath(name).read_bytes(), kind)
+            name, content_type = _STATIC_FILES[path]
+            response = _Response(_PACKAGE_FILES.joinpath(name).read_bytes(), content_type)
         else:
             try:
-                answer = self.server.respond(path)
+                response = self.server.respond(path)
             except TimeoutError:
-                answer = _Response(
+                response = _Response(
                     b"the node does not answer\n", status=HTTPStatus.SERVICE_UNAVAILABLE
                 )
-        self.send_response(answer.status)
-        self.send_header("Content-Type", answer.content_type)
-        self.send_header("Content-Length", str(len(answer.body)))
+        self.send_response(response.status)
+        self.send_header("Content-Type", response.content_type)
+        self.send_header("Content-Length", str(len(response.body)))
         self.send_header("Cache-Control", "no-store")
         self.send_header("Content-Security-Policy", _CONTENT_SECURITY_POLICY)
         self.send_header("X-Content-Type-Options", "nosniff")
         self.end_headers()
         if self.command != "HEAD":
-            self.wfile.write(answer.body)
+            self.wfile.write(response.body)
 
-    do_HEAD = do_GET  # noqa: N815 - the library finds it by this name
+    do_HEAD = do_GET  # noqa: N815 - http.server requires this name
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - the library's name
-        """The node's log is for what happens to the cluster."""
+        """Suppress the access log."""

@@ -1,7 +1,7 @@
-"""What a node tells of itself over HTTP: one value, from which page, checks and metrics are made.
+"""A node's status for the HTTP port: the `/status` document, readiness and recent history.
 
-Responsible for its shape, which programs read as JSON at `/status`, and for remembering the last
-minutes, so that a page that is opened later can draw them.
+Programs parse the document, so keep its format stable. The history lets the status page draw the
+last few minutes as soon as it is opened.
 """
 
 from collections import deque
@@ -27,7 +27,7 @@ ELECTIONS_MAX: Final = 20
 
 
 class StatusHistory:
-    """The last minutes of a node, a sample a second."""
+    """The request rate and commit latency of the last minutes, and the most recent elections."""
 
     def __init__(self, server: ServerStatus) -> None:
         self._server = server
@@ -38,50 +38,52 @@ class StatusHistory:
         self.elections: deque[dict[str, int | str]] = deque(maxlen=ELECTIONS_MAX)
 
     def sample(self, unix_ms: int) -> None:
-        """Take the next sample."""
+        """Record the request rate and mean commit latency since the previous sample."""
         server = self._server
         requests, commits = server.clients.statistics.request_count, server.commit_latency
-        # CONFIG RESETSTAT begins again from zero.
+        # The difference is negative after CONFIG RESETSTAT.
         self.requests_per_s.append(max(0, requests - self._requests) / SAMPLE_INTERVAL_S)
-        new = commits.count - self._commits
+        new_commits = commits.count - self._commits
         self.commit_ms.append(
-            (commits.total_us - self._commit_us) / new / 1000 if new > 0 else None
+            (commits.total_us - self._commit_us) / new_commits / 1000 if new_commits > 0 else None
         )
         self._requests, self._commits, self._commit_us = requests, commits.count, commits.total_us
         self._record_election(unix_ms)
 
     def _record_election(self, unix_ms: int) -> None:
-        consensus = self._server.cluster_view
-        name = consensus.leader_name if consensus is not None else ""
-        if consensus is None or not name:
+        """Record the current term and leader, if a leader is known and the term is new."""
+        cluster_view = self._server.cluster_view
+        leader_name = cluster_view.leader_name if cluster_view is not None else ""
+        if cluster_view is None or not leader_name:
             return
-        term = consensus.raft.current_term
+        term = cluster_view.raft.current_term
         if not self.elections or self.elections[-1]["term"] != term:
-            self.elections.append({"at_ms": unix_ms, "term": term, "leader": name})
+            self.elections.append({"at_ms": unix_ms, "term": term, "leader": leader_name})
 
 
 def not_ready_reason(server: ServerStatus) -> str:
-    """Why this node cannot serve as it should, in words; empty if it can."""
-    consensus = server.cluster_view
-    if not server.disk_space.has_space:  # first: a node without room cannot finish loading
+    """Return why the node is not ready to serve clients, or an empty string if it is ready."""
+    cluster_view = server.cluster_view
+    if not server.disk_space.has_space:  # checked first: a full disk also prevents loading
         return "the disk is full"
-    if consensus is None or server.is_loading:
+    if cluster_view is None or server.is_loading:
         return "loading its data"
-    if waits_for := consensus.own_membership.wait_reason:
-        return f"no cluster yet: {waits_for}"
-    if consensus.identity.other_cluster_id != NO_CLUSTER:
+    if wait_reason := cluster_view.own_membership.wait_reason:
+        return f"no cluster yet: {wait_reason}"
+    if cluster_view.identity.other_cluster_id != NO_CLUSTER:
         return describe_cluster_mismatch(server)
-    if consensus.raft.leader is None:
+    if cluster_view.raft.leader is None:
         return "no leader is known"
-    if (lag := consensus.raft.lag) > LAG_MAX:
+    if (lag := cluster_view.raft.lag) > LAG_MAX:
         return f"{lag} entries behind"
     return ""
 
 
 def urgent_warning(server: ServerStatus) -> str:
-    """What needs an operator at once, though the node still serves reads; empty if nothing does.
+    """Return a problem that needs an operator now but leaves the node ready; empty if none.
 
-    Such a node stays ready: else a load balancer would take all nodes out of service.
+    These problems tend to affect all nodes at once, so failing the readiness check would make a
+    load balancer remove them all.
     """
     if (certificate_days_left(server) or 0) < 0:
         return (
@@ -97,7 +99,7 @@ def urgent_warning(server: ServerStatus) -> str:
 
 
 def describe_cluster_mismatch(server: ServerStatus) -> str:
-    """What the operator has to decide if there is a second cluster; empty if there is none."""
+    """Describe the conflict if a node of another cluster was detected; otherwise return ""."""
     return (
         server.cluster_view.cluster_mismatch.description if server.cluster_view is not None else ""
     )
@@ -105,7 +107,7 @@ def describe_cluster_mismatch(server: ServerStatus) -> str:
 
 @attrs.frozen(kw_only=True)
 class MemberView:
-    """A member as this node sees it."""
+    """This node's view of one member. The field names are keys in the `/status` document."""
 
     name: str
     role: str
@@ -113,36 +115,36 @@ class MemberView:
     leads: bool
     is_here: bool
     is_linked: bool
-    behind: int | None  # log entries that it lacks, as far as this node knows: a leader does
+    behind: int | None  # log entries that it lacks; only the leader knows this of others
 
 
 def member_views(server: ServerStatus) -> list[MemberView]:
-    """Everybody in the configuration."""
-    consensus = server.cluster_view
-    if consensus is None:
+    """Return a view of each member of the current configuration; empty before the log is loaded."""
+    cluster_view = server.cluster_view
+    if cluster_view is None:
         return []
-    raft, here = consensus.raft, consensus.identity.node_id
-    behind = {
+    raft, own_id = cluster_view.raft, cluster_view.identity.node_id
+    lag_by_node = {
         follower.node_id: raft.last_log.index - follower.match_index for follower in raft.followers
     }
-    behind[here] = raft.commit_index - raft.last_applied
+    lag_by_node[own_id] = raft.commit_index - raft.last_applied
     return [
         MemberView(
             name=member.name,
             role=member.role.value,
             address=member.address,
             leads=member.node_id == raft.leader,
-            is_here=member.node_id == here,
-            is_linked=member.node_id == here or consensus.links.is_up(member.node_id),
-            behind=behind.get(member.node_id),
+            is_here=member.node_id == own_id,
+            is_linked=member.node_id == own_id or cluster_view.links.is_up(member.node_id),
+            behind=lag_by_node.get(member.node_id),
         )
         for member in raft.configuration.members
     ]
 
 
-def build_status_document(server: ServerStatus, memory: StatusHistory) -> dict[str, object]:
-    """All of it, ready for JSON."""
-    consensus = server.cluster_view
+def build_status_document(server: ServerStatus, history: StatusHistory) -> dict[str, object]:
+    """Return the JSON data that `/status` serves."""
+    cluster_view = server.cluster_view
     return {
         "name": server.settings.name,
         "version": server.settings.version,
@@ -154,28 +156,29 @@ def build_status_document(server: ServerStatus, memory: StatusHistory) -> dict[s
         "keys": server.key_count,
         "memory_bytes": server.machine.memory_bytes,
         "disk_free_bytes": server.disk_space.free_bytes,
-        **({} if consensus is None else _raft_fields(consensus, server.last_check_result)),
+        **({} if cluster_view is None else _raft_fields(cluster_view, server.last_check_result)),
         "members": [attrs.asdict(member) for member in member_views(server)],
         "groups": server.shard_fields(),
         "history": {
             "interval_s": SAMPLE_INTERVAL_S,
-            "requests_per_s": list(memory.requests_per_s),
-            "commit_ms": list(memory.commit_ms),
+            "requests_per_s": list(history.requests_per_s),
+            "commit_ms": list(history.commit_ms),
         },
-        "elections": list(memory.elections),
+        "elections": list(history.elections),
     }
 
 
-def _raft_fields(consensus: ClusterView, compared: CheckResult | None) -> dict[str, object]:
-    raft = consensus.raft
+def _raft_fields(cluster_view: ClusterView, check_result: CheckResult | None) -> dict[str, object]:
+    """Return the status document's fields for the Raft state and the last consistency check."""
+    raft = cluster_view.raft
     return {
-        "cluster_id": f"{consensus.identity.cluster_id:016x}",
+        "cluster_id": f"{cluster_view.identity.cluster_id:016x}",
         "role": raft.role.value,
         "term": raft.current_term,
-        "leader": consensus.leader_name,
-        "leader_address": consensus.leader_address,
+        "leader": cluster_view.leader_name,
+        "leader_address": cluster_view.leader_address,
         "commit_index": raft.commit_index,
         "last_applied": raft.last_applied,
-        "compared_at_ms": None if compared is None else compared.unix_ms,
-        "compared": None if compared is None else str(compared),
+        "compared_at_ms": None if check_result is None else check_result.unix_ms,
+        "compared": None if check_result is None else str(check_result),
     }

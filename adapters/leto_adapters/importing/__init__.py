@@ -1,12 +1,13 @@
-"""What `leto import` does, by the way in which the data comes.
+"""The implementation of `leto import`, which copies data from Redis into a cluster.
 
-Reading order:
+Modules, in reading order:
 
-- `target` (the cluster that is written to), `report` (what people are told), `dumps` (how the keys of a
-  dump are written), `writes` (how the writes of a redis-server are)
-- `files` and `load_files`: files, read completely before the first write
-- `servers` (which servers have the data, and how they stop writing) and their `replies`
-- `keys` and `users`: a running server, asked for each
-- `follow`: a cluster that follows servers until it takes over. Each is `source` over a `psync`; a `spool`
-  keeps what it has sent. `sentinels` must not promote a replica meanwhile
+- `target` writes to the cluster, and `report` prints progress and skipped keys.
+- `dumps` turns RDB contents into commands, and `writes` translates replicated commands.
+- `files` and `load_files` import RDB and append-only files.
+- `servers` discovers and pauses the source servers, and `replies` checks their reply types.
+- `keys` and `users` copy a running server key by key.
+- `follow` replicates from running servers until the switchover. Each server is a `source`, which
+  receives over a `psync` link into a `spool` file. `sentinels` guards against a failover during the
+  switchover.
 """

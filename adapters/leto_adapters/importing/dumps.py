@@ -1,8 +1,7 @@
-"""A dump of redis-server, written into a cluster.
+"""Conversion of the contents of an RDB file into commands for the target cluster.
 
-Responsible for the commands that make each key anew. Small strings go many to a command. A collection
-begins with a RESTORE, which replaces what was there and says when it expires; what is too large for
-one follows in pieces.
+Small strings are batched into MSET commands. A collection starts with a RESTORE, which replaces any
+existing key and sets the expiry time; further commands append the rest of a large collection.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -31,31 +30,33 @@ from leto_adapters.commands.subcommand import make_request
 from leto_adapters.importing.report import NO_DATABASE, Report
 from leto_adapters.importing.target import Target
 
-STRING_BYTES: Final = 8 << 20  # of a string or stream, in one command
-MSET_KEYS_MAX: Final = 400  # with short strings, or fewer that have
-MSET_BYTES_MAX: Final = 64 << 10  # or a little more
+STRING_BYTES: Final = 8 << 20  # the most data of a string or stream in one command
+MSET_KEYS_MAX: Final = 400
+MSET_BYTES_MAX: Final = 64 << 10  # approximate
 
-_STREAM_ENTRY_PREFIX: Final = encode_entry_part(b"")  # what each entry's part begins with
+_STREAM_ENTRY_PREFIX: Final = encode_entry_part(b"")  # marks a part that is an entry
 _APPEND_COMMANDS: Final = {Hash: "HSET", List: "RPUSH", Set: "SADD", SortedSet: "ZADD"}
 
 
 class DumpWriter:
-    """Writes what a dump holds into a cluster."""
+    """A writer that recreates the items of an RDB file in the target cluster."""
 
     def __init__(self, target: Target, report: Report) -> None:
         self._target = target
         self._report = report
-        self._strings: list[bytes] = []  # keys with their values, to be written together
-        self._database = 0  # of these
+        self._strings: list[bytes] = []  # alternating keys and values for the next MSET
+        self._database = 0  # the database of the buffered strings
 
     def write(self, item: Item) -> None:
-        """Write keys or a library, or tell why not."""
+        """Write a key, a batch of strings or a function library, or report it as skipped."""
         match item:
-            case StringBatch(database=database, keys_and_values=words) if database < DATABASE_COUNT:
-                self._buffer_strings(database, words)
-                self._report.key_count += len(words) // 2
-            case StringBatch(database=database, keys_and_values=words):
-                for name in words[::2]:
+            case StringBatch(database=database, keys_and_values=keys_and_values) if (
+                database < DATABASE_COUNT
+            ):
+                self._buffer_strings(database, keys_and_values)
+                self._report.key_count += len(keys_and_values) // 2
+            case StringBatch(database=database, keys_and_values=keys_and_values):
+                for name in keys_and_values[::2]:
                     self._report.record_skipped(name, database, NO_DATABASE)
             case Key() if item.database >= DATABASE_COUNT:
                 self._report.record_skipped(item.name, item.database, NO_DATABASE)
@@ -70,109 +71,146 @@ class DumpWriter:
             case Unsupported():
                 self._report.record_skipped(item.name, item.database, item.reason)
 
-    def _buffer_strings(self, database: int, words: list[bytes]) -> None:
+    def _buffer_strings(self, database: int, keys_and_values: list[bytes]) -> None:
+        """Buffer string keys, and write as many full MSET commands as the buffer allows.
+
+        The number of keys per MSET is derived from their average size. The remainder stays
+        buffered.
+        """
         if database != self._database:
             self.flush()
             self._database = database
-        self._strings += words
+        self._strings += keys_and_values
         size_bytes = sum(map(len, self._strings))
-        count = min(MSET_KEYS_MAX, MSET_BYTES_MAX * len(self._strings) // (2 * size_bytes + 1) + 1)
-        for at in range(2 * count, len(self._strings) + 1, 2 * count):
-            self._write_mset(self._strings[at - 2 * count : at])
-        self._strings = self._strings[len(self._strings) // (2 * count) * 2 * count :]
+        keys_per_mset = min(
+            MSET_KEYS_MAX, MSET_BYTES_MAX * len(self._strings) // (2 * size_bytes + 1) + 1
+        )
+        for end in range(2 * keys_per_mset, len(self._strings) + 1, 2 * keys_per_mset):
+            self._write_mset(self._strings[end - 2 * keys_per_mset : end])
+        self._strings = self._strings[
+            len(self._strings) // (2 * keys_per_mset) * 2 * keys_per_mset :
+        ]
 
-    def _write_mset(self, words: list[bytes]) -> None:
-        self._target.write(self._database, words[0], (b"MSET", *words))
+    def _write_mset(self, keys_and_values: list[bytes]) -> None:
+        self._target.write(self._database, keys_and_values[0], (b"MSET", *keys_and_values))
 
     def flush(self) -> None:
-        """Write the last strings."""
+        """Write the strings that are still buffered."""
         if self._strings:
             self._write_mset(self._strings)
             self._strings = []
 
 
 def commands_for(key: Key) -> Iterator[Request]:
-    """The commands that make a key anew, in place of what has its name."""
-    name, due_ms = key.name, key.expires_at_ms or 0
+    """Yield the commands that recreate a key, replacing any existing key with its name."""
+    name, expires_at_ms = key.name, key.expires_at_ms or 0
     if isinstance(key.value, ChunkedCollection):
-        parts = key.value
-        write = _stream_commands if parts.kind is Stream else _collection_commands
-        yield from write(parts.kind, name, due_ms, parts.chunks)
+        collection = key.value
+        make_commands = _stream_commands if collection.kind is Stream else _collection_commands
+        yield from make_commands(collection.kind, name, expires_at_ms, collection.chunks)
         return
-    first = key.value[:STRING_BYTES]
-    due = ("PXAT", due_ms) if due_ms else ()
-    yield make_request("SET", name, first, *due)
-    for at in range(STRING_BYTES, len(key.value), STRING_BYTES):
-        yield make_request("APPEND", name, key.value[at : at + STRING_BYTES])
+    first_chunk = key.value[:STRING_BYTES]
+    expiry_args = ("PXAT", expires_at_ms) if expires_at_ms else ()
+    yield make_request("SET", name, first_chunk, *expiry_args)
+    for offset in range(STRING_BYTES, len(key.value), STRING_BYTES):
+        yield make_request("APPEND", name, key.value[offset : offset + STRING_BYTES])
 
 
 def _restore_command(
-    kind: type[Collection], name: bytes, due_ms: int, strings: Iterable[bytes]
+    collection_type: type[Collection], name: bytes, expires_at_ms: int, strings: Iterable[bytes]
 ) -> Request:
+    """Build a RESTORE that replaces the key `name` with a collection made of `strings`."""
     return make_request(
-        "RESTORE", name, due_ms, dump_strings(kind.code, strings), "REPLACE", "ABSTTL"
+        "RESTORE",
+        name,
+        expires_at_ms,
+        dump_strings(collection_type.code, strings),
+        "REPLACE",
+        "ABSTTL",
     )
 
 
 def _collection_commands(
-    kind: type[Collection], name: bytes, due_ms: int, pieces: Iterator[Sequence[bytes]]
+    collection_type: type[Collection],
+    name: bytes,
+    expires_at_ms: int,
+    chunks: Iterator[Sequence[bytes]],
 ) -> Iterator[Request]:
-    yield _restore_command(kind, name, due_ms, next(pieces))
-    for piece in pieces:
-        if kind is ExpiringHash:
-            yield from _expiring_field_commands(name, piece)
+    """Yield a RESTORE for a collection's first chunk, and commands that append the others."""
+    yield _restore_command(collection_type, name, expires_at_ms, next(chunks))
+    for chunk in chunks:
+        if collection_type is ExpiringHash:
+            yield from _expiring_field_commands(name, chunk)
             continue
-        strings = list(piece)
-        if kind is SortedSet:  # whose command wants the score first, as a text
-            scores = [repr(score).encode() for (score,) in map(SCORE.unpack, piece[1::2])]
-            strings = list(chain.from_iterable(zip(scores, piece[::2], strict=True)))
-        yield make_request(_APPEND_COMMANDS[kind], name, *strings)
+        strings = list(chunk)
+        if collection_type is SortedSet:  # ZADD takes the score first, as text
+            scores = [repr(score).encode() for (score,) in map(SCORE.unpack, chunk[1::2])]
+            strings = list(chain.from_iterable(zip(scores, chunk[::2], strict=True)))
+        yield make_request(_APPEND_COMMANDS[collection_type], name, *strings)
 
 
 def _expiring_field_commands(name: bytes, strings: Sequence[bytes]) -> Iterator[Request]:
-    """Write fields, those together that expire at the same time."""
-    by_time: dict[bytes, list[bytes]] = {}
-    for field, value, due in zip(strings[::3], strings[1::3], strings[2::3], strict=True):
-        by_time.setdefault(due, []).extend((field, value))
-    for due, words in by_time.items():
-        options = ("PXAT", due) if due else ()
-        yield make_request("HSETEX", name, *options, "FIELDS", len(words) // 2, *words)
+    """Yield one HSETEX per expiry time, from a flat list of (field, value, expiry) triples."""
+    fields_by_expiry: dict[bytes, list[bytes]] = {}
+    for field, value, expiry in zip(strings[::3], strings[1::3], strings[2::3], strict=True):
+        fields_by_expiry.setdefault(expiry, []).extend((field, value))
+    for expiry, fields_and_values in fields_by_expiry.items():
+        options = ("PXAT", expiry) if expiry else ()
+        yield make_request(
+            "HSETEX", name, *options, "FIELDS", len(fields_and_values) // 2, *fields_and_values
+        )
 
 
 def _stream_commands(
-    kind: type[Collection], name: bytes, due_ms: int, pieces: Iterator[Sequence[bytes]]
+    collection_type: type[Collection],
+    name: bytes,
+    expires_at_ms: int,
+    chunks: Iterator[Sequence[bytes]],
 ) -> Iterator[Request]:
-    """A stream whose end is not in the first bytes gets its groups by commands."""
+    """Yield the commands that recreate a stream.
+
+    A small stream takes one RESTORE. For a large one, RESTORE creates the first entries, XADD
+    appends the rest, and further commands set the metadata and the consumer groups.
+    """
     parts: list[bytes] = []
     size_bytes = 0
-    for piece in pieces:
-        parts += piece
-        size_bytes += sum(map(len, piece))
+    for chunk in chunks:
+        parts += chunk
+        size_bytes += sum(map(len, chunk))
         if size_bytes >= STRING_BYTES:
             break
     else:
-        yield _restore_command(kind, name, due_ms, parts)
+        yield _restore_command(collection_type, name, expires_at_ms, parts)
         return
     entries = [part for part in parts if part.startswith(_STREAM_ENTRY_PREFIX)]
     last_id = entries[-1][len(_STREAM_ENTRY_PREFIX) :][:ID_BYTES] if entries else FIRST_ID
     yield _restore_command(
-        kind, name, due_ms, [*entries, encode_state_part(last_id, FIRST_ID, len(entries))]
+        collection_type,
+        name,
+        expires_at_ms,
+        [*entries, encode_state_part(last_id, FIRST_ID, len(entries))],
     )
-    rest = Stream()
-    rest.load([part for part in parts if not part.startswith(_STREAM_ENTRY_PREFIX)])
-    for piece in pieces:
-        for part in piece:
+    metadata = Stream()
+    metadata.load([part for part in parts if not part.startswith(_STREAM_ENTRY_PREFIX)])
+    for chunk in chunks:
+        for part in chunk:
             if part.startswith(_STREAM_ENTRY_PREFIX):
                 record = part.removeprefix(_STREAM_ENTRY_PREFIX)
                 yield make_request("XADD", name, format_id(record), *decode_entry_fields(record))
             else:
-                rest.load([part])
-    counts = ("ENTRIESADDED", rest.added_count, "MAXDELETEDID", format_id(rest.max_deleted_id))
-    yield make_request("XSETID", name, format_id(rest.last_id), *counts)
-    yield from _consumer_group_commands(name, rest)
+                metadata.load([part])
+    counts = (
+        "ENTRIESADDED",
+        metadata.added_count,
+        "MAXDELETEDID",
+        format_id(metadata.max_deleted_id),
+    )
+    yield make_request("XSETID", name, format_id(metadata.last_id), *counts)
+    yield from _consumer_group_commands(name, metadata)
 
 
 def _consumer_group_commands(key: bytes, stream: Stream) -> Iterator[Request]:
+    """Yield the commands that recreate a stream's groups, consumers and pending entries."""
     for name, group in stream.groups.items():
         yield make_request(
             *("XGROUP", "CREATE", key, name, format_id(group.last_id)),

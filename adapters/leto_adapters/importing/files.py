@@ -1,11 +1,11 @@
-"""The files of a redis-server: a dump (`dump.rdb`), or an append-only file with the writes behind it.
+"""A reader for the data files of Redis: an RDB file, or an append-only file (AOF).
 
-Responsible for finding all files that redis-server would load, for their order, and for reading them
-like redis-server does. Since Redis 7.0 an append-only file is a folder: a base, the increments behind it,
-and a manifest that names both. Before, it was one file, which may begin with a dump.
+It finds the files that redis-server would load, and reads them in the same order. Since Redis 7.0,
+an AOF is a directory with a base file, incremental files and a manifest. Before that, it was a
+single file that could start with an RDB preamble.
 
-All files are opened at once, and read up to the size that they had then: so they can be read twice, and
-have the same content each time, while a redis-server goes on writing.
+All files are opened at the start and read only up to the size that they had then. So two passes see
+the same content, even while redis-server keeps appending.
 """
 
 import os
@@ -24,52 +24,53 @@ from leto_adapters.commands.subcommand import Failed
 
 _CHUNK_BYTES: Final = 1 << 20
 _REQUESTS_PER_BATCH: Final = 1_000
-_RDB_MAGICS: Final = (b"REDIS", b"VALKEY")  # how a dump begins
-_AOF_PREFIXES: Final = (b"*", b"#")  # how a file of writes does
-_AOF_PART_PATTERN: Final = re.compile(
-    r".+\.\d+\.(base\.rdb|base\.aof|incr\.aof)"
-)  # of an append-only file
+_RDB_MAGICS: Final = (b"REDIS", b"VALKEY")
+_AOF_PREFIXES: Final = (b"*", b"#")  # an AOF starts with a command or an annotation
+_AOF_PART_PATTERN: Final = re.compile(r".+\.\d+\.(base\.rdb|base\.aof|incr\.aof)")  # multi-part AOF
 
 FileItem: TypeAlias = Item | Request
-"""What a file holds: keys of a dump, or a write."""
+"""An item of an RDB file, or a write command from an AOF."""
 
 
 @attrs.define
 class _File:
-    """An open file, as long as it was when it was opened."""
+    """An open file, with the size that it had when it was opened."""
 
     path: Path
     file: BinaryIO
     size_bytes: int
 
-    def starts_with(self, words: tuple[bytes, ...], at: int = 0) -> bool:
-        return os.pread(self.file.fileno(), max(map(len, words)), at).startswith(words)
+    def starts_with(self, prefixes: tuple[bytes, ...], offset: int = 0) -> bool:
+        """Return whether the bytes at `offset` start with one of `prefixes`."""
+        return os.pread(self.file.fileno(), max(map(len, prefixes)), offset).startswith(prefixes)
 
     def read_chunks(self) -> Iterator[bytes]:
-        at = 0
-        while at < self.size_bytes:
-            piece = os.pread(self.file.fileno(), min(_CHUNK_BYTES, self.size_bytes - at), at)
-            if not piece:
-                return  # it was made shorter
-            at += len(piece)
-            yield piece
+        offset = 0
+        while offset < self.size_bytes:
+            chunk = os.pread(
+                self.file.fileno(), min(_CHUNK_BYTES, self.size_bytes - offset), offset
+            )
+            if not chunk:
+                return  # the file was truncated after it was opened
+            offset += len(chunk)
+            yield chunk
 
 
 class DataFiles:
-    """All that redis-server would load, given a file or a folder.
+    """The open files that redis-server would load from a given file or directory.
 
     Raises:
-        Failed: something is missing.
-        OSError: a file cannot be read.
+        Failed: The path is not a complete set of data files.
+        OSError: A file cannot be read.
     """
 
     def __init__(self, path: Path) -> None:
         self.read_bytes = 0
-        self.notes: list[str] = []  # what was left out of the end, as redis-server would
+        self.notes: list[str] = []  # messages about a truncated last write
         paths, self._has_manifest = _find_files(path)
-        with ExitStack() as opened:
-            self._files = [_open(one, opened) for one in paths]
-            self._exit_stack = opened.pop_all()
+        with ExitStack() as exit_stack:
+            self._files = [_open(file_path, exit_stack) for file_path in paths]
+            self._exit_stack = exit_stack.pop_all()
         self.size_bytes = sum([file.size_bytes for file in self._files])
 
     def close(self) -> None:
@@ -77,10 +78,10 @@ class DataFiles:
         self._exit_stack.close()
 
     def read(self, *, was_checked: bool = False) -> Iterator[FileItem]:
-        """Read everything, in the order in which it was written.
+        """Yield the items of all files in order. `was_checked` skips verifying RDB checksums.
 
         Raises:
-            Failed: a file is damaged; the message names the place.
+            Failed: A file is corrupt. The message gives the position.
         """
         self.read_bytes = 0
         self.notes.clear()
@@ -88,14 +89,15 @@ class DataFiles:
             is_last = file is self._files[-1]
             try:
                 yield from self._read_file(file, is_last=is_last, was_checked=was_checked)
-            except MalformedRdb as malformed:
+            except MalformedRdb as error:
                 raise Failed(
-                    f"{file.path} is damaged, and nothing of it was taken: {malformed}"
-                ) from malformed
+                    f"{file.path} is damaged, and nothing of it was taken: {error}"
+                ) from error
 
     def _read_file(self, file: _File, *, is_last: bool, was_checked: bool) -> Iterator[FileItem]:
-        pieces = self._count_read_bytes(file.read_chunks())
-        source = RdbInput(pieces, is_checksum_verified=was_checked)
+        """Yield one file's RDB items, if it starts with any, and then its AOF commands."""
+        chunks = self._count_read_bytes(file.read_chunks())
+        source = RdbInput(chunks, is_checksum_verified=was_checked)
         if file.starts_with(_RDB_MAGICS):
             yield from read_dump(source)
             if source.aux_fields.get(b"aof-base") == b"1" and not self._has_manifest:
@@ -111,17 +113,22 @@ class DataFiles:
                 if source.offset
                 else "it is neither a dump of Redis nor an append-only file"
             )
-        yield from self._read_writes(file, source, pieces, is_last=is_last)
+        yield from self._read_writes(file, source, chunks, is_last=is_last)
 
-    def _count_read_bytes(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
-        for piece in pieces:
-            self.read_bytes += len(piece)
-            yield piece
+    def _count_read_bytes(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Pass chunks through, adding their sizes to `read_bytes` for the progress display."""
+        for chunk in chunks:
+            self.read_bytes += len(chunk)
+            yield chunk
 
     def _read_writes(
-        self, file: _File, source: RdbInput, pieces: Iterator[bytes], *, is_last: bool
+        self, file: _File, source: RdbInput, chunks: Iterator[bytes], *, is_last: bool
     ) -> Iterator[Request]:
-        """Read writes; a transaction counts once its end is there."""
+        """Yield the commands of an AOF, holding back those of a transaction until its EXEC.
+
+        As in Redis, an incomplete write is dropped at the end of the last file, and is an error
+        elsewhere.
+        """
         parser = RequestParser()
         transaction: list[Request] | None = None
         parser.feed(source.read_buffered())
@@ -140,23 +147,23 @@ class DataFiles:
                             yield request
             if parser.error is not None:
                 raise MalformedRdb(f"it does not hold writes: {parser.error}")
-            piece = next(pieces, None)
-            if piece is None:
+            chunk = next(chunks, None)
+            if chunk is None:
                 break
-            parser.feed(piece)
+            parser.feed(chunk)
         if parser.buffered_bytes or transaction is not None:
             if not is_last:
                 raise MalformedRdb("its last write is cut short, although another file follows")
             self.notes.append(f"{file.path} ends in the middle of a write, which is left out")
 
 
-def _open(path: Path, opened: ExitStack) -> _File:
-    file = opened.enter_context(path.open("rb"))
+def _open(path: Path, exit_stack: ExitStack) -> _File:
+    file = exit_stack.enter_context(path.open("rb"))
     return _File(path, file, os.fstat(file.fileno()).st_size)
 
 
 def _find_files(path: Path) -> tuple[list[Path], bool]:
-    """The files to be read, in their order, and whether a manifest says that these are all."""
+    """Return the data files for `path` in load order, and whether a manifest listed them."""
     if path.is_dir():
         manifests = sorted(path.glob("*.manifest")) or sorted(path.glob("*/*.manifest"))
         if len(manifests) != 1:
@@ -173,23 +180,23 @@ def _find_files(path: Path) -> tuple[list[Path], bool]:
 
 
 def _read_manifest(manifest: Path) -> list[Path]:
-    """The base and the increments that a manifest names; it also names files that are out of date."""
+    """Return the base and incremental files of an AOF manifest in order, skipping history files."""
     bases: list[Path] = []
     increments: list[tuple[int, Path]] = []
     for line in manifest.read_text("utf-8", "surrogateescape").splitlines():
         if not line.strip() or line.startswith("#"):
             continue
         try:
-            words = shlex.split(line)
-            fields = dict(zip(words[::2], words[1::2], strict=True))
+            tokens = shlex.split(line)
+            fields = dict(zip(tokens[::2], tokens[1::2], strict=True))
             path = manifest.parent / fields["file"]
-            number, kind = int(fields["seq"]), fields["type"]
+            sequence_number, file_type = int(fields["seq"]), fields["type"]
         except (KeyError, ValueError) as error:
             raise Failed(f"{manifest} has a line that Redis does not write: {line!r}") from error
-        if kind == "b":
+        if file_type == "b":
             bases.append(path)
-        elif kind == "i":
-            increments.append((number, path))
+        elif file_type == "i":
+            increments.append((sequence_number, path))
     if len(bases) > 1 or not (bases or increments):
         raise Failed(f"{manifest} names {len(bases)} bases, and {len(increments)} increments")
     return bases + [path for _, path in sorted(increments)]

@@ -1,9 +1,8 @@
-"""A running redis-server, read key by key: for services that allow no replicas (`PSYNC`).
+"""A key-by-key copy of a running Redis server, for services that do not allow `PSYNC`.
 
-Responsible for taking each key as it is at some time during the copy: what changes later may be
-missed. The server answers no other client while it answers us, so it is asked for little at a time: a
-small value by DUMP, a large one in pieces, by the commands of its type. What cannot be taken is told
-with its reason, never left out in silence.
+This is not a snapshot: changes made during the copy may be missed. Each request blocks the source's
+other clients, so requests are kept small. A small value is fetched with DUMP, and a large one in
+pages, with the commands of its type. Every key that cannot be copied is reported with a reason.
 """
 
 import time
@@ -24,8 +23,8 @@ from leto_adapters.importing.target import Target
 from leto_adapters.importing.users import copy_users
 
 KEYS_PER_SCAN: Final = 100
-DUMP_BATCH_BYTES: Final = 256 << 10  # of dumps: a millisecond of the server's time, or two
-LARGE_VALUE_BYTES: Final = 1 << 20  # a value is read in pieces from here on
+DUMP_BATCH_BYTES: Final = 256 << 10  # per pipeline of DUMPs; 1 to 2 ms of the source's time
+LARGE_VALUE_BYTES: Final = 1 << 20  # values of at least this size are read in pages
 FIRST_PAGE_ELEMENTS: Final = 100
 STRING_BYTES: Final = 1 << 20
 PAGE_ELEMENTS: Final = 1_000
@@ -33,7 +32,7 @@ COMMAND_BYTES: Final = 1 << 20
 
 _TTL_KEY_MISSING: Final = -2
 
-# What is asked first for a value of each type.
+# The request for the first page of a value, by the value's type.
 _FIRST_PAGE_REQUESTS: Final[Mapping[str, Callable[[bytes], Request]]] = {
     "string": lambda key: make_request("GETRANGE", key, 0, STRING_BYTES - 1),
     "hash": lambda key: make_request("HSCAN", key, 0, "COUNT", FIRST_PAGE_ELEMENTS),
@@ -44,31 +43,31 @@ _FIRST_PAGE_REQUESTS: Final[Mapping[str, Callable[[bytes], Request]]] = {
 }
 
 
-def copy_keys(client: Client, target: Target, report: Report, only: int | None) -> None:
-    """Copy every key, of one database or of all, and with them users and libraries of functions."""
-    databases = subcommand.key_counts(subcommand.fetch_info(client))
-    if only is not None:
-        databases = {only: databases.get(only, 0)}
+def copy_keys(client: Client, target: Target, report: Report, only_database: int | None) -> None:
+    """Copy the keys of `only_database`, or if that is None, all keys, users and functions."""
+    key_counts = subcommand.key_counts(subcommand.fetch_info(client))
+    if only_database is not None:
+        key_counts = {only_database: key_counts.get(only_database, 0)}
     writer = DumpWriter(target, report)
-    source = _KeyCopier(client, target, report, writer)
-    if only is None:
+    copier = _KeyCopier(client, target, report, writer)
+    if only_database is None:
         copy_users(client, target, report)
         for code in _fetch_libraries(client):
             writer.write(Library(code))
-    for number, count in databases.items():
-        if number >= DATABASE_COUNT:
-            reason = f"{count} keys: Leto has {DATABASE_COUNT} databases"
-            report.record_skipped(b"*", number, reason)
+    for db_index, key_count in key_counts.items():
+        if db_index >= DATABASE_COUNT:
+            reason = f"{key_count} keys: Leto has {DATABASE_COUNT} databases"
+            report.record_skipped(b"*", db_index, reason)
             continue
-        for keys in _scan(client, number):
-            source.copy(number, keys)
-            report.print_progress(f"{report.key_count} of {sum(databases.values())} keys")
+        for keys in _scan(client, db_index):
+            copier.copy(db_index, keys)
+            report.print_progress(f"{report.key_count} of {sum(key_counts.values())} keys")
     writer.flush()
     target.flush()
 
 
 def _scan(client: Client, database: int) -> Iterator[Sequence[bytes]]:
-    """All keys of a database, some at a time; one may come twice."""
+    """Select a database and yield its keys in batches, using SCAN. A key may appear twice."""
     client.execute_checked("SELECT", database)
     cursor: bytes = b"0"
     while True:
@@ -81,120 +80,128 @@ def _scan(client: Client, database: int) -> Iterator[Sequence[bytes]]:
 
 
 def _fetch_libraries(client: Client) -> Iterator[bytes]:
-    """The code of each library of functions."""
+    """Yield the source code of each function library on the server."""
     reply = client.execute("FUNCTION", "LIST", "WITHCODE")
     for library in reply if isinstance(reply, tuple) else ():
         yield as_bytes(as_map(library)[b"library_code"])
 
 
 class _KeyCopier:
-    """The server, and where its keys go."""
+    """A copier of keys from a running Redis server to the target cluster."""
 
     def __init__(self, client: Client, target: Target, report: Report, writer: DumpWriter) -> None:
         self._client = client
         self._target = target
         self._report = report
         self._writer = writer
-        # Since 7.0 a server tells when a key expires, before how much time it has left.
+        # PEXPIRETIME exists since Redis 7.0; older servers only report the remaining TTL.
         self._has_pexpiretime = not isinstance(client.execute("PEXPIRETIME", ""), ErrorReply)
 
     def copy(self, database: int, keys: Sequence[bytes]) -> None:
-        """Copy keys of the database that was selected."""
+        """Copy keys of the selected database: small ones in batches, large ones in pages."""
         sizes = self._client.execute_pipeline(
             [make_request("MEMORY", "USAGE", key) for key in keys]
         )
-        small: list[bytes] = []
+        small_keys: list[bytes] = []
         small_bytes = 0
-        for key, told in zip(keys, sizes, strict=True):
-            size_bytes = told if isinstance(told, int) else 0  # before 4.0 nothing tells
+        for key, size_reply in zip(keys, sizes, strict=True):
+            # Redis before 4.0 has no MEMORY USAGE.
+            size_bytes = size_reply if isinstance(size_reply, int) else 0
             if size_bytes >= LARGE_VALUE_BYTES:
                 self._copy_in_chunks(database, key)
                 continue
-            small.append(key)
+            small_keys.append(key)
             small_bytes += size_bytes
             if small_bytes >= DUMP_BATCH_BYTES:
-                self._copy_small(database, small)
-                small, small_bytes = [], 0
-        self._copy_small(database, small)
+                self._copy_small(database, small_keys)
+                small_keys, small_bytes = [], 0
+        self._copy_small(database, small_keys)
 
     def _copy_small(self, database: int, keys: Sequence[bytes]) -> None:
-        questions = [
-            word for key in keys for word in (self._expiry_request(key), make_request("DUMP", key))
+        """Copy keys with one pipeline of DUMP commands, skipping keys that no longer exist."""
+        requests = [
+            request
+            for key in keys
+            for request in (self._expiry_request(key), make_request("DUMP", key))
         ]
-        replies = self._client.execute_pipeline(questions)
-        for key, told, dump in zip(keys, replies[::2], replies[1::2], strict=True):
-            if isinstance(dump, ErrorReply):  # perhaps it is not allowed
+        replies = self._client.execute_pipeline(requests)
+        for key, expiry_reply, dump in zip(keys, replies[::2], replies[1::2], strict=True):
+            if isinstance(dump, ErrorReply):  # the service may forbid DUMP
                 self._copy_in_chunks(database, key)
-            elif isinstance(dump, bytes) and told != _TTL_KEY_MISSING:
-                due_ms = self._parse_expiry_ms(told)
+            elif isinstance(dump, bytes) and expiry_reply != _TTL_KEY_MISSING:
+                expires_at_ms = self._parse_expiry_ms(expiry_reply)
                 try:
                     value = read_redis_dump(dump)
-                except MalformedRdb as malformed:
-                    self._report.record_skipped(key, database, str(malformed))
+                except MalformedRdb as error:
+                    self._report.record_skipped(key, database, str(error))
                     continue
                 if value is not None:
-                    self._writer.write(Key(database, key, value, due_ms))
+                    self._writer.write(Key(database, key, value, expires_at_ms))
 
     def _expiry_request(self, key: bytes) -> Request:
         return make_request("PEXPIRETIME" if self._has_pexpiretime else "PTTL", key)
 
-    def _parse_expiry_ms(self, told: Reply) -> int | None:
-        """When a key expires, by the answer to that; None if it does not."""
-        if not isinstance(told, int) or told < 0:
+    def _parse_expiry_ms(self, reply: Reply) -> int | None:
+        """Convert a PEXPIRETIME or PTTL reply to a Unix time; return None if there is no expiry."""
+        if not isinstance(reply, int) or reply < 0:
             return None
-        return told if self._has_pexpiretime else told + time.time_ns() // 1_000_000
+        return reply if self._has_pexpiretime else reply + time.time_ns() // 1_000_000
 
     def _copy_in_chunks(self, database: int, key: bytes) -> None:
-        told, due = self._client.execute_pipeline(
+        """Copy one key page by page, with the read and write commands of its type."""
+        type_reply, expiry_reply = self._client.execute_pipeline(
             [make_request("TYPE", key), self._expiry_request(key)]
         )
-        due_ms = self._parse_expiry_ms(due)
-        kind = told.text if isinstance(told, Simple) else str(told)
-        if kind == "none":  # it has expired, or was deleted
+        expires_at_ms = self._parse_expiry_ms(expiry_reply)
+        type_name = type_reply.text if isinstance(type_reply, Simple) else str(type_reply)
+        if type_name == "none":  # expired or deleted since the scan
             return
-        if kind not in _FIRST_PAGE_REQUESTS:
-            self._report.record_skipped(key, database, f"Leto has no type {kind}")
+        if type_name not in _FIRST_PAGE_REQUESTS:
+            self._report.record_skipped(key, database, f"Leto has no type {type_name}")
             return
-        first = self._client.execute_pipeline([_FIRST_PAGE_REQUESTS[kind](key)])[0]
-        if isinstance(first, ErrorReply):
-            self._report.record_skipped(key, database, first.message)
+        first_page = self._client.execute_pipeline([_FIRST_PAGE_REQUESTS[type_name](key)])[0]
+        if isinstance(first_page, ErrorReply):
+            self._report.record_skipped(key, database, first_page.message)
             return
         self._target.write(database, key, make_request("DEL", key))
-        for request in self._value_commands(kind, key, first):
+        for request in self._value_commands(type_name, key, first_page):
             self._target.write(database, key, request)
-        if due_ms is not None:
-            self._target.write(database, key, make_request("PEXPIREAT", key, due_ms))
+        if expires_at_ms is not None:
+            self._target.write(database, key, make_request("PEXPIREAT", key, expires_at_ms))
         self._report.key_count += 1
 
-    def _value_commands(self, kind: str, key: bytes, first: Reply) -> Iterator[Request]:
-        match kind:
+    def _value_commands(self, type_name: str, key: bytes, first_page: Reply) -> Iterator[Request]:
+        """Return the commands that recreate a value; the iterator fetches its remaining pages."""
+        match type_name:
             case "string":
-                return self._string_commands(key, as_bytes(first))
+                return self._string_commands(key, as_bytes(first_page))
             case "hash":
-                return self._collection_commands(key, first, "HSCAN", "HSET")
+                return self._collection_commands(key, first_page, "HSCAN", "HSET")
             case "list":
-                return self._list_commands(key, as_strings(first))
+                return self._list_commands(key, as_strings(first_page))
             case "set":
-                return self._collection_commands(key, first, "SSCAN", "SADD")
+                return self._collection_commands(key, first_page, "SSCAN", "SADD")
             case "zset":
-                return self._collection_commands(key, first, "ZSCAN", "ZADD")
+                return self._collection_commands(key, first_page, "ZSCAN", "ZADD")
             case _:
-                return self._stream_commands(key, as_map(first))
+                return self._stream_commands(key, as_map(first_page))
 
-    def _string_commands(self, key: bytes, piece: bytes) -> Iterator[Request]:
-        size_bytes = len(piece)
-        yield make_request("SET", key, piece)
-        while size_bytes >= STRING_BYTES and piece:
-            last = size_bytes + STRING_BYTES - 1
-            piece = as_bytes(self._client.execute_checked("GETRANGE", key, size_bytes, last))
-            size_bytes += len(piece)
-            if piece:
-                yield make_request("APPEND", key, piece)
+    def _string_commands(self, key: bytes, chunk: bytes) -> Iterator[Request]:
+        """Yield a SET for a string's first chunk, then fetch and APPEND each further chunk."""
+        size_bytes = len(chunk)
+        yield make_request("SET", key, chunk)
+        while size_bytes >= STRING_BYTES and chunk:
+            last_offset = size_bytes + STRING_BYTES - 1
+            chunk = as_bytes(self._client.execute_checked("GETRANGE", key, size_bytes, last_offset))
+            size_bytes += len(chunk)
+            if chunk:
+                yield make_request("APPEND", key, chunk)
 
     def _list_commands(self, key: bytes, elements: Sequence[bytes]) -> Iterator[Request]:
+        """Yield RPUSH commands for a list's first page, `elements`, and for all further pages."""
         yield from _batch_into_commands(("RPUSH", key), elements, 1)
         count = len(elements)
-        while elements and count >= FIRST_PAGE_ELEMENTS:  # else that was all
+        while elements and count >= FIRST_PAGE_ELEMENTS:  # a short first page is the whole list
             elements = as_strings(
                 self._client.execute_checked("LRANGE", key, count, count + PAGE_ELEMENTS - 1)
             )
@@ -202,19 +209,23 @@ class _KeyCopier:
             count += len(elements)
 
     def _collection_commands(
-        self, key: bytes, reply: Reply, scan: str, command: str
+        self, key: bytes, reply: Reply, scan_command: str, write_command: str
     ) -> Iterator[Request]:
+        """Page through a hash, set or sorted set from its first scan `reply`, and yield writes."""
         while True:
             cursor, strings = _parse_scan_reply(reply)
-            if command == "ZADD":  # which wants the score first
-                strings = [strings[at ^ 1] for at in range(len(strings))]
-            yield from _batch_into_commands((command, key), strings, 1 if command == "SADD" else 2)
+            if write_command == "ZADD":  # swap each pair, because ZADD takes the score first
+                strings = [strings[index ^ 1] for index in range(len(strings))]
+            yield from _batch_into_commands(
+                (write_command, key), strings, 1 if write_command == "SADD" else 2
+            )
             if cursor == b"0":
                 return
-            reply = self._client.execute_checked(scan, key, cursor, "COUNT", PAGE_ELEMENTS)
+            reply = self._client.execute_checked(scan_command, key, cursor, "COUNT", PAGE_ELEMENTS)
 
-    def _stream_commands(self, key: bytes, about: Mapping[bytes, Reply]) -> Iterator[Request]:
-        # This makes a stream even if it has no entries.
+    def _stream_commands(self, key: bytes, stream_info: Mapping[bytes, Reply]) -> Iterator[Request]:
+        """Yield the commands that recreate a stream, given its XINFO STREAM reply."""
+        # Creating and destroying a group creates the stream, even if it has no entries.
         yield make_request("XGROUP", "CREATE", key, "", 0, "MKSTREAM")
         yield make_request("XGROUP", "DESTROY", key, "")
         start: bytes | None = b"-"
@@ -227,20 +238,21 @@ class _KeyCopier:
                 entry_id, fields = as_tuple(entry)
                 yield make_request("XADD", key, as_bytes(entry_id), *as_strings(fields))
         counts: list[bytes | str | int] = []
-        if b"entries-added" in about:  # since 7.0
-            counts += ["ENTRIESADDED", as_integer(about[b"entries-added"])]
-            counts += ["MAXDELETEDID", as_bytes(about[b"max-deleted-entry-id"])]
-        yield make_request("XSETID", key, as_bytes(about[b"last-generated-id"]), *counts)
+        if b"entries-added" in stream_info:  # since Redis 7.0
+            counts += ["ENTRIESADDED", as_integer(stream_info[b"entries-added"])]
+            counts += ["MAXDELETEDID", as_bytes(stream_info[b"max-deleted-entry-id"])]
+        yield make_request("XSETID", key, as_bytes(stream_info[b"last-generated-id"]), *counts)
         for group in as_tuple(self._client.execute_checked("XINFO", "GROUPS", key)):
             yield from self._consumer_group_commands(key, as_map(group))
 
     def _consumer_group_commands(
-        self, key: bytes, about: Mapping[bytes, Reply]
+        self, key: bytes, group_info: Mapping[bytes, Reply]
     ) -> Iterator[Request]:
-        name = as_bytes(about[b"name"])
-        read = about.get(b"entries-read")
-        counts = ("ENTRIESREAD", read) if isinstance(read, int) else ()
-        last_id = as_bytes(about[b"last-delivered-id"])
+        """Yield the commands that recreate a consumer group, its consumers and pending entries."""
+        name = as_bytes(group_info[b"name"])
+        entries_read = group_info.get(b"entries-read")
+        counts = ("ENTRIESREAD", entries_read) if isinstance(entries_read, int) else ()
+        last_id = as_bytes(group_info[b"last-delivered-id"])
         yield make_request("XGROUP", "CREATE", key, name, last_id, *counts)
         for consumer in as_tuple(self._client.execute_checked("XINFO", "CONSUMERS", key, name)):
             consumer_name = as_bytes(as_map(consumer)[b"name"])
@@ -252,36 +264,44 @@ class _KeyCopier:
                 self._client.execute_checked("XPENDING", key, name, start, "+", PAGE_ELEMENTS)
             )
             start = _next_page_start(pending)
-            for one in pending:
-                entry_id, consumer, idle_ms, count = as_tuple(one)
-                since = ("TIME", now_ms - as_integer(idle_ms), "RETRYCOUNT", as_integer(count))
-                claim = (key, name, as_bytes(consumer), 0, as_bytes(entry_id))
-                yield make_request("XCLAIM", *claim, *since, "FORCE", "JUSTID")
+            for pending_entry in pending:
+                entry_id, consumer, idle_ms, delivery_count = as_tuple(pending_entry)
+                delivery_args = (
+                    "TIME",
+                    now_ms - as_integer(idle_ms),
+                    "RETRYCOUNT",
+                    as_integer(delivery_count),
+                )
+                claim_args = (key, name, as_bytes(consumer), 0, as_bytes(entry_id))
+                yield make_request("XCLAIM", *claim_args, *delivery_args, "FORCE", "JUSTID")
 
 
 def _batch_into_commands(
-    head: tuple[str, bytes], strings: Sequence[bytes], strings_per_element: int
+    prefix: tuple[str, bytes], strings: Sequence[bytes], strings_per_element: int
 ) -> Iterator[Request]:
-    """Commands that together have all strings, none of them too large."""
-    words: list[bytes] = []
+    """Yield commands of about `COMMAND_BYTES` that start with `prefix` and carry all `strings`.
+
+    The strings of one element, such as a field and its value, stay in the same command.
+    """
+    args: list[bytes] = []
     size_bytes = 0
-    for at in range(0, len(strings), strings_per_element):
-        element = strings[at : at + strings_per_element]
-        words += element
+    for index in range(0, len(strings), strings_per_element):
+        element = strings[index : index + strings_per_element]
+        args += element
         size_bytes += sum(map(len, element))
         if size_bytes >= COMMAND_BYTES:
-            yield make_request(*head, *words)
-            words, size_bytes = [], 0
-    if words:
-        yield make_request(*head, *words)
+            yield make_request(*prefix, *args)
+            args, size_bytes = [], 0
+    if args:
+        yield make_request(*prefix, *args)
 
 
-def _next_page_start(listed: Sequence[Reply]) -> bytes | None:
-    """Where to go on behind the last of these, each with its id first; None if that was all.
+def _next_page_start(page: Sequence[Reply]) -> bytes | None:
+    """Return the stream id at which the next page starts, or None if this page is the last.
 
-    The least id that is greater: before 6.2 no range could leave out its first.
+    The id is the successor of the page's last id, because exclusive ranges need Redis 6.2.
     """
-    last_id = parse_id(as_bytes(as_tuple(listed[-1])[0])) if len(listed) == PAGE_ELEMENTS else None
+    last_id = parse_id(as_bytes(as_tuple(page[-1])[0])) if len(page) == PAGE_ELEMENTS else None
     return None if last_id in {None, LAST_ID} else format_id(next_id(last_id))
 
 

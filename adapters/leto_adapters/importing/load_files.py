@@ -1,7 +1,7 @@
-"""`leto import FILE`: what the files of a redis-server hold, written into a cluster.
+"""`leto import FILE`: import RDB or append-only files into a cluster.
 
-Responsible for reading everything before anything is written: nothing of a damaged file is taken, and
-what Leto does not know is taken only in part if the operator agrees.
+The files are read twice. The first pass only validates them, so nothing is imported from a corrupt
+file, and unsupported data is skipped only if the operator allows it.
 """
 
 import time
@@ -25,44 +25,44 @@ _PROGRESS_EVERY_ITEMS: Final = 1_000
 
 
 def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> bool:
-    """Read everything, and tell if there are writes behind the keys.
+    """Validate the files, and return whether they contain AOF commands.
 
     Raises:
-        Failed: a file is damaged, or holds what Leto does not know, and --skip-unknown was not given.
+        Failed: A file is corrupt, or has unsupported data and `skips_unknown` is false.
     """
     stream = WriteStream()
     has_writes = False
-    untaken: dict[str, str] = {}
-    for number, found in enumerate(files.read()):
-        if number % _PROGRESS_EVERY_ITEMS == 0:
+    unsupported: dict[str, str] = {}
+    for index, item in enumerate(files.read()):
+        if index % _PROGRESS_EVERY_ITEMS == 0:
             report.print_progress(f"reading: {100 * files.read_bytes // files.size_bytes} %")
-        has_writes = has_writes or isinstance(found, tuple)
-        for name, database, reason in _find_unsupported(found, stream):
-            where = "" if database is None else f" in database {database}"
-            untaken.setdefault(f"{quote_arg(name)}{where}", reason)
-    if untaken and not skips_unknown:
-        for what, reason in islice(untaken.items(), LISTED_KEYS_MAX):
-            report.print_message(f"Leto cannot take {what}: {reason}")
-        if len(untaken) > LISTED_KEYS_MAX:
-            report.print_message(f"Leto cannot take {len(untaken) - LISTED_KEYS_MAX} more keys")
+        has_writes = has_writes or isinstance(item, tuple)
+        for name, database, reason in _find_unsupported(item, stream):
+            database_text = "" if database is None else f" in database {database}"
+            unsupported.setdefault(f"{quote_arg(name)}{database_text}", reason)
+    if unsupported and not skips_unknown:
+        for key_text, reason in islice(unsupported.items(), LISTED_KEYS_MAX):
+            report.print_message(f"Leto cannot take {key_text}: {reason}")
+        if len(unsupported) > LISTED_KEYS_MAX:
+            report.print_message(f"Leto cannot take {len(unsupported) - LISTED_KEYS_MAX} more keys")
         raise Failed("nothing was written: say --skip-unknown to import the rest")
     return has_writes
 
 
 def _find_unsupported(
-    found: FileItem, stream: WriteStream
+    item: FileItem, stream: WriteStream
 ) -> Iterator[tuple[bytes, int | None, str]]:
-    """What of this Leto cannot take, with the database and the reason."""
-    match found:
+    """Yield (key, database, reason) for each part of `item` that Leto cannot import."""
+    match item:
         case Unsupported():
-            yield found.name, found.database, found.reason
-        case StringBatch() if found.database >= DATABASE_COUNT:
-            for name in found.keys_and_values[::2]:
-                yield name, found.database, NO_DATABASE
-        case Key() if found.database >= DATABASE_COUNT:
-            yield found.name, found.database, NO_DATABASE
+            yield item.name, item.database, item.reason
+        case StringBatch() if item.database >= DATABASE_COUNT:
+            for name in item.keys_and_values[::2]:
+                yield name, item.database, NO_DATABASE
+        case Key() if item.database >= DATABASE_COUNT:
+            yield item.name, item.database, NO_DATABASE
         case tuple():
-            write = stream.translate(found, 0)
+            write = stream.translate(item, 0)
             if write is not None:
                 reason = _check_write(write, stream.database)
                 if reason is not None:
@@ -70,6 +70,7 @@ def _find_unsupported(
 
 
 def _check_write(write: Request, database: int) -> str | None:
+    """Return why Leto would reject an AOF command, or None if it supports the command."""
     if database >= DATABASE_COUNT:
         return NO_DATABASE
     command = command_for(write)
@@ -77,24 +78,24 @@ def _check_write(write: Request, database: int) -> str | None:
 
 
 def write_files(files: DataFiles, target: Target, report: Report, *, has_writes: bool) -> None:
-    """Write everything into the cluster.
+    """Write the contents of validated files to the cluster.
 
-    Writes belong to the keys that are in the files, so with them the cluster begins empty. No key
-    expires until all writes are done: a later one may have renewed it.
+    AOF commands assume the files' own keys, so with `has_writes` the cluster is flushed first.
+    Expiry is then paused until the end, because a later command may extend a key's TTL.
     """
     if has_writes:
         target.write(0, b"*", (b"FLUSHALL",))
     writer, stream = DumpWriter(target, report), WriteStream()
-    for number, found in enumerate(files.read(was_checked=True)):
+    for index, item in enumerate(files.read(was_checked=True)):
         if has_writes:
             target.pause_expiry()
-        if isinstance(found, tuple):
+        if isinstance(item, tuple):
             writer.flush()
-            stream.replay(found, time.time_ns() // 1_000_000, target, report)
+            stream.replay(item, time.time_ns() // 1_000_000, target, report)
             report.write_count += 1
         else:
-            writer.write(found)
-        if number % _PROGRESS_EVERY_ITEMS == 0:
+            writer.write(item)
+        if index % _PROGRESS_EVERY_ITEMS == 0:
             report.print_progress(
                 f"{report.key_count} keys, {100 * files.read_bytes // files.size_bytes} %"
             )

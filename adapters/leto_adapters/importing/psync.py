@@ -1,8 +1,8 @@
-"""The link to a redis-server that is followed, as its replica would have it (PSYNC).
+"""The replica's side of Redis replication (PSYNC).
 
-Responsible for the handshake, for receiving in a thread of its own, and for a link that breaks: the
-server is asked to go on where it stood, and else sends everything again. What is sent is not looked
-at, but for where the dump ends and the stream of writes begins.
+A background thread receives the RDB snapshot and the command stream, and writes both to a spool
+without parsing them. After a disconnect it requests a partial resynchronization, and the server may
+answer with a full one.
 """
 
 import time
@@ -17,51 +17,51 @@ from leto.resp import encode_request
 from leto_adapters.commands.subcommand import Client, Failed, Unreachable, make_request
 from leto_adapters.importing.spool import Spool
 
-REPL_TIMEOUT_S: Final = 60.0  # Redis's repl-timeout: it sends a PING every ten seconds
+REPL_TIMEOUT_S: Final = 60.0  # Redis's default repl-timeout; it sends a PING every 10 s
 
 _ACK_INTERVAL_S: Final = 1.0
 _RETRY_S: Final = 0.5
-_NO_PORT: Final = -1  # else Sentinel would keep our address as that of a replica that is down
+_NO_PORT: Final = -1  # keeps Sentinel from remembering this process as a failed replica
 _LINE_BYTES_MAX: Final = 1024
 _RECV_BYTES: Final = 1 << 20
-# What a server says that may let us follow a little later.
+# PSYNC errors that are worth retrying.
 _TRANSIENT_ERRORS: Final = ("-LOADING", "-BUSY", "-TRYAGAIN")
 _TRANSIENT_ERRORS_AFTER_SYNC: Final = (
     *_TRANSIENT_ERRORS,
     "-NOMASTERLINK",
-)  # of a replica that has lost its own
+)  # the source lost its own master
 
 
 class PsyncRejected(Failed):
-    """The server refuses PSYNC."""
+    """The error for a server that does not allow PSYNC."""
 
 
 class ReplicationLink:
-    """Receives what a redis-server sends its replicas.
+    """A replication link to one Redis server.
 
     Args:
-        connect: makes a client of the server that is let in.
-        spool: where it goes: the dump, and directly behind it the stream.
+        connect: Opens an authenticated connection to the server.
+        spool: Receives the RDB snapshot, directly followed by the command stream.
     """
 
     def __init__(self, connect: Callable[[], Client], spool: Spool) -> None:
-        self.applied_offset = 0  # up to which all has been written; given by the reader
-        self.first_offset = 0  # of the stream
+        self.applied_offset = 0  # the offset to acknowledge; set by the spool's reader
+        self.first_offset = 0  # the replication offset at which the stream starts
         self.disconnect_count = 0
         self._connect = connect
         self._spool = spool
-        self._replication_id = b""  # of its history
-        self._received_bytes = 0  # of the stream
-        self._has_dump = False  # as a whole
+        self._replication_id = b""
+        self._received_bytes = 0  # of the command stream, excluding the snapshot
+        self._has_dump = False  # whether the complete snapshot has been received
         self._is_closing = Event()
         self._thread: Thread | None = None
 
     def start(self) -> None:
-        """Begin to follow.
+        """Connect, perform the handshake, and start the receiving thread.
 
         Raises:
-            NotToBeFollowed: the server does not let us.
-            Failed: it cannot be reached, or does not let us in.
+            PsyncRejected: The server does not allow replication.
+            Failed: The server is unreachable, or authentication failed.
         """
         client = self._connect()
         try:
@@ -72,12 +72,13 @@ class ReplicationLink:
         self._thread.start()
 
     def close(self) -> None:
-        """Hang up."""
+        """Stop the receiving thread, which closes the connection."""
         self._is_closing.set()
         if self._thread is not None:
             self._thread.join()
 
     def _run(self, client: Client) -> None:
+        """Receive and reconnect until closed; pass a fatal error to the spool's reader."""
         try:
             while not self._is_closing.is_set():
                 with closing(client), suppress(OSError, Unreachable):
@@ -85,10 +86,11 @@ class ReplicationLink:
                 if not self._is_closing.is_set():
                     self.disconnect_count += 1
                     client = self._reconnect()
-        except Failed as failed:
-            self._spool.fail(failed)
+        except Failed as error:
+            self._spool.fail(error)
 
     def _reconnect(self) -> Client:
+        """Retry connecting and the handshake until both succeed; raise `Failed` after `close`."""
         while True:
             with suppress(OSError, Unreachable):
                 client = self._connect()
@@ -100,65 +102,67 @@ class ReplicationLink:
     # --- the handshake -------------------------------------------------------------------
 
     def _handshake(self, client: Client) -> None:
-        """Ask for what comes behind that which we have, or for everything."""
+        """Send PSYNC: resume from the current offset if possible, otherwise start a full resync."""
         client.execute("REPLCONF", "listening-port", _NO_PORT)
         client.execute("REPLCONF", "capa", "eof", "capa", "psync2")
         while True:
-            place = self.first_offset + self._received_bytes + 1 if self._has_dump else -1
-            asked = make_request("PSYNC", self._replication_id if self._has_dump else b"?", place)
-            client.socket.sendall(encode_request(asked))
+            offset = self.first_offset + self._received_bytes + 1 if self._has_dump else -1
+            request = make_request(
+                "PSYNC", self._replication_id if self._has_dump else b"?", offset
+            )
+            client.socket.sendall(encode_request(request))
             line = _read_line(client)
             if not line.startswith(
                 _TRANSIENT_ERRORS_AFTER_SYNC if self._replication_id else _TRANSIENT_ERRORS
             ):
                 break
             time.sleep(_RETRY_S)
-        words = line.split()
-        if words[0] == "+CONTINUE":
-            self._replication_id = words[1].encode() if len(words) > 1 else self._replication_id
-        elif words[0] == "+FULLRESYNC":
+        tokens = line.split()
+        if tokens[0] == "+CONTINUE":
+            self._replication_id = tokens[1].encode() if len(tokens) > 1 else self._replication_id
+        elif tokens[0] == "+FULLRESYNC":
             if self._replication_id:
                 self._spool.reset()
-            self._replication_id, self.first_offset = words[1].encode(), int(words[2])
+            self._replication_id, self.first_offset = tokens[1].encode(), int(tokens[2])
             self._received_bytes, self._has_dump = 0, False
         else:
             client.close()
             raise PsyncRejected(f"{client.address} lets nobody follow it: {line[1:]}")
 
-    # --- the dump, and the stream behind it ----------------------------------------------
+    # --- the snapshot and the command stream ---------------------------------------------
 
     def _receive(self, client: Client) -> None:
-        """Take in what comes until the link breaks."""
-        end = None if self._has_dump else _parse_dump_delimiter(_read_line(client))
+        """Spool received data and send periodic ACKs, until the link fails or is closed."""
+        dump_delimiter = None if self._has_dump else _parse_dump_delimiter(_read_line(client))
         client.socket.settimeout(_ACK_INTERVAL_S)
-        heard_at = acknowledged_at = time.monotonic()
+        last_received_at = acknowledged_at = time.monotonic()
         while not self._is_closing.is_set():
             with suppress(TimeoutError):
                 data = client.socket.recv(_RECV_BYTES)
                 if not data:
                     return
-                heard_at = time.monotonic()
-                if end is not None:
-                    dump, data = end.split(data)
+                last_received_at = time.monotonic()
+                if dump_delimiter is not None:
+                    dump, data = dump_delimiter.split(data)
                     self._spool.write(dump)
-                    end = None if end.is_reached else end
-                    self._has_dump = end is None
+                    dump_delimiter = None if dump_delimiter.is_reached else dump_delimiter
+                    self._has_dump = dump_delimiter is None
                 if data:
                     self._received_bytes += len(data)
                     self._spool.write(data)
             now = time.monotonic()
             if now - acknowledged_at > _ACK_INTERVAL_S:
-                # The server takes it for a sign of life, too.
+                # The ACK also serves as a heartbeat.
                 acknowledged_at = now
-                taken = make_request("REPLCONF", "ACK", self.applied_offset)
-                client.socket.sendall(encode_request(taken))
-            if now - heard_at > REPL_TIMEOUT_S:
+                ack = make_request("REPLCONF", "ACK", self.applied_offset)
+                client.socket.sendall(encode_request(ack))
+            if now - last_received_at > REPL_TIMEOUT_S:
                 return
 
 
 @attrs.define
 class _LengthDelimiter:
-    """The end of a dump whose length was said."""
+    """A detector for the end of an RDB transfer whose length was announced."""
 
     remaining_bytes: int
 
@@ -167,7 +171,7 @@ class _LengthDelimiter:
         return not self.remaining_bytes
 
     def split(self, data: bytes) -> tuple[bytes, bytes]:
-        """Return what is of the dump, and what is behind it."""
+        """Split received bytes into the part that belongs to the RDB data and the part after it."""
         dump = data[: self.remaining_bytes]
         self.remaining_bytes -= len(dump)
         return dump, data[len(dump) :]
@@ -175,24 +179,24 @@ class _LengthDelimiter:
 
 @attrs.define
 class _MarkerDelimiter:
-    """The end of a dump that is made while it is sent: 40 bytes which it does not hold."""
+    """A detector for the end of a diskless RDB transfer, which ends with a 40-byte marker."""
 
     marker: bytes
     is_reached: bool = False
-    _buffered: bytes = b""  # which may be the beginning of the mark
+    _buffered: bytes = b""  # held back because it may be the start of the marker
 
     def split(self, data: bytes) -> tuple[bytes, bytes]:
-        """Return what is certainly of the dump, and what is behind it."""
+        """Split received bytes into the part that is certainly RDB data and the part after it."""
         data = self._buffered + data
-        dump, found, rest = data.partition(self.marker)
-        self.is_reached = bool(found)
-        if not found:
+        dump, separator, rest = data.partition(self.marker)
+        self.is_reached = bool(separator)
+        if not separator:
             dump, self._buffered = data[: 1 - len(self.marker)], data[1 - len(self.marker) :]
         return dump, rest
 
 
 def _parse_dump_delimiter(line: str) -> _LengthDelimiter | _MarkerDelimiter:
-    """How a dump ends, by the line before it."""
+    """Parse the line before an RDB transfer: `$<length>` or `$EOF:<marker>`."""
     if line.startswith("$EOF:"):
         return _MarkerDelimiter(line.removeprefix("$EOF:").encode())
     if line[:1] == "$" and line[1:].isdigit():
@@ -201,7 +205,10 @@ def _parse_dump_delimiter(line: str) -> _LengthDelimiter | _MarkerDelimiter:
 
 
 def _read_line(client: Client) -> str:
-    """Read a line, and nothing behind it; empty ones say that the server is busy."""
+    """Read the next non-empty line byte by byte, so that no data after it is consumed.
+
+    Redis sends empty lines as keepalives while it prepares the snapshot.
+    """
     line = b""
     while True:
         byte = client.socket.recv(1)

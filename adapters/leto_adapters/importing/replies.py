@@ -1,7 +1,6 @@
-"""What a redis-server answers, which may be anything: each function returns what was expected.
+"""Type checks for the replies of a source Redis server.
 
-Raises:
-    Failed: it was something else.
+Each function returns the reply as the expected type, or raises `Failed` if it has another type.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,28 +11,28 @@ from leto_adapters.commands.subcommand import Failed
 
 
 def as_map(reply: Reply) -> Mapping[bytes, Reply]:
-    """A list of names, each with its value behind it."""
-    words = as_tuple(reply)
-    return dict(zip(map(as_bytes, words[::2]), words[1::2], strict=True))
+    """Convert a flat array of names and values to a dict."""
+    items = as_tuple(reply)
+    return dict(zip(map(as_bytes, items[::2]), items[1::2], strict=True))
 
 
 def as_strings(reply: Reply) -> Sequence[bytes]:
-    """A list of strings."""
-    return [as_bytes(word) for word in as_tuple(reply)]
+    """Return the reply as a list of bulk strings."""
+    return [as_bytes(item) for item in as_tuple(reply)]
 
 
 def as_tuple(reply: Reply) -> tuple[Reply, ...]:
-    """A list."""
+    """Return the reply as an array."""
     return reply if isinstance(reply, tuple) else _raise_unexpected_reply(reply)
 
 
 def as_bytes(reply: Reply) -> bytes:
-    """A string."""
+    """Return the reply as a bulk string."""
     return reply if isinstance(reply, bytes) else _raise_unexpected_reply(reply)
 
 
 def as_integer(reply: Reply) -> int:
-    """An integer."""
+    """Return the reply as an integer."""
     return reply if isinstance(reply, int) else _raise_unexpected_reply(reply)
 
 

@@ -1,7 +1,7 @@
-"""What an import tells: how far it is, and what it could not take.
+"""The output of an import: progress, skipped keys and the final summary.
 
-Responsible for the lines that people read. A key that was not taken as a whole is named, with the
-reason; if there are very many, the rest is counted.
+Each key that was not imported completely is listed with the reason, up to `LISTED_KEYS_MAX`.
+Further ones are only counted.
 """
 
 import sys
@@ -15,62 +15,62 @@ from leto_adapters.commands.subcommand import quote_arg
 LISTED_KEYS_MAX: Final = 1_000
 NO_DATABASE: Final = f"Leto has {DATABASE_COUNT} databases"
 
-_CLEAR_LINE: Final = "\r\x1b[K"  # the line that a terminal shows
+_CLEAR_LINE: Final = "\r\x1b[K"  # erases the terminal's current line
 _PROGRESS_INTERVAL_S: Final = 0.5
 
 
 class Report:
-    """What was taken so far, and what was not."""
+    """The counts of imported and skipped data, and their output on the terminal."""
 
     def __init__(self) -> None:
         self.key_count = 0
-        self.write_count = 0  # of an append-only file
+        self.write_count = 0  # commands replayed from an append-only file
         self._skipped: dict[str, str] = {}
         self._unlisted_count = 0
         self._progress_printed_at = 0.0
 
     def record_skipped(self, key: bytes, database: int | None, reason: str) -> None:
-        """A key, or something else, was not taken as a whole."""
-        where = "" if database is None else f" in database {database}"
-        what = f"{quote_arg(key)}{where}"
+        """Record that a key, or another item such as a user, was not imported completely."""
+        database_text = "" if database is None else f" in database {database}"
+        label = f"{quote_arg(key)}{database_text}"
         if len(self._skipped) < LISTED_KEYS_MAX:
-            self._skipped.setdefault(what, reason)
-        elif what not in self._skipped:
+            self._skipped.setdefault(label, reason)
+        elif label not in self._skipped:
             self._unlisted_count += 1
 
     def reset(self) -> None:
-        """Everything is copied once more."""
+        """Clear the key count and the skipped keys before a full resync."""
         self.key_count = self._unlisted_count = 0
         self._skipped.clear()
 
     def print_skipped(self) -> None:
-        """Name what was not taken so far."""
-        for what, reason in self._skipped.items():
-            self.print_message(f"not taken, or not all of it: {what}: {reason}")
+        """Print the keys skipped so far, with their reasons."""
+        for label, reason in self._skipped.items():
+            self.print_message(f"not taken, or not all of it: {label}: {reason}")
         if self._unlisted_count:
             self.print_message(f"not taken, or not all of it: {self._unlisted_count} more")
 
     def print_message(self, text: str) -> None:
-        """Tell something that stays to be read."""
+        """Print a permanent line to stderr, replacing any progress line."""
         print(
             f"{_CLEAR_LINE if self._progress_printed_at else ''}{text}", file=sys.stderr, flush=True
         )
 
-    def print_progress(self, how_far: str) -> None:
-        """Tell a terminal how far it is, once in a while."""
+    def print_progress(self, text: str) -> None:
+        """Update the progress line if stderr is a terminal, at most twice a second."""
         if (
             sys.stderr.isatty()
             and time.monotonic() - self._progress_printed_at > _PROGRESS_INTERVAL_S
         ):
             self._progress_printed_at = time.monotonic()
-            print(f"{_CLEAR_LINE}{how_far} ", end="", file=sys.stderr, flush=True)
+            print(f"{_CLEAR_LINE}{text} ", end="", file=sys.stderr, flush=True)
 
     def print_result(self) -> int:
-        """Say what became of everything; the exit code."""
+        """Print the final summary, and return the exit code: 1 if anything was skipped."""
         if self._progress_printed_at:
             print(_CLEAR_LINE, end="", file=sys.stderr)
         self.print_skipped()
-        untaken_count = len(self._skipped) + self._unlisted_count
+        skipped_count = len(self._skipped) + self._unlisted_count
         writes = f" and {self.write_count} writes" if self.write_count else ""
-        print(f"{self.key_count} keys{writes} read, {untaken_count} not taken or not whole")
-        return subcommand.EXIT_FAILURE if untaken_count else 0
+        print(f"{self.key_count} keys{writes} read, {skipped_count} not taken or not whole")
+        return subcommand.EXIT_FAILURE if skipped_count else 0

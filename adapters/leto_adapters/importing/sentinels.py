@@ -1,9 +1,8 @@
-"""Sentinels that watch a redis-server from which a cluster takes over.
+"""Detection of Redis Sentinels that would fail over during the switchover of a live import.
 
-Responsible for finding those that would promote a replica during the switch. While a server lets writers
-wait, it also holds up what Sentinel sends: Sentinel publishes on the connection of its PINGs. After
-`down-after-milliseconds` Sentinel believes that the server is dead, and promotes a replica. Applications then
-write there, and the cluster never gets these writes.
+Pausing a server's writes also blocks Sentinel's PINGs, because Sentinel publishes on the same
+connection. After `down-after-milliseconds`, Sentinel considers the server dead and promotes a
+replica. Applications would then write to that replica, and the cluster would miss those writes.
 """
 
 import re
@@ -22,11 +21,11 @@ from leto_adapters.importing.replies import as_bytes, as_map, as_tuple
 from leto_adapters.importing.servers import Server
 
 RECOMMENDED_DOWN_AFTER_MS: Final = 600_000
-"""The `down-after-milliseconds` that operators are told to set."""
+"""The `down-after-milliseconds` that the import recommends to operators."""
 
-_HELLO_TIMEOUT_S: Final = 5.0  # each Sentinel says every two seconds where it is
+_HELLO_TIMEOUT_S: Final = 5.0  # each Sentinel publishes a hello every 2 s
 _REQUEST_TIMEOUT_S: Final = 2.0
-_MARGIN_S: Final = 10.0  # for the last writes, and for Sentinel to hear the server again
+_MARGIN_S: Final = 10.0  # for the last writes, and for Sentinel's next successful PING
 _CHANNEL: Final = "__sentinel__:hello"
 _SENTINEL_CLIENT_PATTERN: Final = re.compile(
     rb"\baddr=(\S+?):\d+ .*?\bname=sentinel-([0-9a-f]{8})-cmd "
@@ -35,50 +34,54 @@ _SENTINEL_CLIENT_PATTERN: Final = re.compile(
 
 @attrs.frozen
 class Sentinel:
-    """A Sentinel: where it is, and by which name it knows the server."""
+    """A Sentinel's address, and the name under which it monitors the source server."""
 
     address: Address
     server_name: str
 
     @property
     def remedy(self) -> str:
-        """The command that makes it wait longer."""
-        where = f"-h {shlex.quote(self.address.host)} -p {self.address.port}"
+        """The redis-cli command that raises this Sentinel's `down-after-milliseconds`."""
+        address_flags = f"-h {shlex.quote(self.address.host)} -p {self.address.port}"
         name = shlex.quote(self.server_name)
-        return f"redis-cli {where} SENTINEL SET {name} down-after-milliseconds {RECOMMENDED_DOWN_AFTER_MS}"
+        return f"redis-cli {address_flags} SENTINEL SET {name} down-after-milliseconds {RECOMMENDED_DOWN_AFTER_MS}"
 
-    def fetch_down_after_s(self, access: Credentials) -> float:
-        """For how many seconds it waits for a silent server; 0 if it does not say."""
+    def fetch_down_after_s(self, credentials: Credentials) -> float:
+        """Return this Sentinel's failure timeout for the server in seconds, or 0 if unavailable."""
         with (
             suppress(Failed, ValueError, KeyError),
-            Client(self.address, access, _REQUEST_TIMEOUT_S) as client,
+            Client(self.address, credentials, _REQUEST_TIMEOUT_S) as client,
         ):
-            told = client.execute_checked("SENTINEL", "MASTER", self.server_name)
-            return int(as_bytes(as_map(told)[b"down-after-milliseconds"])) / 1000
+            reply = client.execute_checked("SENTINEL", "MASTER", self.server_name)
+            return int(as_bytes(as_map(reply)[b"down-after-milliseconds"])) / 1000
         return 0
 
 
-def find_sentinel_remedies(server: Server, paused_s: float) -> Sequence[str]:
-    """What to tell Sentinels that would promote a replica if the server let its writers wait so long."""
+def find_sentinel_remedies(server: Server, pause_s: float) -> Sequence[str]:
+    """Return a reconfiguration command for each Sentinel that might fail over during the pause.
+
+    The server's CLIENT LIST reveals its Sentinels. One whose timeout cannot be read counts as
+    unsafe.
+    """
     with server.connect() as client:
         clients = client.execute("CLIENT", "LIST")
-    found = {
+    hosts_by_run_id = {
         run_id: host
         for host, run_id in _SENTINEL_CLIENT_PATTERN.findall(
             clients if isinstance(clients, bytes) else b""
         )
     }
-    if not found:
+    if not hosts_by_run_id:
         return []
-    heard = _discover_sentinels(server, set(found))
-    stranger = Credentials(tls=server.access.tls)
+    sentinels = _discover_sentinels(server, set(hosts_by_run_id))
+    anonymous_credentials = Credentials(tls=server.access.tls)
     remedies = [
         sentinel.remedy
-        for sentinel in heard.values()
-        if sentinel.fetch_down_after_s(stranger) < paused_s + _MARGIN_S
+        for sentinel in sentinels.values()
+        if sentinel.fetch_down_after_s(anonymous_credentials) < pause_s + _MARGIN_S
     ]
-    for run_id in found.keys() - heard.keys():
-        host = found[run_id].decode("utf-8", "replace")
+    for run_id in hosts_by_run_id.keys() - sentinels.keys():
+        host = hosts_by_run_id[run_id].decode("utf-8", "replace")
         remedies.append(
             f"at the Sentinel on {host}: SENTINEL SET NAME down-after-milliseconds {RECOMMENDED_DOWN_AFTER_MS}"
         )
@@ -86,25 +89,25 @@ def find_sentinel_remedies(server: Server, paused_s: float) -> Sequence[str]:
 
 
 def _discover_sentinels(server: Server, run_ids: set[bytes]) -> Mapping[bytes, Sentinel]:
-    """Listen where Sentinels say who they are, until all have, or for a while."""
-    heard: dict[bytes, Sentinel] = {}
-    ends = time.monotonic() + _HELLO_TIMEOUT_S
+    """Collect Sentinels from their hello channel until all `run_ids` are seen or time runs out."""
+    sentinels: dict[bytes, Sentinel] = {}
+    deadline = time.monotonic() + _HELLO_TIMEOUT_S
     with suppress(Failed), server.connect() as client:
         if isinstance(client.execute("SUBSCRIBE", _CHANNEL), ErrorReply):
             return {}
-        while heard.keys() != run_ids and (left_s := ends - time.monotonic()) > 0:
-            client.socket.settimeout(left_s)
+        while sentinels.keys() != run_ids and (remaining_s := deadline - time.monotonic()) > 0:
+            client.socket.settimeout(remaining_s)
             (message,) = client.receive(1)
-            sentinel = _parse_hello(message)
-            if sentinel is not None and sentinel[0] in run_ids:
-                heard[sentinel[0]] = sentinel[1]
-    return heard
+            hello = _parse_hello(message)
+            if hello is not None and hello[0] in run_ids:
+                sentinels[hello[0]] = hello[1]
+    return sentinels
 
 
 def _parse_hello(message: Reply) -> tuple[bytes, Sentinel] | None:
-    """Read `host,port,run id,epoch,name of the server,...`."""
-    words = as_bytes(as_tuple(message)[2]).split(b",")
-    if len(words) < 5 or not words[1].isdigit():  # noqa: PLR2004 - up to the name
+    """Parse `host,port,run id,epoch,master name,...` into a short run id and a `Sentinel`."""
+    fields = as_bytes(as_tuple(message)[2]).split(b",")
+    if len(fields) < 5 or not fields[1].isdigit():  # noqa: PLR2004 - the name is field 5
         return None
-    host, name = (word.decode("utf-8", "replace") for word in (words[0], words[4]))
-    return words[2][:8], Sentinel(Address(host, int(words[1])), name)
+    host, name = (field.decode("utf-8", "replace") for field in (fields[0], fields[4]))
+    return fields[2][:8], Sentinel(Address(host, int(fields[1])), name)

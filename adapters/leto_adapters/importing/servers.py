@@ -1,7 +1,7 @@
-"""The redis-servers that data comes from: one, or the masters of a Redis Cluster.
+"""The source servers of an import: a single Redis server, or the masters of a Redis Cluster.
 
-Responsible for which servers together have all keys, and for taking writes away from them when the cluster
-takes over: writers first wait, and are refused once nothing that was acknowledged is missing.
+This module discovers them, and stops their writes for the switchover. Writes are first paused, and
+then rejected once the target has every acknowledged write.
 """
 
 import time
@@ -18,145 +18,154 @@ from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unrea
 from leto_adapters.importing.replies import as_bytes, as_integer, as_tuple
 
 UNREACHABLE_MIN_REPLICAS: Final = 1_000
-"""No server has so many replicas: with this `min-replicas-to-write` it refuses all writes."""
+"""A `min-replicas-to-write` that no server can satisfy, so that it rejects all writes."""
 
-_REPLICA_CHAIN_MAX: Final = 10  # replicas of replicas
+_REPLICA_CHAIN_MAX: Final = 10  # the longest chain of replicas that is followed to its master
 _MIN_REPLICAS_OPTION: Final = "min-replicas-to-write"
 
 
 @attrs.frozen
 class Server:
-    """A redis-server, and how it is reached."""
+    """The address and credentials of a source Redis server."""
 
     address: Address
     access: Credentials
 
     def connect(self) -> Client:
-        """Make a client that is let in."""
+        """Open an authenticated connection to the server."""
         return Client(self.address, self.access)
 
 
 @attrs.frozen
 class Layout:
-    """Which servers have the keys."""
+    """The servers that together hold all keys of the source."""
 
-    slots: Mapping[Address, Sequence[tuple[int, int]]]  # of each master; none without Redis Cluster
-    epoch: str = ""  # grows whenever slots go to another master
+    # Each master's slot ranges, which are empty for a standalone server.
+    slots: Mapping[Address, Sequence[tuple[int, int]]]
+    epoch: str = ""  # Redis Cluster's epoch, which grows when slots change owner
 
 
-def fetch_layout(named: Server) -> Layout:
-    """Find the servers that together have all keys.
+def fetch_layout(seed: Server) -> Layout:
+    """Discover the servers that hold the keys: `seed` alone, or its Redis Cluster's masters.
 
     Raises:
-        Failed: slots of a Redis Cluster are moving just now.
+        Failed: A slot migration is in progress.
     """
-    with named.connect() as client:
+    with seed.connect() as client:
         if subcommand.fetch_info(client).get("cluster_enabled") != "1":
-            return Layout({named.address: ()})
+            return Layout({seed.address: ()})
         slots: dict[Address, list[tuple[int, int]]] = {}
-        for ranged in as_tuple(client.execute_checked("CLUSTER", "SLOTS")):
-            first, last, master, *_ = as_tuple(ranged)
+        for slot_range in as_tuple(client.execute_checked("CLUSTER", "SLOTS")):
+            first, last, master, *_ = as_tuple(slot_range)
             host, port, *_ = as_tuple(master)
-            known = host.decode() if isinstance(host, bytes) else ""  # it may not know its own
-            address = Address(known or named.address.host, as_integer(port))
+            hostname = host.decode() if isinstance(host, bytes) else ""  # may be unknown
+            address = Address(hostname or seed.address.host, as_integer(port))
             slots.setdefault(address, []).append((as_integer(first), as_integer(last)))
         epoch = subcommand.parse_info(client.execute_checked("CLUSTER", "INFO"))[
             "cluster_current_epoch"
         ]
     for address in slots:
-        with attrs.evolve(named, address=address).connect() as client:
+        with attrs.evolve(seed, address=address).connect() as client:
             _check_no_slot_migration(address, as_bytes(client.execute_checked("CLUSTER", "NODES")))
     return Layout({address: sorted(slots[address]) for address in sorted(slots, key=str)}, epoch)
 
 
-def _check_no_slot_migration(address: Address, nodes: bytes) -> None:
-    """A master names the slots that it is giving or getting in its own line, in brackets."""
-    for line in nodes.splitlines():
+def _check_no_slot_migration(address: Address, cluster_nodes: bytes) -> None:
+    """Raise `Failed` if a master's own line in CLUSTER NODES shows migrating slots (`[...]`)."""
+    for line in cluster_nodes.splitlines():
         if b"myself" in line.split(b" ")[2] and b" [" in line:
             raise Failed(f"{address} is moving slots: begin when the Redis Cluster has done that")
 
 
 def find_master(server: Server) -> Server:
-    """The server that takes the writes of this one, which may be its replica.
+    """Follow the replication chain from `server` to its master, which may be `server` itself.
 
     Raises:
-        Failed: that cannot be reached.
+        Failed: A server is unreachable, or the chain does not end.
     """
     for _ in range(_REPLICA_CHAIN_MAX):
         with server.connect() as client:
-            told = subcommand.parse_info(client.execute_checked("INFO", "replication"))
-        if told.get("role") != "slave":
+            info = subcommand.parse_info(client.execute_checked("INFO", "replication"))
+        if info.get("role") != "slave":
             return server
-        address = Address(told["master_host"], int(told["master_port"]))
+        address = Address(info["master_host"], int(info["master_port"]))
         server = attrs.evolve(server, address=address)
     raise Failed(f"{server.address} is a replica of replicas in a circle")
 
 
 class Master:
-    """A server that takes writes, until the cluster takes over.
-
-    Raises:
-        Failed: it does not let its writers wait.
-    """
+    """A source master whose writes are paused, and then rejected, during the switchover."""
 
     def __init__(self, server: Server) -> None:
         self.address = server.address
         self.rejects_writes = False
         self._client = server.connect()
-        self._pauses_all_clients = False  # before 6.2, a pause is for all clients
+        self._pauses_all_clients = False  # before Redis 6.2, CLIENT PAUSE has no WRITE mode
         self._previous_min_replicas = b"0"
         self._paused_until = 0.0
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._client.close()
 
     @property
     def is_paused(self) -> bool:
-        """Whether writers certainly still wait."""
+        """True while the pause is certain to be in effect."""
         return time.monotonic() < self._paused_until
 
     def pause(self, duration_s: int) -> int:
-        """Let writers wait; return up to where the server has written."""
-        rejection = ""
-        for words in (["WRITE"], []):
-            began = time.monotonic()
-            *_, done = self._client.execute_pipeline(
+        """Pause writes with CLIENT PAUSE, and return the replication offset at that moment.
+
+        Fall back to pausing all clients if the server has no WRITE mode. Raise `Failed` if it
+        rejects both forms.
+        """
+        error_message = ""
+        for mode_args in (["WRITE"], []):
+            requested_at = time.monotonic()
+            *_, exec_reply = self._client.execute_pipeline(
                 [
                     make_request("MULTI"),
-                    make_request("CLIENT", "PAUSE", duration_s * 1000, *words),
+                    make_request("CLIENT", "PAUSE", duration_s * 1000, *mode_args),
                     make_request("INFO", "replication"),
                     make_request("EXEC"),
                 ]
             )
-            paused, told = done if isinstance(done, tuple) else (done, None)
-            if not isinstance(paused, ErrorReply):
-                self._pauses_all_clients = not words
-                self._paused_until = began + duration_s
-                return int(subcommand.parse_info(told)["master_repl_offset"])
-            rejection = paused.message
-        raise Failed(f"{self.address} does not let its writers wait: {rejection}")
+            pause_reply, info_reply = (
+                exec_reply if isinstance(exec_reply, tuple) else (exec_reply, None)
+            )
+            if not isinstance(pause_reply, ErrorReply):
+                self._pauses_all_clients = not mode_args
+                self._paused_until = requested_at + duration_s
+                return int(subcommand.parse_info(info_reply)["master_repl_offset"])
+            error_message = pause_reply.message
+        raise Failed(f"{self.address} does not let its writers wait: {error_message}")
 
     def renew_pause(self, duration_s: int) -> None:
-        """Let writers wait for longer, if half of the time is over."""
+        """Extend a write pause once half of it has elapsed."""
         if not self._pauses_all_clients and time.monotonic() > self._paused_until - duration_s / 2:
             self.pause(duration_s)
 
     def reject_writes(self) -> int:
-        """Refuse all writes from now on, if we may; return up to where the server has written."""
+        """Make the server reject all writes, and return its final replication offset.
+
+        This sets an unreachable `min-replicas-to-write`. Return 0 if the server does not allow
+        that.
+        """
         if self._pauses_all_clients:
             return 0
-        before = self._client.execute("CONFIG", "GET", _MIN_REPLICAS_OPTION)
-        done = self._client.execute("CONFIG", "SET", _MIN_REPLICAS_OPTION, UNREACHABLE_MIN_REPLICAS)
-        if isinstance(done, ErrorReply) or not isinstance(before, tuple) or not before:
+        get_reply = self._client.execute("CONFIG", "GET", _MIN_REPLICAS_OPTION)
+        set_reply = self._client.execute(
+            "CONFIG", "SET", _MIN_REPLICAS_OPTION, UNREACHABLE_MIN_REPLICAS
+        )
+        if isinstance(set_reply, ErrorReply) or not isinstance(get_reply, tuple) or not get_reply:
             return 0
-        self._previous_min_replicas, self.rejects_writes = as_bytes(before[1]), True
-        told = subcommand.parse_info(self._client.execute_checked("INFO", "replication"))
-        return int(told["master_repl_offset"])
+        self._previous_min_replicas, self.rejects_writes = as_bytes(get_reply[1]), True
+        info = subcommand.parse_info(self._client.execute_checked("INFO", "replication"))
+        return int(info["master_repl_offset"])
 
     def resume_writes(self) -> None:
-        """Let writers write again, since the cluster does not take over."""
-        if self._pauses_all_clients:  # the pause ends by itself
+        """Undo `pause` and `reject_writes` after an aborted switchover."""
+        if self._pauses_all_clients:  # it blocks this connection too, and ends by itself
             return
         with suppress(Unreachable):
             if self.rejects_writes:

@@ -1,7 +1,7 @@
-"""One redis-server that a cluster follows: its dump, then the writes that it sends.
+"""One source server of a live import: its RDB snapshot, followed by its replication stream.
 
-Responsible for reading the dump twice: first to see that all of it can be read, since the cluster's old
-data is deleted before the first write. Nothing is lost meanwhile: the spool keeps what comes.
+The snapshot is read twice. The first pass validates it, because the import deletes the cluster's
+data before writing. The spool keeps everything that arrives in the meantime.
 """
 
 from collections.abc import Iterator
@@ -23,10 +23,11 @@ _FLUSH_COMMANDS: Final = frozenset([b"FLUSHALL", b"FLUSHDB"])
 
 
 class SourceServer:
-    """A redis-server that is followed.
+    """A Redis server from which the import replicates.
 
     Args:
-        has_all_keys: no other server is followed, too.
+        server: Its address and credentials.
+        has_all_keys: True if it is the only source, and not one master of a Redis Cluster.
     """
 
     def __init__(self, server: Server, *, has_all_keys: bool) -> None:
@@ -36,70 +37,70 @@ class SourceServer:
         self.link = ReplicationLink(server.connect, self.spool)
         self._writes = WriteStream()
         self._parser = RequestParser()
-        self._read_bytes = 0  # of the writes
+        self._read_bytes = 0  # of the command stream, fed to the parser
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the replication link and delete the spool."""
         self.link.close()
         self.spool.close()
 
     @property
     def offset(self) -> int:
-        """Up to which byte of the server's history all was written."""
+        """The replication offset up to which commands have been passed to the target."""
         return self.link.first_offset + self._read_bytes - self._parser.buffered_bytes
 
-    # --- the dump ------------------------------------------------------------------------
+    # --- the snapshot --------------------------------------------------------------------
 
     def check_dump(self, report: Report) -> None:
-        """Read the dump, and forget nothing of it.
+        """Receive and validate the RDB snapshot, then rewind the spool for `read_dump`.
 
         Raises:
-            Failed: it cannot be read.
+            Failed: The snapshot is corrupt.
         """
         self.spool.retains_read_data = True
         try:
             source = RdbInput(self._read_chunks())
             for _ in read_dump(source):
                 report.print_progress(f"{source.offset >> 20} MiB received")
-        except MalformedRdb as malformed:
+        except MalformedRdb as error:
             raise Failed(
                 f"the dump of {self.server.address} cannot be read, and nothing was written:"
-                f" {malformed}"
-            ) from malformed
+                f" {error}"
+            ) from error
         self.spool.rewind()
 
     def read_dump(self) -> Iterator[Item]:
-        """Read the dump, which was checked; what has come behind it is next."""
+        """Yield the items of the validated snapshot, then prepare to read the command stream."""
         source = RdbInput(self._read_chunks(), is_checksum_verified=True)
         yield from read_dump(source)
-        # A replica sends what its master has sent, which selected a database long ago.
+        # A replica forwards its master's stream, whose last SELECT came before the snapshot.
         self._writes = WriteStream(int(source.aux_fields.get(b"repl-stream-db", b"0")))
         self._parser = RequestParser()
         self._read_bytes = 0
         self._feed(source.read_buffered())
 
     def _read_chunks(self) -> Iterator[bytes]:
+        """Yield data from the spool indefinitely, waiting whenever it is empty."""
         while True:
-            piece = self.spool.read(_READ_TIMEOUT_S)
-            if piece:
-                yield piece
+            chunk = self.spool.read(_READ_TIMEOUT_S)
+            if chunk:
+                yield chunk
 
-    # --- the writes ----------------------------------------------------------------------
+    # --- the command stream --------------------------------------------------------------
 
-    def copy_writes(self, target: Target, report: Report, within_s: float) -> None:
-        """Write what has come, or wait for it a little.
+    def copy_writes(self, target: Target, report: Report, timeout_s: float) -> None:
+        """Replay the next spooled commands on the target, waiting up to `timeout_s` for data.
 
         Raises:
-            BegunAnew: it must be copied once more.
+            FullResyncNeeded: The import must start over from a new snapshot.
         """
         sent_ms = int(self.spool.oldest_unread_at * 1000)
-        self._feed(self.spool.read(within_s))
+        self._feed(self.spool.read(timeout_s))
         while requests := self._parser.take(_REQUESTS_PER_BATCH):
             for request in requests:
                 if not self._has_all_keys and request[0].upper() in _FLUSH_COMMANDS:
-                    raise FullResyncNeeded(
-                        "a master has deleted its keys"
-                    )  # and others have theirs
+                    # Replaying it would also delete the other masters' keys.
+                    raise FullResyncNeeded("a master has deleted its keys")
                 self._writes.replay(request, sent_ms, target, report)
         if self._parser.error is not None:
             raise Failed(f"the server's writes cannot be read: {self._parser.error}")

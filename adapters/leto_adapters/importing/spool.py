@@ -1,8 +1,8 @@
-"""What a redis-server has sent and the cluster has not taken yet.
+"""A disk-backed buffer between a replication link and the target cluster.
 
-Responsible for keeping it in a file, so that neither memory nor the server's patience bounds how far
-behind we may be: a server hangs up on a replica that reads too slowly. The file is emptied
-whenever all of it has been read.
+Redis disconnects a replica that reads too slowly, so received data goes to a temporary file at
+once. The import can then lag by more than fits in memory. The file is truncated whenever it has
+been read completely.
 """
 
 import os
@@ -18,29 +18,29 @@ _TIMESTAMP_INTERVAL_S: Final = 0.05
 
 
 class FullResyncNeeded(Exception):
-    """Everything must be copied again; the message says why."""
+    """The signal that the import must start over from a new snapshot, with the reason."""
 
 
 class Spool:
-    """A queue of bytes between two threads, of which one writes and the other reads."""
+    """A file-backed byte queue with one writer thread and one reader thread."""
 
     def __init__(self) -> None:
         self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - closed by `close`
         self._changed = Condition()
-        self._written_bytes = self._read_bytes = 0  # of the file as it is
-        self.retains_read_data = False  # what was read may be read again; written by the reader
+        self._written_bytes = self._read_bytes = 0  # offsets in the current file
+        self.retains_read_data = False  # set by the reader to allow `rewind`
         self._was_reset = False
         self._error: Exception | None = None
-        self._arrival_times: deque[tuple[int, float]] = deque()  # how far it was written, and when
+        self._arrival_times: deque[tuple[int, float]] = deque()  # (end offset, Unix time)
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close and delete the file."""
         self._file.close()
 
-    # For the thread that receives.
+    # Called by the writer thread.
 
     def write(self, data: bytes) -> None:
-        """Keep bytes."""
+        """Append bytes, record their arrival time, and wake the reader."""
         with self._changed:
             os.pwrite(self._file.fileno(), data, self._written_bytes)
             self._written_bytes += len(data)
@@ -52,28 +52,28 @@ class Spool:
             self._changed.notify()
 
     def reset(self) -> None:
-        """Forget everything; the reader hears of it."""
+        """Discard all data. The reader's next `read` raises `FullResyncNeeded`."""
         with self._changed:
             self._truncate()
             self._was_reset = True
             self._changed.notify()
 
     def fail(self, error: Exception) -> None:
-        """Let the reader meet this."""
+        """Make the reader's next `read` raise `error`."""
         with self._changed:
             self._error = error
             self._changed.notify()
 
-    # For the thread that reads.
+    # Called by the reader thread.
 
-    def read(self, within_s: float) -> bytes:
-        """Return the next bytes; none if none come in time.
+    def read(self, timeout_s: float) -> bytes:
+        """Return the next chunk, or empty bytes if nothing arrives within `timeout_s`.
 
         Raises:
-            BegunAnew: once, and then the new ones follow.
+            FullResyncNeeded: The spool was reset. Later calls return the new data.
         """
         with self._changed:
-            self._changed.wait_for(self._is_readable, within_s)
+            self._changed.wait_for(self._is_readable, timeout_s)
             if self._error is not None:
                 raise self._error
             if self._was_reset:
@@ -88,18 +88,18 @@ class Spool:
             return data
 
     def rewind(self) -> None:
-        """Begin with the first byte again, and keep nothing from now on."""
+        """Restart reading at the first byte, and stop retaining data that has been read."""
         with self._changed:
             self._read_bytes, self.retains_read_data = 0, False
 
     @property
     def unread_bytes(self) -> int:
-        """How much has come and was not read."""
+        """The number of bytes written but not read yet."""
         return self._written_bytes - self._read_bytes
 
     @property
     def oldest_unread_at(self) -> float:
-        """When the bytes came that will be read next, or now if all was read: Unix time."""
+        """The Unix time at which the next unread bytes arrived, or now if there are none."""
         with self._changed:
             return self._arrival_times[0][1] if self._arrival_times else time.time()
 

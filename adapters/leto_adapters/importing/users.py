@@ -1,6 +1,6 @@
-"""The users of a redis-server, made in a cluster as well.
+"""Copying of ACL users from a Redis server to the cluster.
 
-Responsible for all but the one that clients are without a name: the cluster has its own.
+The `default` user is not copied, because the cluster has its own.
 """
 
 from leto.resp import ErrorReply
@@ -12,13 +12,13 @@ _DEFAULT = b"default"
 
 
 def copy_users(client: Client, target: Target, report: Report) -> None:
-    """Make each user, with the hashes of its passwords and its rules."""
-    listed = client.execute("ACL", "LIST")
-    if isinstance(listed, ErrorReply):
-        if "unknown command" not in listed.message:  # before 6.0 there are none
-            report.record_skipped(b"users", None, listed.message)
+    """Create each user except `default` on the target, with its password hashes and rules."""
+    acl_list = client.execute("ACL", "LIST")
+    if isinstance(acl_list, ErrorReply):
+        if "unknown command" not in acl_list.message:  # Redis before 6.0 has no ACL
+            report.record_skipped(b"users", None, acl_list.message)
         return
-    for line in listed if isinstance(listed, tuple) else ():
+    for line in acl_list if isinstance(acl_list, tuple) else ():
         if not isinstance(line, bytes):
             continue
         _, name, *rules = line.split(b" ")

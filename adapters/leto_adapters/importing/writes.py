@@ -1,7 +1,7 @@
-"""The writes that a redis-server sends its replicas, or appends to its file, for a cluster to do.
+"""Translation of the commands in a Redis replication stream or AOF into writes for the cluster.
 
-Responsible for which of them concern data, and for times: before 7.0 a server told how much time a key
-has left, and that counts from when it was said.
+Commands that change no data are dropped. Redis before 7.0 propagates relative TTLs, which are
+converted to absolute times, counted from when the command was sent.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,23 +13,23 @@ from leto.resp import Request, parse_integer
 from leto_adapters.importing.report import NO_DATABASE, Report
 from leto_adapters.importing.target import Target
 
-# Redis replicates PFCOUNT because it may store what it has counted, and messages of channels: Leto's
-# subscribers would get them although their applications have not moved yet.
+# Redis replicates PFCOUNT only because it may update a cached count. Pub/Sub messages are dropped
+# because they would reach Leto's subscribers before the applications have switched over.
 _IGNORED_COMMANDS: Final = frozenset(
     [b"PING", b"REPLCONF", b"MULTI", b"EXEC", b"PFCOUNT", b"PUBLISH", b"SPUBLISH"]
 )
-_ANNOTATION: Final = b"#"  # a line of an append-only file that says when the next write was made
+_ANNOTATION: Final = b"#"  # starts a timestamp annotation in an AOF
 _SECOND_MS: Final = 1_000
 
 
 class WriteStream:
-    """Follows which database the writes are for."""
+    """A translator for one stream of replicated commands, which tracks the selected database."""
 
     def __init__(self, database: int = 0) -> None:
         self.database = database
 
     def replay(self, request: Request, sent_ms: int, target: Target, report: Report) -> None:
-        """Let the cluster do what a request asks for, or report why not."""
+        """Translate a command and write it to the target, or report an unsupported database."""
         write = self.translate(request, sent_ms)
         if write is None:
             return
@@ -40,9 +40,10 @@ class WriteStream:
             report.record_skipped(key, self.database, NO_DATABASE)
 
     def translate(self, request: Request, sent_ms: int) -> Request | None:
-        """The write that a request asks for, sent at that Unix time; None if it asks for none.
+        """Return the write for a command sent at Unix time `sent_ms`, or None if it needs none.
 
-        What stood in a transaction is done one by one: no client reads here before all is done.
+        MULTI and EXEC are dropped: atomicity is unnecessary, since no client reads during the
+        import.
         """
         name = request[0].upper()
         if name == b"SELECT":
@@ -50,40 +51,47 @@ class WriteStream:
             return None
         if name in _IGNORED_COMMANDS or name.startswith(_ANNOTATION):
             return None
-        absolute = _EXPIRY_REWRITERS.get(name)
-        return request if absolute is None else absolute(request, sent_ms)
+        rewrite = _EXPIRY_REWRITERS.get(name)
+        return request if rewrite is None else rewrite(request, sent_ms)
 
 
 def _rewrite_expire(unit_ms: int, request: Request, sent_ms: int) -> Request:
-    _, key, time, *rest = request
-    return (b"PEXPIREAT", key, _absolute_expiry_ms(time, unit_ms, sent_ms), *rest)
+    """Rewrite EXPIRE or PEXPIRE as PEXPIREAT. `unit_ms` is the unit of the command's TTL."""
+    _, key, ttl, *options = request
+    return (b"PEXPIREAT", key, _absolute_expiry_ms(ttl, unit_ms, sent_ms), *options)
 
 
 def _rewrite_setex(unit_ms: int, request: Request, sent_ms: int) -> Request:
-    _, key, time, value = request
-    return b"SET", key, value, b"PXAT", _absolute_expiry_ms(time, unit_ms, sent_ms)
+    """Rewrite SETEX or PSETEX as SET with PXAT. `unit_ms` is the unit of the command's TTL."""
+    _, key, ttl, value = request
+    return b"SET", key, value, b"PXAT", _absolute_expiry_ms(ttl, unit_ms, sent_ms)
 
 
 def _rewrite_set(request: Request, sent_ms: int) -> Request:
+    """Replace the EX or PX option of a SET with the equivalent PXAT."""
     units = {b"EX": _SECOND_MS, b"PX": 1}
-    words = list(request)
-    for at in range(3, len(words) - 1):
-        unit_ms = units.get(words[at].upper())
+    args = list(request)
+    for index in range(3, len(args) - 1):
+        unit_ms = units.get(args[index].upper())
         if unit_ms is not None:
-            words[at : at + 2] = b"PXAT", _absolute_expiry_ms(words[at + 1], unit_ms, sent_ms)
+            args[index : index + 2] = (
+                b"PXAT",
+                _absolute_expiry_ms(args[index + 1], unit_ms, sent_ms),
+            )
             break
-    return tuple(words)
+    return tuple(args)
 
 
 def _rewrite_restore(request: Request, sent_ms: int) -> Request:
-    _, key, time, dump, *options = request
-    if time == b"0" or b"ABSTTL" in [option.upper() for option in options]:
+    """Convert the relative TTL of a RESTORE to an absolute one (ABSTTL)."""
+    _, key, ttl, dump, *options = request
+    if ttl == b"0" or b"ABSTTL" in [option.upper() for option in options]:
         return request
-    return (b"RESTORE", key, _absolute_expiry_ms(time, 1, sent_ms), dump, *options, b"ABSTTL")
+    return (b"RESTORE", key, _absolute_expiry_ms(ttl, 1, sent_ms), dump, *options, b"ABSTTL")
 
 
-def _absolute_expiry_ms(time: bytes, unit_ms: int, sent_ms: int) -> bytes:
-    return b"%d" % (sent_ms + (parse_integer(time) or 0) * unit_ms)
+def _absolute_expiry_ms(ttl: bytes, unit_ms: int, sent_ms: int) -> bytes:
+    return b"%d" % (sent_ms + (parse_integer(ttl) or 0) * unit_ms)
 
 
 _EXPIRY_REWRITERS: Final[Mapping[bytes, Callable[[Request, int], Request]]] = {

@@ -1,9 +1,19 @@
-"""A replicated object in one call: `async with replicate(machine, ...) as shared`.
+"""Replicate a Python object with Raft: `async with replicate(machine, ...) as shared`.
 
-Reading order: `machine` (what a program of yours inherits from), `ready_made` (a dict, a counter, a queue),
-`locks` (and leaders), `startup` (`replicate`: a node for as long as a block lasts), `arguments` (what
-is wrong with its arguments), `node` (that node, for machines of bytes and for operators), `caller` (calls
-on their way), `multiprocess` (one node for several processes), `blocking` (the same for programs without asyncio).
+Subclass `Machine`, annotate its fields, and mark the methods that change them with `@command`. Then
+call `replicate` on each host, or `replicate_blocking` if your program does not use asyncio.
+
+Modules, in reading order:
+
+- `machine`: the base class of replicated objects
+- `ready_made`: a replicated dict, counter and job queue
+- `locks`: distributed locks and leader election
+- `startup`: `replicate`, which runs a node for the duration of a block
+- `arguments`: validation of the arguments of `replicate`
+- `node`: the handle of a running node, for byte-level state machines and for administration
+- `caller`: turns method calls into log entries, and their results into return values
+- `multiprocess`: one node shared by several worker processes
+- `blocking`: the same API for threads
 """
 
 from leto.raft.events import ReadPolicy

@@ -1,6 +1,7 @@
-"""What is wrong with the arguments of `replicate`, said where it is called and in its words.
+"""Validation of the arguments of `replicate`.
 
-Responsible for that alone: whatever passes here can still fail for what the machine or the cluster is.
+Errors are raised at the call, before the node starts, and name the Python argument rather than a
+server flag. Problems with the data directory or the cluster are found later.
 """
 
 from collections.abc import Sequence
@@ -33,19 +34,21 @@ def build_settings(
     pass_over: object,
     program_version: int,
 ) -> Settings:
-    """The settings that these arguments mean.
+    """Validate the arguments of `replicate` and convert them to server settings.
 
     Raises:
-        InvalidSettings: one makes no sense; the message says which, and what would.
+        InvalidSettings: An argument is invalid. The message names it and says what is expected.
     """
     _check_machine(machine)
     if not isinstance(name, str) or not is_valid_name(name):
         raise _invalid_argument("name", name, "a short name that no other node has, such as 'a'")
     if not isinstance(directory, str | PathLike) or not str(directory):
         raise _invalid_argument("directory", directory, "the path of the node's data")
-    listens = _parse_address_argument("address", address)
-    reached = listens if advertise is None else _parse_address_argument("advertise", advertise)
-    if not reached.has_specific_host:
+    listen_address = _parse_address_argument("address", address)
+    advertised_address = (
+        listen_address if advertise is None else _parse_address_argument("advertise", advertise)
+    )
+    if not advertised_address.has_specific_host:
         raise InvalidSettings(
             f"address={address!r} is where the node listens: say with advertise='host:port' where"
             " the other nodes find it"
@@ -58,13 +61,13 @@ def build_settings(
         raise _invalid_argument("patience_s", patience_s, "a number of seconds, or None")
     if timeout_s is not None and (not isinstance(timeout_s, int | float) or timeout_s <= 0):
         raise _invalid_argument("timeout_s", timeout_s, "a number of seconds, or None")
-    if not isinstance(pass_over, Sequence) or not all(type(one) is int for one in pass_over):
+    if not isinstance(pass_over, Sequence) or not all(type(index) is int for index in pass_over):
         raise _invalid_argument("pass_over", pass_over, "a list of indexes")
     return Settings(
         name=name,
-        listen=str(listens),
-        peer_bind=str(listens),
-        advertise=None if advertise is None else str(reached),
+        listen=str(listen_address),
+        peer_bind=str(listen_address),
+        advertise=None if advertise is None else str(advertised_address),
         join=_parse_join(join),
         raft=config or DEFAULT_RAFT_CONFIG,
         version=running_version(),
@@ -74,36 +77,42 @@ def build_settings(
 
 
 def _check_machine(machine: object) -> None:
+    """Raise `InvalidSettings` unless `machine` is an unused `Machine` or a `StateMachine`."""
     if isinstance(machine, type):
         raise _invalid_argument("machine", machine, f"an object: {machine.__name__}()")
     if isinstance(machine, Machine) and context_of(machine).caller is not None:
         raise _invalid_argument("machine", machine, "a new object: this one was replicated before")
-    lacking = [one for one in _STATE_MACHINE_METHODS if not callable(getattr(machine, one, None))]
-    if lacking and not isinstance(machine, Machine):
-        raise _invalid_argument("machine", machine, f"a Machine, or have {', '.join(lacking)}")
+    missing_methods = [
+        method for method in _STATE_MACHINE_METHODS if not callable(getattr(machine, method, None))
+    ]
+    if missing_methods and not isinstance(machine, Machine):
+        raise _invalid_argument(
+            "machine", machine, f"a Machine, or have {', '.join(missing_methods)}"
+        )
 
 
 def _parse_join(join: object) -> str | None:
+    """Validate the `join` argument and return its addresses as one comma-separated string."""
     if join is None:
         return None
     addresses = join.split(",") if isinstance(join, str) else join
     if not isinstance(addresses, Sequence) or not addresses:
         raise _invalid_argument("join", join, "the address of a member, or those of all nodes")
     parsed = [
-        _parse_address_argument("join", one.strip() if isinstance(one, str) else one)
-        for one in addresses
+        _parse_address_argument("join", address.strip() if isinstance(address, str) else address)
+        for address in addresses
     ]
-    if not all(one.has_specific_host for one in parsed):
+    if not all(address.has_specific_host for address in parsed):
         raise _invalid_argument("join", join, "addresses at which other nodes are found")
     return ",".join(map(str, parsed))
 
 
-def _parse_address_argument(argument: str, given: object) -> Address:
-    address = parse_address(given) if isinstance(given, str) else None
+def _parse_address_argument(argument: str, value: object) -> Address:
+    address = parse_address(value) if isinstance(value, str) else None
     if address is None:
-        raise _invalid_argument(argument, given, "a text of host and port, such as '10.0.0.1:7001'")
+        raise _invalid_argument(argument, value, "a text of host and port, such as '10.0.0.1:7001'")
     return address
 
 
-def _invalid_argument(argument: str, given: object, wanted: str) -> InvalidSettings:
-    return InvalidSettings(f"{argument}={given!r:.200}: it must be {wanted}")
+def _invalid_argument(argument: str, value: object, expected: str) -> InvalidSettings:
+    return InvalidSettings(f"{argument}={value!r:.200}: it must be {expected}")

@@ -1,7 +1,7 @@
-"""`replicate` for programs without asyncio: Flask, Django, threads, trio.
+"""`replicate` for programs that do not use asyncio, such as Flask, Django, threads or trio.
 
-Responsible for the node's beginning and end. That its commands return when they are done, and locks and jobs are
-ordinary blocks, is known to `leto_adapters.threads`.
+The node runs on an event loop in a background thread. `leto_adapters.threads` turns commands into
+blocking calls, and locks and jobs into ordinary context managers.
 """
 
 import atexit
@@ -37,9 +37,13 @@ def replicate_blocking(
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
 ) -> "Blocking[SharedT]":
-    """Run a node that replicates `machine`, until `close` or the end of a block or of the program.
+    """Start a node that replicates `machine`, and block until it has joined its cluster.
 
-    It returns when the node is a voter of its cluster. Arguments and errors are those of `replicate`.
+    The arguments and exceptions are the same as for `replicate`.
+
+    Returns:
+        A blocking proxy for the machine. The node runs until you call `close`, leave the proxy's
+        `with` block, or exit the program.
     """
     return Blocking(
         machine,
@@ -61,7 +65,10 @@ def replicate_blocking(
 
 
 class Blocking(BlockingProxy[SharedT]):
-    """A replicated machine for programs with threads: its commands return when they are done."""
+    """A replicated machine for threaded programs: each command blocks until it has been applied.
+
+    Attributes and methods are forwarded to the machine. Get one from `replicate_blocking`.
+    """
 
     def __init__(self, machine: SharedT, running: AbstractAsyncContextManager[SharedT]) -> None:
         super().__init__(machine, LoopThread(NodeStopped("it was closed")))
@@ -76,13 +83,21 @@ class Blocking(BlockingProxy[SharedT]):
     def read(
         self, look: Callable[[SharedT], ResultT], *, policy: ReadPolicy = ReadPolicy.INDEX
     ) -> ResultT:
-        """Look at the machine when nothing is missing that was acknowledged anywhere before."""
+        """Call `look` with the machine once it has all previously acknowledged changes.
+
+        Args:
+            look: A function that reads the machine. It runs in the node's thread.
+            policy: The consistency of the read; see `ReplicatedNode.query`.
+
+        Returns:
+            The result of `look`.
+        """
         self._loop.check_open()
         read = self._target.read(look, policy=policy)
         return self._loop.run(as_coroutine(read))
 
     def close(self) -> None:
-        """End the node."""
+        """Stop the node and its background thread."""
         atexit.unregister(self.close)
         try:
             self._running.__exit__(None, None, None)

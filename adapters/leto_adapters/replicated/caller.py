@@ -1,7 +1,7 @@
-"""What a replicated machine is asked in a program: its commands, to be read, and to wait for a change.
+"""The link between a replicated `Machine` and its node: commands, reads, and waits for a change.
 
-Responsible for the way from a method's arguments to its result, or to the exception that it has raised. That
-a call is done once is `leto.server.program`'s business.
+A method call is encoded, submitted to the node, and its result decoded into a return value or an
+exception. `leto.server.program` makes sure that each call is applied only once.
 """
 
 import asyncio
@@ -19,20 +19,22 @@ from leto_adapters.replicated.node import RETRY_S, NodeHandle
 if TYPE_CHECKING:
     from types import CoroutineType
 
-CONNECT_TIMEOUT_S: Final = 3.0  # after a start nodes need a moment to meet
+CONNECT_TIMEOUT_S: Final = 3.0  # time for a node that has just started to connect to its peers
 
 ResultT = TypeVar("ResultT")
 
 
 class Caller:
-    """Asks the node on behalf of one machine."""
+    """The object that submits one machine's commands and reads to its node."""
 
-    def __init__(self, machine: ReplicatedMachine, node: NodeHandle[Any], way: LogAccess) -> None:
+    def __init__(
+        self, machine: ReplicatedMachine, node: NodeHandle[Any], log_access: LogAccess
+    ) -> None:
         self.node = node
         self.machine = machine
         self._commands = machine.commands
         self._undo_log = context_of(machine.machine).undo_log
-        self._calls = CallSubmitter(way, machine)
+        self._calls = CallSubmitter(log_access, machine)
 
     def submit(
         self,
@@ -41,10 +43,18 @@ class Caller:
         named: Mapping[str, object],
         call: str | None = None,
     ) -> Coroutine[Any, Any, Any]:
-        """Have a command replicated, or settled.
+        """Return a coroutine that replicates a command and returns its result.
+
+        Args:
+            name: The command's name.
+            arguments: Its positional arguments, or None to look up the outcome of the earlier
+                `call`.
+            named: Its keyword arguments.
+            call: An idempotency key for this call.
 
         Raises:
-            TypeError: it does not take that; what cannot be written is a `NotPlain`.
+            TypeError: The arguments do not fit the command, or another command is being applied.
+            NotPlain: An argument cannot be encoded.
         """
         self.node.check_process()
         if self._undo_log.is_open and self.node.is_here:
@@ -52,7 +62,7 @@ class Caller:
                 f"{name} is a command, and one is at work: let both share a plain method"
             )
         result = self._await_result(name, self._build_request(name, arguments, named, call))
-        # Python warns of a forgotten `await` by this name.
+        # Python uses this name in its "was never awaited" warning.
         cast("CoroutineType[Any, Any, Any]", result).__qualname__ = name
         return result
 
@@ -63,40 +73,49 @@ class Caller:
         named: Mapping[str, object],
         call: str | None,
     ) -> Callable[[ResultCallback], None]:
-        """How the node is asked for the result."""
+        """Return a function that sends this call to the node and passes the result to a callback.
+
+        `call` is the idempotency key, if any. If `arguments` is None, the function looks up the
+        outcome of that earlier call instead.
+        """
         if call is not None:
-            call = f"{name} {call}"  # another command may have one of that name
+            call = f"{name} {call}"  # idempotency keys are scoped to their command
         if arguments is None:
             assert call is not None, "who asks for an outcome says of what"
-            return lambda answer: self._calls.settle(call, answer)
-        written = self._commands.build_call(name, arguments, named)
+            return lambda on_result: self._calls.settle(call, on_result)
+        encoded_call = self._commands.build_call(name, arguments, named)
         if call is not None:
-            return lambda answer: self._calls.call_by_name(call, written, answer)
-        return lambda answer: self._calls.call(written, answer)
+            return lambda on_result: self._calls.call_by_name(call, encoded_call, on_result)
+        return lambda on_result: self._calls.call(encoded_call, on_result)
 
-    async def _await_result(self, name: str, ask: Callable[[ResultCallback], None]) -> Any:  # noqa: ANN401 - the command's
-        give_up_at = asyncio.get_running_loop().time() + CONNECT_TIMEOUT_S
+    async def _await_result(self, name: str, send_request: Callable[[ResultCallback], None]) -> Any:  # noqa: ANN401 - any result
+        """Submit a request and decode its result, retrying while a peer's version is unknown."""
+        deadline = asyncio.get_running_loop().time() + CONNECT_TIMEOUT_S
         while True:
             try:
-                return self._commands.decode_result(name, await self.node.submit(ask))
+                return self._commands.decode_result(name, await self.node.submit(send_request))
             except PeerVersionUnknown:
-                if asyncio.get_running_loop().time() > give_up_at:
+                if asyncio.get_running_loop().time() > deadline:
                     raise
             await asyncio.sleep(RETRY_S)
 
     async def upgrade(self) -> None:
-        """Let the machine hold values as this release does, if an earlier one began its log and all nodes are new."""
+        """Try to raise the command level of a log that an earlier release started.
+
+        This writes an entry to the log, before which the leader raises the level if all nodes
+        support it. From then on, the machine uses this release's encoding of values.
+        """
         if self.machine.version and self.machine.command_level < PROGRAMS_LEVEL:
             await self.node.submit(self._calls.announce_version)
 
-    async def read(self, look: Callable[[], ResultT], policy: ReadPolicy) -> ResultT:
-        """Look at the machine when that is allowed."""
-        return await self.node.query(lambda _: look(), policy=policy, patience_s=None)
+    async def read(self, read_machine: Callable[[], ResultT], policy: ReadPolicy) -> ResultT:
+        """Call `read_machine` once `policy` allows a read, and return its result."""
+        return await self.node.query(lambda _: read_machine(), policy=policy, patience_s=None)
 
-    async def wait_until(self, is_so: Callable[[], object]) -> None:
-        """Wait until the machine shows something."""
+    async def wait_until(self, condition: Callable[[], object]) -> None:
+        """Wait until `condition` is true, checking it after each change to the machine."""
         if not self.node.is_here:
-            await self.node.run_in_node_loop(self.wait_until(is_so))
+            await self.node.run_in_node_loop(self.wait_until(condition))
             return
-        while not is_so():
+        while not condition():
             await self.node.wait_for_change()

@@ -1,6 +1,6 @@
-"""Locks and leaders of a replicated machine: blocks that hold a lease.
+"""Distributed locks and leader election for a replicated `Machine`.
 
-Responsible for how a block takes, keeps and returns what the machine's commands give.
+Both are leases, which the machine's own commands acquire, renew and release.
 """
 
 import asyncio
@@ -18,24 +18,25 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class Lease:
-    """A lock that is held."""
+    """The replicated state of a lock that is held."""
 
-    node: str  # the name of the holder's
-    key: str  # of this one holder
+    node: str  # the name of the holder's node
+    key: str  # a random id of the holder
     token: int
-    until_ms: int  # by the log's time
+    until_ms: int  # the expiry time, on the log's clock
 
 
 class LockContext(LeaseContext[int]):
-    """The block that holds a lock; it is given the token."""
+    """A context manager that holds a lock of a `Machine` and yields its fencing token."""
 
     def __init__(self, machine: "Machine", name: str, ttl_s: float) -> None:
         super().__init__(ttl_s, context_of(machine), name, is_exclusive=True)
         self._machine = machine
         self._name = name
-        self._other_lease: Lease | None = None  # who holds it instead
+        self._other_lease: Lease | None = None  # the lease that blocked the last attempt
 
     async def _try_acquire(self) -> int | None:
+        """Acquire or renew the lock; return its fencing token, or None if it has another holder."""
         name, node = self._name, self._machine._caller.node.name  # noqa: SLF001
         lease = await self._machine._take_lease(name, self._key, node, self._ttl_ms)  # noqa: SLF001
         self._other_lease = lease if lease.key != self._key else None
@@ -45,11 +46,12 @@ class LockContext(LeaseContext[int]):
         return await self._try_acquire() == held
 
     async def _wait_until_free(self) -> None:
+        """Wait until the other holder's lease changes or expires."""
         machine, name, other = self._machine, self._name, self._other_lease
         assert other is not None, "another one holds it"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(other.until_ms - machine.now_ms, 0) / 1000):
                 await machine._caller.wait_until(lambda: machine._leases.get(name) != other)  # noqa: SLF001
 
-    async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - the block's own affair
+    async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
         await self._machine._release_lease(self._name, self._key)  # noqa: SLF001

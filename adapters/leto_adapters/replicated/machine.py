@@ -1,7 +1,7 @@
-"""What a replicated program inherits from: `leto.replicated.Machine`, and what can be awaited of it.
+"""The base class of replicated objects.
 
-Responsible for reading, for waiting until something is so, and for locks: their state is replicated with
-the program's own.
+It extends `leto.replicated.Machine` with consistent reads, waiting for a condition, and locks. The
+state of the locks is replicated together with the subclass's fields.
 """
 
 from collections.abc import Callable, Coroutine
@@ -21,58 +21,98 @@ ResultT = TypeVar("ResultT")
 
 
 class Machine(core.Machine, Asynchronous):
-    """A program's replicated object: annotated attributes are its content, `@command` marks what changes it.
+    """The base class of an object that is replicated on every node of a cluster.
 
-    An attribute holds a value that never changes (numbers, texts, bytes, tuples, frozen attrs
-    values), or a dict, list or set of such, or a machine. Without a default it begins empty.
+    Annotated attributes are the replicated fields, and only methods marked with `@command` may
+    change them. Other code can read the fields directly, and sees this node's copy, which may be
+    stale; use `read` for a linearizable read.
 
-    Outside its commands it can be read, as this node knows it, and not changed.
+    A field holds an immutable value (a number, string, bytes, tuple or frozen attrs instance), a
+    dict, list or set of such values, or another machine. A field without a default starts empty.
     """
 
     _leases: dict[str, Lease]
-    _tokens: int = 0  # given so far
+    _tokens: int = 0  # the last fencing token that was issued
 
     @property
     def node(self) -> ReplicatedNode[Self]:
-        """The node that replicates it: who leads, who is a member, and what operators do.
+        """The node that replicates this machine, for cluster status and administration.
 
         Raises:
-            TypeError: it is not replicated.
+            TypeError: The machine has not been passed to `replicate` yet.
         """
         return cast("ReplicatedNode[Self]", self._caller.node)
 
     def read(
         self, look: Callable[[Self], ResultT], *, policy: ReadPolicy = ReadPolicy.INDEX
     ) -> Coroutine[Any, Any, ResultT]:
-        """Look at it when nothing is missing that was acknowledged anywhere before."""
+        """Call `look` with this machine once it has all previously acknowledged changes.
+
+        Args:
+            look: A function that reads the machine. It must not change it.
+            policy: The consistency of the read; see `ReplicatedNode.query`.
+
+        Returns:
+            A coroutine that returns the result of `look`.
+        """
         return self._caller.read(lambda: look(self), policy)
 
     def until(self, is_so: Callable[[Self], object]) -> Coroutine[Any, Any, None]:
-        """Wait until something is so, as this node knows it."""
+        """Wait until a condition is true on this node's copy of the machine.
+
+        Args:
+            is_so: The condition. It is called with the machine now and after each change.
+        """
         return self._caller.wait_until(lambda: is_so(self))
 
     def lock(self, name: str, *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
-        """Hold a lock while a block runs; the block is given its token, greater than every one before.
+        """Return a context manager that waits for a distributed lock and holds it during its block.
+
+        The lock is renewed in the background. If it cannot be renewed in time, the block is
+        cancelled and raises `LeaseLost`.
 
         Args:
-            name: of the lock; no other block holds one of that name meanwhile.
-            ttl_s: how long others wait when the holder has died. While it lives, the lock is renewed;
-                a block that could not renew it in time is cancelled, and ends with `LeaseLost`.
+            name: The name of the lock.
+            ttl_s: How long the lock outlives a holder that has died.
+
+        Returns:
+            An async context manager that yields a fencing token, which is greater than all earlier
+            tokens of this lock.
+
+        Raises:
+            ValueError: `ttl_s` is less than half a second.
         """
         return LockContext(self, f"lock:{name}", ttl_s)
 
     def lead(self, name: str = "", *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
-        """Wait to be elected, and lead while a block runs; as a lock, of which `leader` tells the holder."""
+        """Return a context manager that waits to win an election and leads during its block.
+
+        This works like `lock`, and `leader` reports the holder. It is unrelated to Raft's leader.
+
+        Args:
+            name: The name of the election.
+            ttl_s: How long the leadership outlives a leader that has died.
+
+        Returns:
+            An async context manager that yields a fencing token.
+        """
         return LockContext(self, f"leader:{name}", ttl_s)
 
     def leader(self, name: str = "") -> str | None:
-        """The name of the node that leads, as this one knows it."""
+        """Return the name of the node that leads the election `name`, or None if none does.
+
+        The result comes from this node's copy of the machine, and may be stale.
+        """
         lease = self._leases.get(f"leader:{name}")
         return None if lease is None else lease.node
 
     @command
     def _take_lease(self, name: str, key: str, node: str, ttl_ms: int) -> Lease:
-        """Have a lease, or renew it; else whose it is."""
+        """Acquire or renew the lease `name` for the holder `key`, and return the current lease.
+
+        If another holder's lease has not expired, return that lease unchanged. A new holder gets a
+        new fencing token.
+        """
         held = self._leases.get(name)
         if held is not None and held.key != key and held.until_ms > self.now_ms:
             return held
@@ -86,6 +126,7 @@ class Machine(core.Machine, Asynchronous):
 
     @command
     def _release_lease(self, name: str, key: str) -> None:
+        """Release the lease `name` if the holder `key` still has it."""
         held = self._leases.get(name)
         if held is not None and held.key == key:
             del self._leases[name]

@@ -1,23 +1,29 @@
-"""One node for several processes of a machine: the workers of a web server, say.
+"""One node shared by several processes on a host, such as the workers of a web server.
 
-Responsible for which process runs the node (the one that has the directory's lock), and for a socket in that directory by
-which the others follow it. Every process has the whole machine, and reads it without asking; what it
-calls goes to the node's process. When that ends, another one runs the node.
+The process that holds the data directory's lock hosts the node. Every process, including that one,
+connects to a Unix socket in the directory, receives a snapshot, and then applies the same requests
+as the node. So each has a full copy of the machine for local reads, and forwards its commands to
+the node. If the hosting process exits, another one takes over.
 
-    u32 size | kind | content          a frame, of either side
+A frame is `u32 size | type | payload`. The node's process sends:
 
-    from the node's process            S a piece of a snapshot; E its end
-                                       A stamp, request: was done, in this order
-                                       R number, reply: to a request; or L number, reason: to a read
-                                       P the versions of the program, JSON
-                                       N who leads, and where the members are, JSON
-    from the others                    R number, request: put it into the log
-                                       L number, policy: may the machine be read?
-                                       L 0, stale: tell N, too; an earlier release answers it as a read
+    S  a chunk of the snapshot
+    E  the end of the snapshot
+    A  timestamp, request: the node has applied this request
+    R  request id, marker, reply: the reply to a write (marker: = bytes, - null, ! error)
+    L  request id, reason: the response to a read; an empty reason allows it
+    P  the program version of each node, as JSON
+    N  the leader and the members' addresses, as JSON
+
+A worker sends:
+
+    R  request id, request: append this to the log
+    L  request id, policy: a read barrier
+    L  0, stale: subscribe to N frames (an earlier release treats this as a read)
 
 Invariants:
-    1. Everything is told in the order in which it was done: so a process that is told that it may read has
-       done all that came before.
+    1. Frames are sent in the order of the events that they report. So a worker that is allowed to
+       read has already applied all earlier requests.
 """
 
 import asyncio
@@ -52,40 +58,42 @@ StartNode = Callable[[Machine], contextlib.AbstractAsyncContextManager[Machine]]
 SOCKET_NAME: Final = "workers"
 _SIZE: Final = Struct(">I")
 _U64: Final = Struct(">Q")
-_SUBSCRIBE_REQUEST_ID: Final = _U64.pack(0)  # of a frame, before all questions
-_POLL_INTERVAL_S: Final = 0.1  # how often a process looks whether its node still leads
+_SUBSCRIBE_REQUEST_ID: Final = _U64.pack(0)  # ids of real requests start at 1
+_POLL_INTERVAL_S: Final = 0.1  # how often to check for a new leader or new members
 _CHUNK_BYTES: Final = 64 << 10
-_VERDICT_TIMEOUT_S: Final = 5.0  # else this process is wrong, and not the leader
-_BACKLOG_MAX_BYTES: Final = 64 << 20  # of a process that does not read; then it has to begin anew
+# After this long, an unresolved result mismatch counts as this process's fault, not the leader's.
+_VERDICT_TIMEOUT_S: Final = 5.0
+# A worker with more unread output is disconnected, and restarts from a snapshot.
+_BACKLOG_MAX_BYTES: Final = 64 << 20
 
 
 @contextlib.contextmanager
 def socket_path(directory: Path) -> Iterator[str]:
-    """The path of the socket: a short one, since the system allows no more than a hundred letters."""
+    """Yield a short path to the workers' socket, because socket paths are limited to 100 bytes."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        short = Path(f"/proc/self/fd/{descriptor}")
-        yield str((short if short.exists() else directory) / SOCKET_NAME)
+        descriptor_path = Path(f"/proc/self/fd/{descriptor}")
+        yield str((descriptor_path if descriptor_path.exists() else directory) / SOCKET_NAME)
     finally:
         os.close(descriptor)
 
 
-def encode_frame(kind: bytes, *parts: bytes) -> bytes:
-    """The bytes of a frame."""
-    return b"".join((_SIZE.pack(sum(map(len, parts)) + 1), kind, *parts))
+def encode_frame(frame_type: bytes, *parts: bytes) -> bytes:
+    """Encode a frame whose payload is the concatenation of `parts`."""
+    return b"".join((_SIZE.pack(sum(map(len, parts)) + 1), frame_type, *parts))
 
 
 async def read_frames(reader: asyncio.StreamReader) -> AsyncGenerator[tuple[bytes, bytes], None]:
-    """What the other side says, until it ends."""
+    """Yield the type and payload of each frame until the connection closes."""
     with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
         while True:
             (size,) = _SIZE.unpack(await reader.readexactly(_SIZE.size))
-            content = await reader.readexactly(size)
-            yield content[:1], content[1:]
+            frame = await reader.readexactly(size)
+            yield frame[:1], frame[1:]
 
 
 def decode_request(data: bytes) -> Request:
-    """The request that was written by `encode_requests`."""
+    """Decode a single request that `encode_requests` encoded."""
     parser = RequestParser()
     parser.feed(data)
     [request] = parser.take(1)
@@ -94,79 +102,88 @@ def decode_request(data: bytes) -> Request:
 
 @attrs.define(eq=False, repr=False)
 class WorkerConnection:
-    """Tells one other process what the machine does, and asks the node on its behalf."""
+    """The node's side of a connection to one worker process.
+
+    It streams applied requests to the worker, and submits the worker's writes and reads to the
+    node.
+    """
 
     _machine: ReplicatedMachine
     _node: ReplicatedNode[Any]
     _writer: asyncio.StreamWriter
-    # While the snapshot is on its way: what has to come behind it.
+    # Frames that must wait until the snapshot has been sent; None afterwards.
     _buffered_frames: list[bytes] | None = attrs.field(factory=list[bytes])
     _programs: Mapping[str, int | None] | None = None
-    _status_task: asyncio.Task[None] | None = None  # what the node knows
+    _status_task: asyncio.Task[None] | None = None  # sends N frames once the worker subscribes
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
-        """Until one side ends."""
-        pieces = self._machine.snapshot(_CHUNK_BYTES)  # as it is now: and all that follows is told
+        """Send the worker a snapshot, and handle its frames until either side disconnects."""
+        # Take the snapshot and start observing in one step, so that no request is missed.
+        chunks = self._machine.snapshot(_CHUNK_BYTES)
         self._machine.observers.append(self)
-        sending = asyncio.create_task(self._send_snapshot(pieces))
+        snapshot_task = asyncio.create_task(self._send_snapshot(chunks))
         try:
-            async for kind, content in read_frames(reader):
-                self._on_frame(kind, content[: _U64.size], content[_U64.size :])
+            async for frame_type, payload in read_frames(reader):
+                self._on_frame(frame_type, payload[: _U64.size], payload[_U64.size :])
         finally:
-            sending.cancel()
+            snapshot_task.cancel()
             if self._status_task is not None:
                 self._status_task.cancel()
             self._machine.observers.remove(self)
             self._writer.close()
 
     def on_applied(self, request: Request, stamp_ms: int) -> None:
-        """The machine has done a request."""
+        """Send the worker a request that the node has applied."""
         self._send(encode_frame(b"A", _U64.pack(stamp_ms), encode_requests([request])))
 
     def on_restored(self) -> None:
-        """The machine was restored from a snapshot: the other process begins anew."""
+        """Disconnect the worker after a snapshot was restored, so that it fetches the new state."""
         self._writer.close()
 
-    def _on_frame(self, kind: bytes, number: bytes, content: bytes) -> None:
+    def _on_frame(self, frame_type: bytes, request_id: bytes, payload: bytes) -> None:
+        """Handle a worker's frame: a write (R), a status subscription (L, id 0) or a read (L)."""
         program: Program = self._node.program
 
-        def answered(reply: Reply) -> None:
-            told = reply.message.encode() if isinstance(reply, ErrorReply) else reply
-            mark = b"!" if isinstance(reply, ErrorReply) else b"-" if reply is None else b"="
-            assert told is None or isinstance(told, bytes), "the machine answers in bytes"
-            self._send(encode_frame(b"R", number, mark, told or b""))
+        def send_reply(reply: Reply) -> None:
+            data = reply.message.encode() if isinstance(reply, ErrorReply) else reply
+            marker = b"!" if isinstance(reply, ErrorReply) else b"-" if reply is None else b"="
+            assert data is None or isinstance(data, bytes), "the machine answers in bytes"
+            self._send(encode_frame(b"R", request_id, marker, data or b""))
 
-        def allowed(outcome: Readable | NotDone) -> None:
+        def send_read_outcome(outcome: Readable | NotDone) -> None:
             reason = str(outcome).encode() if isinstance(outcome, NotDone) else b""
-            self._send(encode_frame(b"L", number, reason))
+            self._send(encode_frame(b"L", request_id, reason))
 
-        if kind == b"R":
+        if frame_type == b"R":
             self._send_program_versions()
-            program.schedule(lambda: program.submit_request(decode_request(content), answered))
-        elif number == _SUBSCRIBE_REQUEST_ID:
+            program.schedule(lambda: program.submit_request(decode_request(payload), send_reply))
+        elif request_id == _SUBSCRIBE_REQUEST_ID:
             self._status_task = asyncio.create_task(self._send_status_updates())
         else:
-            program.read(ReadPolicy(content.decode()), allowed)
+            program.read(ReadPolicy(payload.decode()), send_read_outcome)
         self._node.next_turn()
 
     def _send_program_versions(self) -> None:
-        ours = {self._node.name: self._machine.commands.version}
-        programs = {**self._node.program.program_versions, **ours}
-        if programs != self._programs:
-            self._programs = programs
-            self._send(encode_frame(b"P", json.dumps(programs).encode()))
+        """Send the worker each node's program version, if the versions have changed."""
+        own_version = {self._node.name: self._machine.commands.version}
+        versions = {**self._node.program.program_versions, **own_version}
+        if versions != self._programs:
+            self._programs = versions
+            self._send(encode_frame(b"P", json.dumps(versions).encode()))
 
     async def _send_status_updates(self) -> None:
-        told: object = None
+        """Poll the node's leader and members, and send the worker an N frame for each change."""
+        last_sent: object = None
         while True:
             node = self._node
-            known = (node.is_leader, node.leader_address, node.members)
-            if known != told:
-                self._send(encode_frame(b"N", json.dumps(known).encode()))
-                told = known
+            status = (node.is_leader, node.leader_address, node.members)
+            if status != last_sent:
+                self._send(encode_frame(b"N", json.dumps(status).encode()))
+                last_sent = status
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     def _send(self, data: bytes) -> None:
+        """Send a frame, or buffer it behind the snapshot; disconnect a worker that lags too far."""
         if self._buffered_frames is not None:
             self._buffered_frames.append(data)
         elif not self._writer.is_closing():
@@ -174,17 +191,21 @@ class WorkerConnection:
             if self._writer.transport.get_write_buffer_size() > _BACKLOG_MAX_BYTES:
                 self._writer.transport.abort()
 
-    async def _send_snapshot(self, pieces: Iterator[bytes]) -> None:
-        for piece in pieces:
-            self._writer.write(encode_frame(b"S", piece))
+    async def _send_snapshot(self, chunks: Iterator[bytes]) -> None:
+        """Send the snapshot, its end marker, and the frames that were buffered meanwhile."""
+        for chunk in chunks:
+            self._writer.write(encode_frame(b"S", chunk))
             await self._writer.drain()
-        since, self._buffered_frames = self._buffered_frames, None
-        for data in (encode_frame(b"E"), *(since or ())):
-            self._send(data)
+        buffered_frames, self._buffered_frames = self._buffered_frames, None
+        for frame in (encode_frame(b"E"), *(buffered_frames or ())):
+            self._send(frame)
 
 
 class RemoteNode(NodeHandle[Any]):
-    """The node of another process, as this process knows it; also the `LogAccess` of its calls."""
+    """A worker's handle for the shared node, which it reaches through the Unix socket.
+
+    It keeps the worker's copy of the machine up to date, and implements `LogAccess` for its calls.
+    """
 
     def __init__(
         self,
@@ -214,51 +235,54 @@ class RemoteNode(NodeHandle[Any]):
         )
 
     def next_turn(self) -> None:
-        """There is none here: what is asked is sent at once."""
+        """Do nothing: requests are written to the socket immediately."""
 
     def schedule(self, work: Callable[[], None]) -> None:
-        """Have this done where `submit_request` may be called: here."""
+        """Run `work` immediately, because `submit_request` may be called at any time here."""
         work()
 
     def submit_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        """Have a request put into the log."""
+        """Forward a write to the node's process, and call `on_reply` with its reply."""
         self._last_request_id += 1
         self._pending_writes[self._last_request_id] = request, on_reply
         self._send(b"R", self._last_request_id, encode_requests([request]))
 
     async def _query_once(self, read: Callable[[Any], ResultT], policy: ReadPolicy) -> ResultT:
-        """Read the machine when the node's process says so."""
+        """Request a read barrier from the node's process, then call `read` on the local machine."""
         result: asyncio.Future[ResultT] = self._loop.create_future()
 
-        def look(refused: str) -> None:
+        def on_barrier_response(rejection: str) -> None:
             if result.done():
                 return
-            if refused:
-                result.set_exception(Refused(refused))
+            if rejection:
+                result.set_exception(Refused(rejection))
                 return
             try:
                 result.set_result(read(self._machine.machine))
-            except Exception as error:  # noqa: BLE001 - the reader's own
+            except Exception as error:  # noqa: BLE001 - re-raised in the caller
                 result.set_exception(error)
 
         self._last_request_id += 1
-        self._pending_reads[self._last_request_id] = look
+        self._pending_reads[self._last_request_id] = on_barrier_response
         self._send(b"L", self._last_request_id, policy.value.encode())
         return await self.wait_while_running(result)
 
     async def follow(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Do what the machine does there, until the other side ends."""
+        """Mirror the node's machine until the connection closes.
+
+        Restore the snapshot that the node sends first, then handle its other frames in order.
+        """
         self._machine.begin_restore()
         writer.write(encode_frame(b"L", _SUBSCRIBE_REQUEST_ID, ReadPolicy.STALE.value.encode()))
         try:
-            async for kind, content in read_frames(reader):
-                if kind == b"E":
+            async for frame_type, payload in read_frames(reader):
+                if frame_type == b"E":
                     self._machine.finish_restore()
                     self._writer = writer
                     self.is_ready.set()
                     self._fail_pending_requests()
                 else:
-                    await self._on_frame(kind, content)
+                    await self._on_frame(frame_type, payload)
                 self._watchers.wake_all()
         finally:
             self._writer = None
@@ -267,54 +291,59 @@ class RemoteNode(NodeHandle[Any]):
             with contextlib.suppress(ConnectionError):
                 await writer.wait_closed()
 
-    async def _on_frame(self, kind: bytes, content: bytes) -> None:
-        match kind:
+    async def _on_frame(self, frame_type: bytes, payload: bytes) -> None:
+        """Handle a frame from the node's process; the module docstring lists the frame types."""
+        match frame_type:
             case b"S":
-                self._machine.restore_chunk(content)
+                self._machine.restore_chunk(payload)
                 await asyncio.sleep(0)
             case b"A":
-                (stamp_ms,) = _U64.unpack_from(content)
-                self._machine.begin(decode_request(content[_U64.size :]), stamp_ms)
+                (stamp_ms,) = _U64.unpack_from(payload)
+                self._machine.begin(decode_request(payload[_U64.size :]), stamp_ms)
                 if (
                     self._machine.result_checksum.has_unresolved_mismatch
                     and self._loop.time() > self._verdict_deadline
                 ):
                     self._machine.result_checksum.raise_if_unresolved()
             case b"P":
-                self.program_versions = json.loads(content)
+                self.program_versions = json.loads(payload)
             case b"N":
-                self.is_leader, self.leader_address, self.members = json.loads(content)
+                self.is_leader, self.leader_address, self.members = json.loads(payload)
             case _:
-                self._on_response(kind, content)
+                self._on_response(frame_type, payload)
 
     def _on_result_mismatch(self, *_: object) -> None:
-        """This process has other results than the leader. The nodes vote on which of them is right."""
+        """Start the timeout for a result mismatch between this process and the leader.
+
+        Meanwhile, the nodes vote on which result is correct.
+        """
         if not self._machine.result_checksum.has_unresolved_mismatch:
             self._verdict_deadline = self._loop.time() + _VERDICT_TIMEOUT_S
 
-    def _on_response(self, kind: bytes, content: bytes) -> None:
-        (number,) = _U64.unpack_from(content)
-        told = content[_U64.size :]
-        if kind == b"L":
-            if number:
-                self._pending_reads.pop(number)(told.decode())
+    def _on_response(self, frame_type: bytes, payload: bytes) -> None:
+        """Complete the pending read (frame type L) or write (R) that this response belongs to."""
+        (request_id,) = _U64.unpack_from(payload)
+        body = payload[_U64.size :]
+        if frame_type == b"L":
+            if request_id:
+                self._pending_reads.pop(request_id)(body.decode())
             return
-        _, then = self._pending_writes.pop(number)
-        mark, data = told[:1], told[1:]
-        then(ErrorReply(data.decode()) if mark == b"!" else None if mark == b"-" else data)
+        _, on_reply = self._pending_writes.pop(request_id)
+        marker, data = body[:1], body[1:]
+        on_reply(ErrorReply(data.decode()) if marker == b"!" else None if marker == b"-" else data)
 
     def _fail_pending_requests(self) -> None:
-        """Another process has the node: what the last one was asked may have been done."""
-        puts, self._pending_writes = self._pending_writes, {}
+        """Fail the requests sent before reconnecting; the writes may have been applied."""
+        writes, self._pending_writes = self._pending_writes, {}
         reads, self._pending_reads = self._pending_reads, {}
-        for _, then in puts.values():
-            then(errors.UNKNOWN)
-        for read in reads.values():
-            read("another process has the node")
+        for _, on_reply in writes.values():
+            on_reply(errors.UNKNOWN)
+        for on_read_response in reads.values():
+            on_read_response("another process has the node")
 
-    def _send(self, kind: bytes, number: int, content: bytes) -> None:
+    def _send(self, frame_type: bytes, request_id: int, payload: bytes) -> None:
         if self._writer is not None and not self._writer.is_closing():
-            self._writer.write(encode_frame(kind, _U64.pack(number), content))
+            self._writer.write(encode_frame(frame_type, _U64.pack(request_id), payload))
 
 
 @asynccontextmanager
@@ -326,70 +355,81 @@ async def shared_node(
     start: StartNode,
     timeout_s: float | None,
 ) -> AsyncGenerator[Machine, None]:
-    """Have the machine follow a node that processes of this directory share; run it if no other does."""
-    beginning = clone_machine(machine)
-    keeping = asyncio.create_task(_follow_or_host_node(beginning, directory, start, lambda: guest))
-    guest = RemoteNode(name, shared, keeping, timeout_s)
-    context_of(machine).caller = Caller(shared, guest, guest)
-    ready = asyncio.create_task(guest.is_ready.wait())
+    """Attach `machine` to the node that this directory's processes share, during a block.
+
+    If no other process hosts the node, this one starts it with `start`. The block begins once the
+    machine has received its first snapshot.
+    """
+    initial_machine = clone_machine(machine)
+    follow_task = asyncio.create_task(
+        _follow_or_host_node(initial_machine, directory, start, lambda: remote_node)
+    )
+    remote_node = RemoteNode(name, shared, follow_task, timeout_s)
+    context_of(machine).caller = Caller(shared, remote_node, remote_node)
+    ready_task = asyncio.create_task(remote_node.is_ready.wait())
     try:
-        await asyncio.wait((keeping, ready), return_when=asyncio.FIRST_COMPLETED)
-        if keeping.done():
-            await keeping  # raises
-        async with cancel_when_stopped(keeping):
+        await asyncio.wait((follow_task, ready_task), return_when=asyncio.FIRST_COMPLETED)
+        if follow_task.done():
+            await follow_task  # raises the task's exception
+        async with cancel_when_stopped(follow_task):
             yield machine
     finally:
-        ready.cancel()
-        keeping.cancel()
+        ready_task.cancel()
+        follow_task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await keeping
+            await follow_task
 
 
 async def _follow_or_host_node(
-    beginning: Machine, directory: Path, start: StartNode, guest: Callable[[], RemoteNode]
+    initial_machine: Machine,
+    directory: Path,
+    start: StartNode,
+    get_remote_node: Callable[[], RemoteNode],
 ) -> Stop:
-    """Follow whichever process has the node, be it this one."""
-    async with contextlib.AsyncExitStack() as hosting:
+    """Stay connected to the shared node, and host it in this process if no other process does."""
+    async with contextlib.AsyncExitStack() as exit_stack:
         while True:
             try:
                 with socket_path(directory) as path:
                     reader, writer = await asyncio.open_unix_connection(path)
-            except OSError:  # there is no node, or it has just begun
-                with contextlib.suppress(DirectoryInUse):  # another process was faster
-                    node = await hosting.enter_async_context(start(clone_machine(beginning)))
-                    await hosting.enter_async_context(_serve_workers(node, directory))
+            except OSError:  # no process hosts the node, or it is still starting
+                with contextlib.suppress(DirectoryInUse):  # another process got the lock first
+                    hosted_machine = await exit_stack.enter_async_context(
+                        start(clone_machine(initial_machine))
+                    )
+                    await exit_stack.enter_async_context(_serve_workers(hosted_machine, directory))
                     continue
                 await asyncio.sleep(RETRY_S)
             else:
-                await guest().follow(reader, writer)
+                await get_remote_node().follow(reader, writer)
 
 
 @asynccontextmanager
-async def _serve_workers(node: Machine, directory: Path) -> AsyncGenerator[None, None]:
-    """Let other processes follow this machine."""
-    caller = context_of(node).caller
+async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[None, None]:
+    """Accept connections from worker processes on the Unix socket, during a block."""
+    caller = context_of(machine).caller
     assert isinstance(caller, Caller), "it is replicated"
     assert isinstance(caller.node, ReplicatedNode), "in this process"
-    served, asked = caller.machine, caller.node
+    replicated_machine, local_node = caller.machine, caller.node
 
-    serving: dict[asyncio.StreamWriter, asyncio.Future[None]] = {}
+    connections: dict[asyncio.StreamWriter, asyncio.Future[None]] = {}
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        ended = serving[writer] = asyncio.get_running_loop().create_future()
+        closed = connections[writer] = asyncio.get_running_loop().create_future()
         try:
-            await WorkerConnection(served, asked, writer).serve(reader)
+            await WorkerConnection(replicated_machine, local_node, writer).serve(reader)
         finally:
-            del serving[writer]
-            ended.set_result(None)
+            del connections[writer]
+            closed.set_result(None)
 
     with socket_path(directory) as path:
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)  # noqa: PTH108 - it takes no time
+            os.unlink(path)  # noqa: PTH108 - too fast to block the loop
         server = await asyncio.start_unix_server(serve, path)
     try:
         yield
     finally:
         server.close()
-        for writer in serving:
+        for writer in connections:
             writer.close()
-        await asyncio.gather(*serving.values())
+        await asyncio.gather(*connections.values())

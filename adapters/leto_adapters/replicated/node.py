@@ -1,6 +1,6 @@
-"""A node that runs in a program: what it is asked, from any event loop.
+"""Handles for a node that is embedded in a program, usable from any event loop.
 
-Responsible for turning its answers into results and exceptions. How it is started is `starting`'s business.
+They turn the server's callbacks into awaitable results and exceptions. `startup` starts the node.
 """
 
 import asyncio
@@ -46,13 +46,13 @@ RETRY_S = 0.05
 
 
 class NodeHandle(ABC, Generic[MachineT]):
-    """What answers a program's questions, from any event loop, until it ends.
+    """The base class of handles that submit requests to a node and await their results.
 
     Args:
-        name: of the node.
-        run: done when it has ended.
-        timeout_s: how long a program waits for an answer; None: without a limit.
-        watchers: are woken when the machine has changed.
+        name: The node's name.
+        run: The task that completes when the node stops.
+        timeout_s: How long a request waits for its result, or None for no limit.
+        watchers: The callbacks that run when the machine changes.
     """
 
     def __init__(
@@ -69,34 +69,37 @@ class NodeHandle(ABC, Generic[MachineT]):
 
     @abstractmethod
     def next_turn(self) -> None:
-        """Let the node look at the new requests."""
+        """Wake the node so that it processes newly submitted requests."""
 
     @abstractmethod
     async def _query_once(self, read: Callable[[MachineT], ResultT], policy: ReadPolicy) -> ResultT:
-        """Read the machine if the policy allows that now; else raise `NotDone`."""
+        """Try once to read the machine under `policy`; raise `NotDone` if it is rejected."""
 
     @property
     def is_running(self) -> bool:
-        """Whether the node has not ended: a running node answers, or waits for a majority."""
+        """True until the node stops, even while it cannot reach a majority."""
         return not self._run_task.done()
 
     @property
     def is_here(self) -> bool:
-        """Whether the node runs in this thread."""
-        return asyncio._get_running_loop() is self._loop  # noqa: SLF001 - None outside of one
+        """True if the calling code runs in the node's own event loop."""
+        return asyncio._get_running_loop() is self._loop  # noqa: SLF001 - returns None outside a loop
 
     def check_process(self) -> None:
-        """Raise `Refused` in a process that was forked from that of the node."""
+        """Raise `Refused` if this process was forked from the one that started the node."""
         if os.getpid() != self._process_id:
             raise Refused(
                 "the node runs in the process that this one was forked from: start it here"
             )
 
     async def submit(self, ask: Callable[[ResultCallback], None]) -> bytes:
-        """Have `submit` ask the node something, and wait for the answer.
+        """Send a request to the node from its own event loop, and wait for the result.
+
+        Args:
+            ask: A function that sends the request. Its argument is the callback for the result.
 
         Raises:
-            NotDone: as for `propose`.
+            NotDone: See `ReplicatedNode.propose`.
         """
         self.check_process()
         if self._run_task.done():
@@ -105,7 +108,7 @@ class NodeHandle(ABC, Generic[MachineT]):
             return await self.run_in_node_loop(self.submit(ask))
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
-        def answer(result: bytes | NotDone) -> None:
+        def on_result(result: bytes | NotDone) -> None:
             if future.done():
                 return
             if isinstance(result, NotDone):
@@ -113,14 +116,14 @@ class NodeHandle(ABC, Generic[MachineT]):
             else:
                 future.set_result(result)
 
-        ask(answer)  # it is answered in the next turn, or later
+        ask(on_result)  # the result arrives in the node's next turn, or later
         self.next_turn()
         try:
             async with asyncio.timeout(self._timeout_s):
                 return await self.wait_while_running(future)
         except TimeoutError:
-            why = f"no answer within {self._timeout_s:g} s: it may have been done, or may be yet"
-            raise Unknown(why) from None
+            reason = f"no answer within {self._timeout_s:g} s: it may have been done, or may be yet"
+            raise Unknown(reason) from None
 
     async def query(
         self,
@@ -129,43 +132,49 @@ class NodeHandle(ABC, Generic[MachineT]):
         policy: ReadPolicy = ReadPolicy.INDEX,
         patience_s: float | None = QUERY_TIMEOUT_S,
     ) -> ResultT:
-        """Read the machine, on any node: nothing acknowledged anywhere before is missing.
+        """Read the machine on this node, which need not be the leader.
 
-        `read` is called at the moment at which that holds; it must not change the machine.
-        By `INDEX` a majority is asked each time; by `LEASE` a leader answers alone as long as
-        `change_lease` allows; `STALE` asks no other node, and may miss anything recent.
+        Args:
+            read: A function that is called with the machine as soon as `policy` allows. It must not
+                change the machine.
+            policy: `INDEX` is linearizable, and confirms the leader with a majority each time.
+                `LEASE` lets the leader answer alone during its lease (see `change_lease`). `STALE`
+                contacts no other node, and may miss recent writes.
+            patience_s: How long to retry. None uses the `timeout_s` of `replicate`.
+
+        Returns:
+            The result of `read`.
 
         Raises:
-            NotDone: no leader has confirmed it in `patience_s`, for the reason given; None: it waits
-                as long as a command does.
+            NotDone: No leader confirmed the read in time. The message gives the last reason.
         """
         patience_s = self._timeout_s if patience_s is None else patience_s
-        failure: NotDone = Refused(f"no leader has confirmed it within {patience_s} s")
-        limit = asyncio.timeout(patience_s)
+        last_error: NotDone = Refused(f"no leader has confirmed it within {patience_s} s")
+        timeout = asyncio.timeout(patience_s)
         try:
-            async with limit:
+            async with timeout:
                 while True:
                     try:
                         return await self._query_once(read, policy)
                     except NodeStopped:
                         raise
-                    except NotDone as refused:  # a read that was not done may be asked for again
-                        failure = refused
+                    except NotDone as error:  # a read is always safe to retry
+                        last_error = error
                     await asyncio.sleep(RETRY_S)
         except TimeoutError:
-            if limit.expired():
-                raise failure from None
-            raise  # the reader's own
+            if timeout.expired():
+                raise last_error from None
+            raise  # raised by `read` itself
 
     async def run_in_node_loop(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
-        """Have something awaited in its loop, from another one."""
+        """Run a coroutine in the node's event loop, and await its result from another loop."""
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
 
     async def wait_while_running(self, future: asyncio.Future[ResultT]) -> ResultT:
-        """Wait for something that will not come once the node has ended.
+        """Await a future that the node completes, and fail it if the node stops first.
 
         Raises:
-            NodeStopped: the node has ended.
+            NodeStopped: The node stopped before completing the future.
         """
         self._pending_futures.add(future)
         try:
@@ -174,21 +183,22 @@ class NodeHandle(ABC, Generic[MachineT]):
             self._pending_futures.discard(future)
 
     async def wait_for_change(self) -> None:
-        """Wait until the machine may have changed, or the node ends.
+        """Wait until the machine may have changed, or the node stops.
 
         Raises:
-            NodeStopped: the node has ended before.
+            NodeStopped: The node had already stopped.
         """
-        woken = asyncio.Event()
-        self._watchers.add(woken.set)
+        changed = asyncio.Event()
+        self._watchers.add(changed.set)
         try:
-            await woken.wait()
+            await changed.wait()
         finally:
-            self._watchers.remove(woken.set)
+            self._watchers.remove(changed.set)
 
     def _on_stopped(self, run: asyncio.Task[Stop]) -> None:
+        """Log an abnormal stop, wake all watchers, and fail pending requests with `NodeStopped`."""
         if not run.cancelled() and (run.exception() is not None or run.result().exit_code):
-            # The program may call nothing for a while.
+            # Log it now, because the program may not make another call for a long time.
             logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped_error(run)))
         self._watchers.on_node_stopped(str(stopped_error(run)))
         for future in list(self._pending_futures):
@@ -203,7 +213,10 @@ class NodeHandle(ABC, Generic[MachineT]):
 
 
 class ReplicatedNode(NodeHandle[MachineT]):
-    """A node that runs. Made by `replicate`; its coroutines may be awaited in any event loop."""
+    """The handle of a running node, for proposals, reads and administration.
+
+    Get one from `replicate` or `Machine.node`. Its coroutines can be awaited in any event loop.
+    """
 
     def __init__(
         self,
@@ -224,91 +237,110 @@ class ReplicatedNode(NodeHandle[MachineT]):
 
     @property
     def status(self) -> Status:
-        """What the core knows: role, term, indexes, configuration, followers."""
+        """The Raft core's status: role, term, log indexes, configuration and followers."""
         raft = self._server.status.raft
         assert raft is not None, "a node is handed out once it has booted"
         return raft
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads."""
+        """True if this node is running and considers itself the Raft leader."""
         return self.is_running and self.status.role is RoleName.LEADER
 
     @property
     def leader_address(self) -> str | None:
-        """The address of the node that leads, as far as this one knows."""
+        """The address of the Raft leader, or None if this node does not know one."""
         return self.program.leader_address if self.is_running else None
 
     @property
     def members(self) -> dict[str, str]:
-        """The members of the cluster: the address of each, by name."""
+        """The address of each cluster member, by name."""
         return {member.name: member.address for member in self.status.configuration.members}
 
     async def propose(self, command: bytes) -> bytes:
-        """Replicate a command, asked of any node; what the machine returned for it.
+        """Replicate a command and return its result. Any node accepts this call.
 
-        It has been applied here, and is on the disks of a majority. It waits for a leader while
-        there is none, and outlives one that dies. A caller that gives up waiting does not take
-        it back.
+        When it returns, the command is durable on a majority and has been applied on this node. The
+        call waits for a leader if there is none, and survives a failover. Cancelling it does not
+        withdraw the command.
+
+        Args:
+            command: The bytes to pass to the machine's `apply`.
+
+        Returns:
+            The bytes that `apply` returned.
 
         Raises:
-            NotLeader: certainly not done; there was no leader for seconds.
-            Refused: certainly not done, and why.
-            CommandFailed: the machine's `apply` raised on it, which has changed nothing.
-            Unknown: it may have been done. `leto.sessions` makes repeating it safe.
-            NodeStopped: the node has ended; the same as Unknown.
+            NotLeader: There was no leader for several seconds. The command was not applied.
+            Refused: The command was not applied. The message gives the reason.
+            CommandFailed: `apply` raised an exception, and its changes were rolled back.
+            Unknown: The command may have been applied. `leto.sessions` makes retrying safe.
+            NodeStopped: The node has stopped. The command may have been applied.
         """
-        return await self.submit(lambda answer: self.program.propose(command, answer))
+        return await self.submit(lambda on_result: self.program.propose(command, on_result))
 
     async def transfer_leadership(self, to: str | None = None) -> None:
-        """Let another node lead: the one of that name, or the one that lacks least.
-        Proposals wait until it does.
+        """Transfer the Raft leadership to another node. Proposals wait during the transfer.
+
+        Args:
+            to: The name of the new leader. Defaults to the most up-to-date follower.
 
         Raises:
-            NotDone: as for `propose`; `Unknown` if it was asked, and may take over yet.
+            NotDone: See `propose`. After `Unknown`, the target may still take over.
         """
-        await self.submit(lambda answer: self.program.transfer(to, answer))
+        await self.submit(lambda on_result: self.program.transfer(to, on_result))
 
     async def change_lease(self, seconds: float) -> None:
-        """Let a leader answer `LEASE` queries alone for almost so long after a majority has
-        heard it; 0 takes that back. As long, no other leader is elected after a crash.
+        """Set the duration of the leader's read lease.
+
+        After a majority has acknowledged it, the leader answers `LEASE` queries alone for slightly
+        less than this time. The cost is that no new leader is elected for as long after a crash.
+
+        Args:
+            seconds: The duration of the lease; 0 disables it.
 
         Raises:
-            NotDone: as for `propose`.
+            NotDone: See `propose`.
         """
         lease_us = round(seconds * 1_000_000)
-        await self.submit(lambda answer: self.program.change_lease(lease_us, answer))
+        await self.submit(lambda on_result: self.program.change_lease(lease_us, on_result))
 
     async def remove(self, name: str) -> None:
-        """End the membership of a node, dead or alive.
+        """Remove a node from the cluster, whether or not it is running.
+
+        Args:
+            name: The name of the node to remove.
 
         Raises:
-            NotDone: as for `propose`.
+            NotDone: See `propose`.
         """
-        await self.submit(lambda answer: self.program.remove(name, answer))
+        await self.submit(lambda on_result: self.program.remove(name, on_result))
 
-    # --- inside --------------------------------------------------------------------------
+    # --- reads ---------------------------------------------------------------------------
 
     async def _query_once(self, read: Callable[[MachineT], ResultT], policy: ReadPolicy) -> ResultT:
+        """Wait for a read barrier under `policy`, then call `read` in the node's event loop."""
         results: list[ResultT] = []
-        broken: list[Exception] = []
+        read_errors: list[Exception] = []
 
-        def look(answer: ResultCallback, allowed: Readable | NotDone) -> None:
-            if isinstance(allowed, NotDone):
-                answer(allowed)
+        def read_after_barrier(on_result: ResultCallback, outcome: Readable | NotDone) -> None:
+            if isinstance(outcome, NotDone):
+                on_result(outcome)
                 return
             try:
                 results.append(read(self._machine))
-            except Exception as error:  # noqa: BLE001 - the caller's own: raised again to them
-                broken.append(error)
-            # Only now: the process may have been asleep since the lease was looked at.
-            answer(Refused("the lease has run out") if _has_lease_expired(allowed) else b"")
+            except Exception as error:  # noqa: BLE001 - re-raised in the caller below
+                read_errors.append(error)
+            # Check the lease after the read: the process may have been paused since it was granted.
+            on_result(Refused("the lease has run out") if _has_lease_expired(outcome) else b"")
 
         await self.submit(
-            lambda answer: self.program.read(policy, lambda allowed: look(answer, allowed))
+            lambda on_result: self.program.read(
+                policy, lambda outcome: read_after_barrier(on_result, outcome)
+            )
         )
-        if broken:
-            raise broken[0]
+        if read_errors:
+            raise read_errors[0]
         return results[0]
 
 
@@ -317,42 +349,44 @@ def _has_lease_expired(readable: Readable) -> bool:
 
 
 def stopped_error(run: asyncio.Task[Stop]) -> NodeStopped:
-    """Why a node has ended."""
+    """Return a `NodeStopped` that explains why the node's finished task ended."""
     if run.cancelled():
         return NodeStopped("it was cancelled")
-    broken = run.exception()
+    error = run.exception()
     return NodeStopped(
-        str(broken)
-        if broken
+        str(error)
+        if error
         else replace_flags_with_arguments(run.result().message) or "it has stopped"
     )
 
 
 @asynccontextmanager
 async def cancel_when_stopped(run: asyncio.Task[Stop]) -> AsyncGenerator[None, None]:
-    """Cancel a block when the node of a program ends: code that only reads would not notice.
+    """Cancel the enclosed block if the node stops.
+
+    Otherwise, code that only reads the machine's fields would never notice.
 
     Raises:
-        NodeStopped: the node has ended, and the text says why.
+        NodeStopped: The node stopped. The message gives the reason.
     """
-    limit = asyncio.timeout(None)
+    timeout = asyncio.timeout(None)
 
-    def end(_: object) -> None:
-        limit.reschedule(asyncio.get_running_loop().time())
+    def cancel_block(_: object) -> None:
+        timeout.reschedule(asyncio.get_running_loop().time())
 
     try:
-        async with limit:
-            run.add_done_callback(end)
+        async with timeout:
+            run.add_done_callback(cancel_block)
             try:
                 yield
             finally:
-                run.remove_done_callback(end)
+                run.remove_done_callback(cancel_block)
     except TimeoutError:
-        if run.done() and limit.expired():
+        if run.done() and timeout.expired():
             raise stopped_error(run) from None
-        raise  # the block's own
+        raise  # raised by the block itself
 
 
 def replace_flags_with_arguments(text: str) -> str:
-    """What a node says to operators, for programs: they have given no flags, but arguments."""
+    """Replace server flags in a message (`-join`) with the arguments of `replicate` (`join=`)."""
     return _FLAG_PATTERN.sub(lambda flag: _ARGUMENT_BY_FLAG[flag[0]], text)

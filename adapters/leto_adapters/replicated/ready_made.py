@@ -1,7 +1,7 @@
-"""Machines that are ready to use: a dict, a counter, a queue.
+"""Ready-made replicated machines: a counter, a dict and a job queue.
 
-Responsible for three that most programs need. Each can be replicated by itself, or stand in a field of a
-program's own machine; commands of that one change it by its plain methods.
+Each can be passed to `replicate` directly, or be a field of another machine. The outer machine's
+commands change it through its fields and ordinary methods, because commands cannot be nested.
 """
 
 import asyncio
@@ -22,19 +22,29 @@ T = TypeVar("T")
 
 
 class Counter(Machine):
-    """Counts; `value` is what this node knows."""
+    """A replicated integer counter.
+
+    Attributes:
+        value: The current value in this node's copy.
+    """
 
     value: int = 0
 
     @command
     def add(self, number: int = 1) -> int:
-        """Count; return the new value."""
+        """Add `number` to the counter and return the new value."""
         self.value += number
         return self.value
 
 
 class ReplicatedDict(Machine, Generic[K, V]):
-    """A dict: read as this node knows it, changed by commands."""
+    """A replicated dict.
+
+    Reads are local and may be stale. The methods that change the dict are commands: await them.
+
+    Attributes:
+        entries: This node's copy of the dict.
+    """
 
     entries: dict[K, V]
 
@@ -55,39 +65,48 @@ class ReplicatedDict(Machine, Generic[K, V]):
     @overload
     def get(self, key: K, default: T) -> V | T: ...
     def get(self, key: K, default: T | None = None) -> V | T | None:
-        """The value of a key."""
+        """Return the value of `key`, or `default` if the key is missing."""
         return self.entries.get(key, default)
 
     def keys(self) -> KeysView[K]:
-        """All keys."""
+        """Return a view of the keys."""
         return self.entries.keys()
 
     def values(self) -> ValuesView[V]:
-        """All values."""
+        """Return a view of the values."""
         return self.entries.values()
 
     def items(self) -> ItemsView[K, V]:
-        """All keys with their values."""
+        """Return a view of the key-value pairs."""
         return self.entries.items()
 
     @command
     def set(self, key: K, value: V) -> None:
-        """Give a key a value."""
+        """Set the value of `key`."""
         self.entries[key] = value
 
     @command
     def update(self, entries: dict[K, V]) -> None:
-        """Give several keys their values, all at once."""
+        """Set several keys atomically."""
         self.entries.update(entries)
 
     @command
     def setdefault(self, key: K, value: V) -> V:
-        """Give a key a value unless it has one; return what it has."""
+        """Set `key` to `value` if the key is missing, and return the key's current value."""
         return self.entries.setdefault(key, value)
 
     @command
     def replace(self, key: K, expected: V | None, value: V) -> bool:
-        """Give a key a value if it has the expected one, or None and it has none; tell if that was so."""
+        """Compare and set: change the value of `key` only if it equals `expected`.
+
+        Args:
+            key: The key to set.
+            expected: The value that the key must have. None also matches a missing key.
+            value: The new value.
+
+        Returns:
+            Whether the value was set.
+        """
         if self.entries.get(key) != expected:
             return False
         self.entries[key] = value
@@ -95,7 +114,7 @@ class ReplicatedDict(Machine, Generic[K, V]):
 
     @command
     def pop(self, key: K) -> V | None:
-        """Delete a key; return its value."""
+        """Delete `key` and return its value, or None if the key is missing."""
         return self.entries.pop(key, None)
 
     @command
@@ -106,50 +125,76 @@ class ReplicatedDict(Machine, Generic[K, V]):
 
 @attrs.frozen
 class Job(Generic[T]):
-    """An element of a queue that a worker has."""
+    """A queue item that a worker has claimed.
+
+    Attributes:
+        number: The sequence number that `Queue.put` returned.
+        item: The value that was put into the queue.
+        until_ms: When the claim expires unless it is renewed, on the log's clock.
+    """
 
     number: int
     item: T
-    until_ms: int  # by the log's time
+    until_ms: int
 
 
 class Queue(Machine, Generic[T]):
-    """A queue whose elements are not lost with the worker that has one."""
+    """A replicated job queue with at-least-once delivery.
 
-    waiting: dict[int, T]  # by number
-    taken: dict[str, Job[T]]  # by the worker's key
-    last: int = 0  # that was given
-    lowest: int = 1  # none below it waits
+    If a worker dies, its job returns to the queue.
+
+    Attributes:
+        waiting: The unclaimed items, by sequence number.
+        taken: The claimed jobs, by the worker's lease key.
+        last: The last sequence number that was assigned.
+        lowest: A lower bound for the sequence numbers in `waiting`.
+    """
+
+    waiting: dict[int, T]
+    taken: dict[str, Job[T]]
+    last: int = 0
+    lowest: int = 1
 
     def append(self, item: T) -> int:
-        """Put an element at the end; for commands of a machine that has a queue. `put` is for others."""
+        """Append `item` from within another machine's command, and return its sequence number.
+
+        Outside a command, use `put`.
+        """
         self.last += 1
         self.waiting[self.last] = item
         return self.last
 
     def __len__(self) -> int:
-        """How many elements wait."""
+        """Return the number of waiting items, not counting those that workers have claimed."""
         return len(self.waiting)
 
     @command
     def put(self, item: T) -> int:
-        """Put an element at the end; return its number."""
+        """Append `item` to the queue and return its sequence number."""
         return self.append(item)
 
     def job(self, *, ttl_s: float = 30) -> AbstractAsyncContextManager[Job[T]]:
-        """Wait for an element, and have it while a block runs.
+        """Return a context manager that waits for the next job and claims it during its block.
 
-        It is done when the block ends, and waits again if that raises. If the worker dies it waits
-        again after `ttl_s`: what there was to do may then have been done.
+        The job is removed when the block ends normally, and returns to the queue if the block
+        raises. If the claim cannot be renewed in time, the block is cancelled and raises
+        `LeaseLost`.
+
+        Args:
+            ttl_s: How long after a worker's death its job returns to the queue. The job may
+                therefore be processed more than once.
+
+        Returns:
+            An async context manager that yields the `Job`.
         """
         return JobContext(self, ttl_s)
 
     @command
     def _take_job(self, key: str, ttl_ms: int) -> Job[T] | None:
-        """Have the first element."""
-        for other, job in list(self.taken.items()):
+        """Requeue expired jobs, then claim the oldest waiting job for the worker `key`, if any."""
+        for other_key, job in list(self.taken.items()):
             if job.until_ms <= self.now_ms:
-                self._put_back(other)
+                self._put_back(other_key)
         if not self.waiting:
             return None
         while self.lowest not in self.waiting:
@@ -160,7 +205,7 @@ class Queue(Machine, Generic[T]):
 
     @command
     def _keep_job(self, key: str, ttl_ms: int) -> bool:
-        """Have it for longer, unless another worker may have it."""
+        """Renew the claim of the worker `key`; return False if its job was already requeued."""
         if key not in self.taken:
             return False
         self.taken[key] = attrs.evolve(self.taken[key], until_ms=self.now_ms + ttl_ms)
@@ -168,19 +213,21 @@ class Queue(Machine, Generic[T]):
 
     @command
     def _end_job(self, key: str, is_done: bool) -> None:  # noqa: FBT001 - a command's argument
+        """Release the claim of the worker `key`: remove its job if done, otherwise requeue it."""
         if is_done:
             self.taken.pop(key, None)
         elif key in self.taken:
             self._put_back(key)
 
     def _put_back(self, key: str) -> None:
+        """Return the job of the worker `key` to its original position in the queue."""
         job = self.taken.pop(key)
         self.waiting[job.number] = job.item
         self.lowest = min(self.lowest, job.number)
 
 
 class JobContext(LeaseContext[Job[T]]):
-    """The block that has an element."""
+    """A context manager that claims the next job of a replicated `Queue`."""
 
     def __init__(self, queue: Queue[T], ttl_s: float) -> None:
         super().__init__(ttl_s, queue, "", is_exclusive=False)
@@ -189,14 +236,15 @@ class JobContext(LeaseContext[Job[T]]):
     async def _try_acquire(self) -> Job[T] | None:
         return await self._queue._take_job(self._key, self._ttl_ms)  # noqa: SLF001
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - a key has one
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_key` identifies it
         return await self._queue._keep_job(self._key, self._ttl_ms)  # noqa: SLF001
 
     async def _wait_until_free(self) -> None:
+        """Wait until the queue has a waiting item, or the earliest claim expires."""
         queue = self._queue
-        ends = [job.until_ms - queue.now_ms for job in queue.taken.values()]
+        remaining_ms = [job.until_ms - queue.now_ms for job in queue.taken.values()]
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(max(min(ends), 0) / 1000 if ends else None):
+            async with asyncio.timeout(max(min(remaining_ms), 0) / 1000 if remaining_ms else None):
                 await queue.until(len)
 
     async def _release(self, *, has_failed: bool) -> None:

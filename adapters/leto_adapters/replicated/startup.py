@@ -1,16 +1,18 @@
-"""`replicate`: a node that runs for as long as a block lasts.
+"""`replicate`, which runs an embedded node for the duration of a block.
 
-Responsible for running a whole node (directory, port, disk thread, peers) beside a program's own. What
-happens to a command is `leto.server`'s business.
+This module sets up the data directory, the peer port and the runtime inside the program's event
+loop. `leto.server` processes the commands.
 
-The first node founds a cluster of one; the others say `join="127.0.0.1:7001"`, the address
-of any member, and are voters soon. A node that finds its data goes on where it was, whatever
+There are two ways to form a cluster:
+
+1. The first node bootstraps a cluster of one. The others pass the address of any member, as in
+   `join="127.0.0.1:7001"`, and soon become voters.
+2. Every node passes the same `join`, with the addresses of all nodes. They bootstrap the cluster
+   once all of them respond, so a node that has lost its data never bootstraps a second one.
+
+`join` is not a static list of members. A node that has lost its data has forgotten its votes and
+entries, so it must be admitted as a new member. A node that has data resumes from it, whatever
 `join` says.
-
-Or every node says the same `join`, the addresses of all: they found the
-cluster once all answer, and a node that lost its data founds no second one. That is not a list of members:
-a node that lost its data would come back under its old name, without what it promised; here it is
-a stranger, and has to be admitted.
 """
 
 import asyncio
@@ -45,8 +47,8 @@ from leto_adapters.replicated.node import (
 from leto_adapters.runtime import Runtime
 
 JOIN_TIMEOUT_S: Final = 60.0
-_CATCH_UP_TIMEOUT_S: Final = 5.0  # else the block begins with what this node knows
-_POLL_INTERVAL_S: Final = 0.02  # how often a node that starts is asked whether it has come in
+_CATCH_UP_TIMEOUT_S: Final = 5.0  # after this, the block starts with possibly stale data
+_POLL_INTERVAL_S: Final = 0.02  # how often to check whether a starting node has joined
 
 SharedT = TypeVar("SharedT", bound=Machine)
 MachineT = TypeVar("MachineT", bound=StateMachine)
@@ -99,38 +101,46 @@ def replicate(
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
 ) -> AbstractAsyncContextManager[Any]:
-    """Run a node that replicates `machine`, for as long as the block lasts.
+    """Run a node that replicates `machine` for the duration of an `async with` block.
 
-    The block is given the machine itself, whose commands can be awaited from then on; or, for a machine of
-    bytes, its `ReplicatedNode`. It begins when the node is a voter of its cluster (or a learner, if it
-    is to be one).
+    The block starts once the node is a voter of its cluster (or a learner, if that is its role).
+    Only `InvalidSettings` is raised by this call; the other exceptions come from `async with`.
 
     Args:
-        machine: fresh: what was applied before comes from the snapshot and the log.
-        name: the node's name in its cluster; it stays with the directory.
-        directory: its data; made if there is none, and locked.
-        address: `host:port` at which it listens, and at which the others dial it.
-        join: the address of any member of a cluster to be admitted to. Or, the same
-            for every node, the addresses of all, in a list or with commas between them.
-        config: the core's settings: timeouts, when snapshots are taken. While a command works the
-            node reads no messages: a command that outlasts an election timeout costs its leadership.
-        patience_s: how long the cluster that is to be joined may say nothing; None: for ever.
-        tls: what the nodes encrypt their connections with; its `reload` reads new certificates.
-        advertise: where the others dial it, if that is another address, as behind a map of ports.
-        pass_over: indexes of log entries that no node can apply: nothing of them is done. Every node
-            has to be told the same. A node that cannot apply an entry ends, and names it.
-        shared_by_workers: several processes of this machine say the same, and share one node: of a
-            `Machine` only. One of them runs it, and another one when that ends.
-        timeout_s: how long each call waits for its answer, as while there is no majority. A command then
-            raises `Unknown`, since it may be done yet, and a read `Refused`. None: without a limit.
+        machine: A new `Machine`, or a new object with `apply`, `snapshot` and `restore`. Its
+            earlier state is restored from the snapshot and the log.
+        name: The node's name in the cluster. A directory keeps the name of its first start.
+        directory: The node's data directory. It is created if necessary, and locked.
+        address: The `host:port` on which the node listens, and to which its peers connect.
+        join: The address of any member of an existing cluster. Alternatively, the addresses of all
+            nodes, identical on each, as a list or separated by commas.
+        config: Raft settings, such as timeouts and the snapshot threshold. The node handles no
+            messages while it applies a command, so a command that takes longer than the election
+            timeout costs it the leadership.
+        patience_s: How long to wait for admission to the cluster, or None for no limit.
+        tls: The certificates for connections between nodes. Call `Tls.reload` to renew them.
+        advertise: The address to which peers connect, if it differs from `address`, as it does
+            behind a port mapping.
+        pass_over: Indexes of log entries to skip because no node can apply them. All nodes must get
+            the same list. A node that cannot apply an entry stops and reports its index.
+        shared_by_workers: Whether processes on this host that pass the same arguments share one
+            node. One process hosts it, and another takes over when that one exits. This requires a
+            `Machine`.
+        timeout_s: How long each call waits for its result, for example while there is no majority,
+            or None for no limit. After that, a command raises `Unknown`, because it may still be
+            applied, and a read raises `Refused`.
+
+    Returns:
+        An async context manager. For a `Machine`, it yields the machine itself, whose commands can
+        then be awaited. For any other state machine, it yields a `ReplicatedNode`.
 
     Raises:
-        InvalidSettings: an argument makes no sense; at once. The others when the block is to begin:
-        DirectoryUnusable: the directory cannot be had.
-        CannotListen: the port cannot be had.
-        NodeStopped: the cluster does not want it, or the data is damaged; or the node has ended while the
-            block ran, which is then cancelled.
-        TimeoutError: no node at `join` has admitted it in time.
+        InvalidSettings: An argument is invalid.
+        DirectoryUnusable: The directory cannot be created, opened or locked.
+        CannotListen: The address cannot be bound.
+        NodeStopped: The cluster rejected the node, its data is corrupt, or it stopped during the
+            block, which is then cancelled.
+        TimeoutError: No node at `join` admitted this one within `patience_s`.
     """
     shared = ReplicatedMachine(machine) if isinstance(machine, Machine) else None
     settings = build_settings(
@@ -152,9 +162,15 @@ def replicate(
     if shared is None:
         raise InvalidSettings("shared_by_workers=True: only a Machine can be shared")
 
-    def start(twin: Machine) -> AbstractAsyncContextManager[Machine]:
+    def start(hosted_machine: Machine) -> AbstractAsyncContextManager[Machine]:
         return _run_node(
-            twin, ReplicatedMachine(twin), settings, Path(directory), patience_s, None, tls
+            hosted_machine,
+            ReplicatedMachine(hosted_machine),
+            settings,
+            Path(directory),
+            patience_s,
+            None,
+            tls,
         )
 
     return shared_node(machine, shared, name, Path(directory), start, timeout_s)
@@ -162,7 +178,7 @@ def replicate(
 
 @asynccontextmanager
 async def _run_node(
-    machine: Any,  # noqa: ANN401 - of one kind or the other
+    machine: Any,  # noqa: ANN401 - a `Machine` or a `StateMachine`
     shared: ReplicatedMachine | None,
     settings: Settings,
     directory: Path,
@@ -170,56 +186,66 @@ async def _run_node(
     timeout_s: float | None,
     tls: Tls | None,
 ) -> AsyncGenerator[Any, None]:
+    """Start a node, wait until it has joined, run the block, and then stop the node.
+
+    `shared` is the server's wrapper for a `Machine`, or None for a byte-level `StateMachine`. The
+    block gets the machine itself in the first case, and a `ReplicatedNode` in the second.
+    """
     caller: Caller | None = None
     try:
-        opened = DataDirectory(directory)
+        data_directory = DataDirectory(directory)
     except DirectoryUnusable as error:
-        text = replace_flags_with_arguments(str(error))
+        message = replace_flags_with_arguments(str(error))
         if isinstance(error, DirectoryInUse) and shared is not None:
-            text += "; workers of one web server share a node with shared_by_workers=True"
-        error.args = (text,)
+            message += "; workers of one web server share a node with shared_by_workers=True"
+        error.args = (message,)
         raise
-    with closing(opened) as data:
+    with closing(data_directory) as locked_directory:
         sockets = listen(settings.peer_bind_address)
         replicated = ObjectMachine(machine) if shared is None else shared
         server = Server(settings, random.Random(os.urandom(32)), machine=replicated)
-        runtime = Runtime(server, data, {Port.PEER: sockets}, tls)
-        run = await _start_runtime(runtime)
-        node = ReplicatedNode(machine, server, runtime, run, timeout_s)
+        runtime = Runtime(server, locked_directory, {Port.PEER: sockets}, tls)
+        run_task = await _start_runtime(runtime)
+        node = ReplicatedNode(machine, server, runtime, run_task, timeout_s)
         if shared is not None:
             caller = context_of(machine).caller = Caller(shared, node, node.program)
         try:
-            await _wait_until_joined(server, run, patience_s)
-            if caller is not None:  # programs read fields directly, so the machine catches up first
+            await _wait_until_joined(server, run_task, patience_s)
+            if caller is not None:  # programs read fields directly, so catch up first
                 with suppress(NotDone, TimeoutError):
                     async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
                         await node.query(lambda _: None, patience_s=None)
                         await caller.upgrade()
-            async with cancel_when_stopped(run):
+            async with cancel_when_stopped(run_task):
                 yield node if shared is None else machine
         finally:
             runtime.request_stop("its block has ended")
-            await _wait_until_stopped(run)
-        if not run.cancelled() and (run.exception() is not None or run.result().exit_code):
-            raise stopped_error(run) from run.exception()
+            await _wait_until_stopped(run_task)
+        if not run_task.cancelled() and (
+            run_task.exception() is not None or run_task.result().exit_code
+        ):
+            raise stopped_error(run_task) from run_task.exception()
 
 
 async def _start_runtime(runtime: Runtime) -> asyncio.Task[Stop]:
-    """Start it, but let whatever else goes wrong on this loop be its owner's business."""
+    """Start the runtime as a task, and restore the loop's exception handler that it replaces.
+
+    Unrelated errors in the program's event loop must not stop the node.
+    """
     loop = asyncio.get_running_loop()
     handler = loop.get_exception_handler()
-    run = asyncio.create_task(runtime.run())
+    run_task = asyncio.create_task(runtime.run())
     await asyncio.sleep(0)
     loop.set_exception_handler(handler)
-    return run
+    return run_task
 
 
-async def _wait_until_stopped(run: asyncio.Task[Stop]) -> None:
-    """Wait for the end, though the program be cancelled meanwhile: the node still has its files."""
+async def _wait_until_stopped(run_task: asyncio.Task[Stop]) -> None:
+    """Wait for the node's task to end, deferring any cancellation until its files are closed."""
     cancelled: asyncio.CancelledError | None = None
-    while not run.done():
+    while not run_task.done():
         try:
-            await asyncio.wait((run,))
+            await asyncio.wait((run_task,))
         except asyncio.CancelledError as error:
             cancelled = error
     if cancelled is not None:
@@ -228,22 +254,28 @@ async def _wait_until_stopped(run: asyncio.Task[Stop]) -> None:
 
 def _describe_join_timeout(settings: Settings, patience_s: float) -> str:
     text = f"no node at {settings.join} has admitted this one in {patience_s:g} s"
-    here = str(settings.advertised or settings.listen_address)
-    if len(settings.join_addresses) > 1 and here not in settings.join_addresses:
-        text += f"; to found a cluster, each node's join has to name all of them, {here} too"
+    own_address = str(settings.advertised or settings.listen_address)
+    if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
+        text += f"; to found a cluster, each node's join has to name all of them, {own_address} too"
     return text
 
 
 async def _wait_until_joined(
-    server: Server, run: asyncio.Task[Stop], patience_s: float | None
+    server: Server, run_task: asyncio.Task[Stop], patience_s: float | None
 ) -> None:
-    began = asyncio.get_running_loop().time()
+    """Wait until the node is ready to serve.
+
+    Raises:
+        TimeoutError: The node is still not a member after `patience_s`.
+        NodeStopped: The node stopped while starting.
+    """
+    started_at = asyncio.get_running_loop().time()
     while not server.program.is_ready:
-        waited_s = asyncio.get_running_loop().time() - began
+        waited_s = asyncio.get_running_loop().time() - started_at
         raft = server.status.raft
-        is_member = raft is None or raft.configuration.members  # or reads its data as yet
-        if patience_s is not None and waited_s > patience_s and not is_member:
+        is_loading_or_member = raft is None or raft.configuration.members
+        if patience_s is not None and waited_s > patience_s and not is_loading_or_member:
             raise TimeoutError(_describe_join_timeout(server.settings, patience_s))
-        await asyncio.wait((run,), timeout=_POLL_INTERVAL_S)
-        if run.done():
-            raise stopped_error(run)
+        await asyncio.wait((run_task,), timeout=_POLL_INTERVAL_S)
+        if run_task.done():
+            raise stopped_error(run_task)
