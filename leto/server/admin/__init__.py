@@ -1,11 +1,12 @@
-"""What a node says about itself, and what an operator may ask of it.
+"""Monitoring and administration: the commands that describe or manage a node and its cluster.
 
 Reading order:
-
-- `frontend` (connects all of these), `status` (a view of the node), `health` (warnings), `info` (INFO, which shows both),
-  `check_result` (the last comparison of the nodes' data), `parameters` and `config_command` (CONFIG)
-- `node_commands` (commands to the node itself), `raft_command` (RAFT), `leader_commands` (passes commands on to the leader),
-  `backups` (all data, as a stream), `pubsub_command` (PUBSUB)
-- `topology` (which node leads, as clients should see it), `cluster_commands` and `sentinel_commands` (the
-  cluster as clients of Redis know one)
+- `frontend` wires these modules together, and `status` is the view of the node that they share.
+- `health` computes warnings, `info` serves INFO, and `check_result` holds the result of the last
+  consistency check. `parameters` and `config_command` serve CONFIG.
+- `node_commands` is the table of commands that need no keys. `raft_command` parses RAFT,
+  `leader_commands` forwards admin commands to the leader, `backups` streams a copy of all data, and
+  `pubsub_command` serves PUBSUB.
+- `topology` lists the nodes and the leader for clients. `cluster_commands` and `sentinel_commands`
+  present that list in the formats of Redis Cluster and Redis Sentinel.
 """

@@ -1,15 +1,16 @@
-"""RAFT BACKUP and SYNC: a copy of all data, a piece at a time, while the node serves clients.
+"""RAFT BACKUP and SYNC: streaming a copy of all data while the node keeps serving clients.
 
-Responsible for freezing the state machine, and for the pace at which a client gets the pieces: of a snapshot for
-`leto backup`, or of a dump in Redis's format for `leto export`. `redis-cli --rdb` sends SYNC, and gets the whole dump
-without asking for pieces. Nothing is written to this node's disk.
+The node freezes a view of the state machine, and sends it in chunks: as a Leto snapshot for `leto
+backup`, or as an RDB dump for `leto export`. These clients request each chunk with RAFT BACKUP
+NEXT. `redis-cli --rdb` sends SYNC instead, and receives the whole dump without further requests.
+Nothing is written to this node's disk.
 
 Invariants:
-    1. The copy is the state after one entry of the log. It contains every write that was acknowledged before BEGIN,
-       except with LOCAL.
-    2. A piece is made a moment after the request for it, so that other clients are served in between.
-    3. The copy is deleted when the client disconnects, or does not ask for a piece for a minute.
-    4. Requests that follow SYNC wait until the dump has ended, so no reply is sent inside it.
+    1. The copy is the state after one log entry. Unless LOCAL is given, it contains every write
+       that was acknowledged before BEGIN.
+    2. Each chunk is produced after a short delay, so that other clients are served in between.
+    3. The copy is released when the client disconnects, or requests no chunk for a minute.
+    4. Requests that follow SYNC wait until the dump is complete, so no reply is sent inside it.
 """
 
 from collections.abc import Iterator
@@ -45,7 +46,7 @@ _CHUNK_PENDING: Final = ErrorReply("ERR the last piece has not been sent yet")
 
 
 class BackupCommands:
-    """Answers RAFT BACKUP."""
+    """The handler of RAFT BACKUP and SYNC."""
 
     def __init__(self, status: ServerStatus, timers: Timers) -> None:
         self._status = status
@@ -56,67 +57,78 @@ class BackupCommands:
         node: LocalMember,
         connection: ClientConnection,
         request: Request,
-        slot: PendingAdminReply,
+        pending: PendingAdminReply,
     ) -> None:
-        """RAFT BACKUP BEGIN [LOCAL | RDB] | NEXT, or SYNC."""
-        words = [word.upper() for word in request]
+        """Serve RAFT BACKUP BEGIN [LOCAL | RDB], RAFT BACKUP NEXT, or SYNC.
 
-        def begin() -> None:
-            if slot.encoded_reply is not None:
-                return  # too late
+        Except with LOCAL, a backup starts after a read barrier, so that it is up to date.
+        """
+        args = [arg.upper() for arg in request]
+
+        def start_backup() -> None:
+            if pending.encoded_reply is not None:
+                return  # the request has timed out, or the client has disconnected
             if node.storage.is_restoring or self._status.applier.is_mid_entry:
-                # The state machine is between two states: try again in a moment.
-                self._timers.call_in(_RETRY_US, begin)
+                # The state machine is not at an entry boundary, so retry shortly.
+                self._timers.call_in(_RETRY_US, start_backup)
                 return
-            pieces = self._freeze(is_dump=words[0] == b"SYNC" or words[-1] == b"RDB")
-            if pieces is None:
-                slot.reply(errors.NO_KEYSPACE)
+            chunks = self._freeze(is_dump=args[0] == b"SYNC" or args[-1] == b"RDB")
+            if chunks is None:
+                pending.reply(errors.NO_KEYSPACE)
                 return
-            connection.backup = BackupStream(pieces, self._status.turn.now)
+            connection.backup = BackupStream(chunks, self._status.turn.now)
             self._schedule_idle_check(connection)
-            if words[0] == b"SYNC":
-                self._stream_dump(node, connection, slot)
+            if args[0] == b"SYNC":
+                self._stream_dump(node, connection, pending)
             else:
-                self._reply_with_metadata(node, slot)
+                self._reply_with_metadata(node, pending)
 
-        def resume(failure: Reply) -> Reply:
+        def resume_after_error(error: Reply) -> Reply:
             connection.resume_requests()
-            return failure
+            return error
 
-        if words == [b"SYNC"]:
+        if args == [b"SYNC"]:
             connection.suspend_requests()
-            slot.transform = resume  # not called for the dump, which is not a reply
-        match words:
+            # Only errors reach this: the dump is sent as raw bytes.
+            pending.transform = resume_after_error
+        match args:
             case [b"SYNC"] | [_, _, b"BEGIN"] | [_, _, b"BEGIN", b"RDB"]:
                 node.raft_driver.request_read(
                     lambda outcome: (
-                        begin() if isinstance(outcome, Readable) else slot.reply(_NO_LEADER)
+                        start_backup()
+                        if isinstance(outcome, Readable)
+                        else pending.reply(_NO_LEADER)
                     )
                 )
             case [_, _, b"BEGIN", b"LOCAL"]:
-                begin()
+                start_backup()
             case [_, _, b"NEXT"]:
-                self._send_next_chunk(connection, slot)
+                self._send_next_chunk(connection, pending)
             case _:
-                slot.reply(wrong_arity("raft|backup"))
+                pending.reply(wrong_arity("raft|backup"))
 
     def _freeze(self, *, is_dump: bool) -> Iterator[bytes] | None:
-        """Freeze the content; return its pieces, or None if Redis has no format for it."""
+        """Freeze the state machine, and return the chunks of a snapshot or of an RDB dump.
+
+        Return None for a dump of a state machine that is not a key-value store.
+        """
         status = self._status
         chunk_bytes = status.settings.limits.snapshot_chunk_bytes
         if not is_dump:
             return status.machine.snapshot(chunk_bytes)
         return None if status.store is None else status.store.dump_rdb(chunk_bytes)
 
-    def _reply_with_metadata(self, node: LocalMember, slot: PendingAdminReply) -> None:
-        """Describe the copy to the client."""
+    def _reply_with_metadata(self, node: LocalMember, pending: PendingAdminReply) -> None:
+        """Reply to RAFT BACKUP BEGIN with the backup's origin, log index, time and key count."""
         status = self._status
-        groups = None if status.store is None else status.store.shard_map
-        slots = {} if groups is None else {b"slots": format_slot_range(groups.own_slots).encode()}
-        slot.reply(
+        shard_map = None if status.store is None else status.store.shard_map
+        slots_field = (
+            {} if shard_map is None else {b"slots": format_slot_range(shard_map.own_slots).encode()}
+        )
+        pending.reply(
             MapReply.of(
                 {
-                    **slots,
+                    **slots_field,
                     b"cluster_id": b"%016x" % node.identity.cluster_id,
                     b"node": status.settings.name.encode(),
                     b"index": node.raft_driver.applied_index,
@@ -128,60 +140,65 @@ class BackupCommands:
         )
 
     def _stream_dump(
-        self, node: LocalMember, connection: ClientConnection, slot: PendingAdminReply
+        self, node: LocalMember, connection: ClientConnection, pending: PendingAdminReply
     ) -> None:
-        """Send all pieces as fast as the client reads them, between two random marks."""
+        """Stream the dump for SYNC, pausing while the client's output buffer is full.
+
+        The size is not known in advance, so the dump is enclosed in two copies of a unique EOF
+        marker, as in Redis's diskless replication.
+        """
         turn, limits, backup = self._status.turn, self._status.settings.limits, connection.backup
         assert backup is not None, "it has just begun"
-        place = (
+        marker_seed = (
             f"{node.identity.node_id} {node.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
         )
-        mark = sha1(place.encode(), usedforsecurity=False).hexdigest().encode()
-        slot.reply_raw(b"$EOF:%b\r\n" % mark)
+        eof_marker = sha1(marker_seed.encode(), usedforsecurity=False).hexdigest().encode()
+        pending.reply_raw(b"$EOF:%b\r\n" % eof_marker)
 
-        def go_on() -> None:
+        def send_chunk() -> None:
             if connection.backup is not backup:
-                connection.close_after_replies()  # the client has disconnected, or does not read
+                connection.close_after_replies()  # the client has disconnected, or stopped reading
                 return
             if connection.unsent_bytes <= limits.output_soft_bytes:
                 backup.requested_at = turn.now
-                piece = next(backup.chunks, None)
-                connection.push(mark if piece is None else piece)
-                if piece is None:
+                chunk = next(backup.chunks, None)
+                connection.push(eof_marker if chunk is None else chunk)
+                if chunk is None:
                     connection.backup = None
                     connection.resume_requests()
                     return
-            self._timers.call_in(limits.snapshot_chunk_interval_us, go_on)
+            self._timers.call_in(limits.snapshot_chunk_interval_us, send_chunk)
 
-        go_on()
+        send_chunk()
 
-    def _send_next_chunk(self, connection: ClientConnection, slot: PendingAdminReply) -> None:
+    def _send_next_chunk(self, connection: ClientConnection, pending: PendingAdminReply) -> None:
+        """Serve RAFT BACKUP NEXT: after a delay, reply with a chunk, or null at the end."""
         backup, now = connection.backup, self._status.turn.now
         if backup is None or backup.is_chunk_pending:
-            slot.reply(_NO_BACKUP_STARTED if backup is None else _CHUNK_PENDING)
+            pending.reply(_NO_BACKUP_STARTED if backup is None else _CHUNK_PENDING)
             return
         backup.is_chunk_pending, backup.requested_at = True, now
 
-        def go_on() -> None:
+        def send_chunk() -> None:
             backup.is_chunk_pending = False
-            if slot.encoded_reply is not None:
-                connection.backup = None  # the piece was promised, and never sent
+            if pending.encoded_reply is not None:
+                connection.backup = None  # the client would miss this chunk, so abort the backup
                 return
-            piece = next(backup.chunks, None)
-            if piece is None:
+            chunk = next(backup.chunks, None)
+            if chunk is None:
                 connection.backup = None
-            slot.reply(piece)
+            pending.reply(chunk)
 
-        self._timers.call_in(self._status.settings.limits.snapshot_chunk_interval_us, go_on)
+        self._timers.call_in(self._status.settings.limits.snapshot_chunk_interval_us, send_chunk)
 
     def _schedule_idle_check(self, connection: ClientConnection) -> None:
-        """Look once in a while whether the client still wants the rest."""
+        """Start a periodic check that releases the connection's backup once the client is idle."""
 
-        def look() -> None:
+        def release_if_idle() -> None:
             backup, now = connection.backup, self._status.turn.now
             if backup is not None and now - backup.requested_at >= IDLE_TIMEOUT_US:
                 connection.backup = None
             elif backup is not None:
                 self._schedule_idle_check(connection)
 
-        self._timers.call_in(IDLE_TIMEOUT_US, look)
+        self._timers.call_in(IDLE_TIMEOUT_US, release_if_idle)

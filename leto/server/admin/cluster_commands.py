@@ -1,8 +1,8 @@
-"""CLUSTER: this node's cluster as clients of a Redis Cluster expect to find it.
+"""The CLUSTER command, which presents the cluster in the formats of Redis Cluster.
 
-Responsible for the texts. Each group is a shard, whose master is the group's leader. A
-question whose answer names the master waits until there is one: a client that was told a wrong
-one would go there.
+The leader of each shard appears as its master, and the followers as replicas. A subcommand whose
+reply names the master waits until a leader is known, because a client would connect to whichever
+node the reply names.
 """
 
 from typing import Final
@@ -36,7 +36,7 @@ command("CLUSTER SHARDS", "7.0.0", "List the nodes and slots of each shard")
 command("CLUSTER SLAVES node-id", "admin; 3.0.0", "List the followers of the leader")
 command("CLUSTER SLOTS", "3.0.0", "List the slots and their nodes")
 
-# The subcommands about nodes, with their number of words.
+# The subcommands that list nodes, and the length of their requests.
 _TOPOLOGY_ARITIES: Final = {b"SLOTS": 2, b"SHARDS": 2, b"NODES": 2, b"REPLICAS": 3, b"SLAVES": 3}
 _INVALID_SLOT: Final = ErrorReply("ERR Invalid slot")
 _INVALID_SLOT_OR_COUNT: Final = ErrorReply("ERR Invalid slot or number of keys")
@@ -44,7 +44,7 @@ _NOT_A_MASTER: Final = ErrorReply("ERR The specified node is not a master")
 
 
 class ClusterCommands:
-    """Answers CLUSTER."""
+    """The handler of CLUSTER."""
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
@@ -54,30 +54,34 @@ class ClusterCommands:
         _node: LocalMember,
         connection: ClientConnection,
         request: Request,
-        slot: PendingAdminReply,
+        pending: PendingAdminReply,
     ) -> None:
-        """CLUSTER subcommand [argument]: answer, now or when a leader is known."""
+        """Serve CLUSTER. Subcommands that list nodes wait until a leader is known.
+
+        They also mark the connection as a Redis Cluster client, which can follow `MOVED`.
+        """
         subcommand = request[1].upper()
         if _TOPOLOGY_ARITIES.get(subcommand) != len(request):
-            slot.reply(self._local_reply(subcommand, request))
+            pending.reply(self._local_reply(subcommand, request))
             return
         connection.client_mode = ClientMode.CLUSTER
 
-        def tell(nodes: list[TopologyNode]) -> None:
+        def reply_with_topology(nodes: list[TopologyNode]) -> None:
             has_leader = any(node.is_leader for node in nodes)
             shards = self._all_shards(nodes)
-            slot.reply(self._topology_reply(request, shards) if has_leader else errors.NO_LEADER)
+            pending.reply(self._topology_reply(request, shards) if has_leader else errors.NO_LEADER)
 
-        self._topology.await_leader(connection.local_address, tell)
+        self._topology.await_leader(connection.local_address, reply_with_topology)
 
-    def _all_shards(self, own: list[TopologyNode]) -> list[ShardView]:
-        """All groups in the order of their slots; `own` are the nodes of this one."""
-        shards = [ShardView(self._topology.own_slots(), own), *self._topology.other_shards()]
+    def _all_shards(self, own_nodes: list[TopologyNode]) -> list[ShardView]:
+        """Return all shards with known nodes in slot order, given this shard's own nodes."""
+        shards = [ShardView(self._topology.own_slots(), own_nodes), *self._topology.other_shards()]
         return sorted(
             [shard for shard in shards if shard.nodes], key=lambda shard: shard.slots.start
         )
 
     def _topology_reply(self, request: Request, shards: list[ShardView]) -> Reply:
+        """Build the reply to CLUSTER NODES, SLOTS, SHARDS, REPLICAS or SLAVES."""
         match request[1].upper(), request[2:]:
             case b"NODES", _:
                 lines = [line for shard in shards for line in self._format_node_lines(shard)]
@@ -100,20 +104,21 @@ class ClusterCommands:
         raise AssertionError("its length was compared")
 
     def _local_reply(self, subcommand: bytes, request: Request) -> Reply:
+        """Build the reply to a CLUSTER subcommand that does not have to wait for a leader."""
         match subcommand, request[2:]:
             case b"MYID", ():
                 return format_node_id(self._topology.status.node_id)
             case b"MYSHARDID", ():
-                consensus = self._topology.status.cluster_view
-                return b"%040x" % (0 if consensus is None else consensus.identity.cluster_id)
+                cluster_view = self._topology.status.cluster_view
+                return b"%040x" % (0 if cluster_view is None else cluster_view.identity.cluster_id)
             case b"INFO", ():
                 return self._info_reply()
             case b"KEYSLOT", (key,):
                 return slot_of(key)
             case b"COUNTKEYSINSLOT", (text,):
                 slot = parse_integer(text)
-                is_one = slot is not None and 0 <= slot < SLOT_COUNT
-                return len(self._keys_in_slot(slot)) if is_one else _INVALID_SLOT
+                is_valid_slot = slot is not None and 0 <= slot < SLOT_COUNT
+                return len(self._keys_in_slot(slot)) if is_valid_slot else _INVALID_SLOT
             case b"GETKEYSINSLOT", (text, count_text):
                 slot, count = parse_integer(text), parse_integer(count_text)
                 if slot is None or count is None or not 0 <= slot < SLOT_COUNT or count < 0:
@@ -122,41 +127,47 @@ class ClusterCommands:
         return help_or_error(request)
 
     def _keys_in_slot(self, slot: int | None) -> list[bytes]:
-        """From this node's own keys, as in Redis."""
+        """Return the keys of a hash slot. As in Redis, only this node's own data is searched."""
         store = self._topology.status.store
         keys = () if store is None else store.read((b"KEYS", b"*"), store.stamp_ms)
         assert isinstance(keys, tuple), "KEYS answers with keys"
         return [key for key in keys if isinstance(key, bytes) and slot_of(key) == slot]
 
     def _info_reply(self) -> Reply:
-        raft, others = self._topology.status.raft, self._topology.other_shards()
-        own_count = len(self._topology.own_slots())
-        assigned = own_count + sum([len(shard.slots) for shard in others])
-        failed = own_count if self._topology.leader_address is None else 0
-        members = len(raft.configuration.members) if raft is not None else 1
+        """Build the reply to CLUSTER INFO.
+
+        This shard's slots count as failed while it has no leader.
+        """
+        raft, other_shards = self._topology.status.raft, self._topology.other_shards()
+        own_slot_count = len(self._topology.own_slots())
+        assigned_slot_count = own_slot_count + sum([len(shard.slots) for shard in other_shards])
+        failed_slot_count = own_slot_count if self._topology.leader_address is None else 0
+        member_count = len(raft.configuration.members) if raft is not None else 1
         fields = {
             "cluster_enabled": 1,
-            "cluster_state": "ok" if assigned - failed == SLOT_COUNT else "fail",
-            "cluster_slots_assigned": assigned,
-            "cluster_slots_ok": assigned - failed,
+            "cluster_state": "ok"
+            if assigned_slot_count - failed_slot_count == SLOT_COUNT
+            else "fail",
+            "cluster_slots_assigned": assigned_slot_count,
+            "cluster_slots_ok": assigned_slot_count - failed_slot_count,
             "cluster_slots_pfail": 0,
-            "cluster_slots_fail": failed,
-            "cluster_known_nodes": members + sum([len(shard.nodes) for shard in others]),
-            "cluster_size": 1 + len(others),
+            "cluster_slots_fail": failed_slot_count,
+            "cluster_known_nodes": member_count + sum([len(shard.nodes) for shard in other_shards]),
+            "cluster_size": 1 + len(other_shards),
             "cluster_current_epoch": raft.current_term if raft is not None else 0,
             "cluster_my_epoch": raft.current_term if raft is not None else 0,
         }
         return Verbatim("".join([f"{key}:{value}\r\n" for key, value in fields.items()]).encode())
 
     def _format_node_lines(self, shard: ShardView) -> list[bytes]:
-        """A line for each node."""
+        """Format one line of CLUSTER NODES for each node of the shard, starting with the leader."""
         raft, slots = self._topology.status.raft, shard.slots
         term = raft.current_term if raft is not None else 0
         lines: list[bytes] = []
         for node in shard.nodes:
             flags = ["myself"] if node.is_self else []
             flags += ["master" if node.is_leader else "slave"] + ([] if node.is_up else ["fail"])
-            words = [
+            fields = [
                 format_node_id(node.node_id).decode(),
                 f"{node.address.host}:{node.address.port}@0",  # IPv6 without brackets, as in Redis
                 ",".join(flags),
@@ -165,21 +176,23 @@ class ClusterCommands:
                 "connected" if node.is_up else "disconnected",
                 *([f"{slots[0]}-{slots[-1]}"] if node.is_leader and slots else []),
             ]
-            lines.append(" ".join(words).encode())
+            lines.append(" ".join(fields).encode())
         return lines
 
 
 def _slots_entry(shard: ShardView) -> Reply:
-    found = tuple(
+    """Build a shard's entry in CLUSTER SLOTS: its first and last slot, then its reachable nodes."""
+    node_entries = tuple(
         (node.address.host.encode(), node.address.port, format_node_id(node.node_id), ())
         for node in shard.nodes
         if node.is_up
     )
-    return (shard.slots[0], shard.slots[-1], *found)
+    return (shard.slots[0], shard.slots[-1], *node_entries)
 
 
 def _shards_entry(shard: ShardView) -> Reply:
-    described = tuple(
+    """Build a shard's entry in CLUSTER SHARDS: its slot range and a description of each node."""
+    node_entries = tuple(
         MapReply.of(
             {
                 b"id": format_node_id(node.node_id),
@@ -194,4 +207,4 @@ def _shards_entry(shard: ShardView) -> Reply:
         for node in shard.nodes
     )
     slots = (shard.slots[0], shard.slots[-1]) if shard.slots else ()
-    return MapReply.of({b"slots": slots, b"nodes": described})
+    return MapReply.of({b"slots": slots, b"nodes": node_entries})

@@ -1,4 +1,7 @@
-"""CONFIG, for this node alone. `leto.server.keys.cluster_config` changes settings for the whole cluster."""
+"""The CONFIG command, as far as it affects only this node.
+
+Settings for the whole cluster are changed by `leto.server.keys.cluster_config`.
+"""
 
 from typing import Final
 
@@ -23,12 +26,12 @@ _NO_CONFIG_FILE: Final = ErrorReply("ERR The server is running without a config 
 
 
 def config_reply(status: ServerStatus, request: Request) -> Reply:
-    """CONFIG GET pattern ... | SET parameter value ... | RESETSTAT | REWRITE | HELP."""
+    """Execute CONFIG GET, SET, RESETSTAT, REWRITE or HELP on this node, and return the reply."""
     match request[1].upper(), request[2:]:
         case b"GET", (_, *_) as patterns:
             return config_get(status, patterns)
-        case b"SET", (_, _, *_) as words:
-            changes = parse_config_changes(status, words)
+        case b"SET", (_, _, *_) as args:
+            changes = parse_config_changes(status, args)
             if isinstance(changes, ErrorReply):
                 return changes
             changes.apply(status)

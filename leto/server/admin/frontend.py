@@ -1,7 +1,8 @@
-"""The door that every node has: it accepts connections, and serves the commands to the node itself.
+"""The base frontend, which accepts client connections and serves the commands that need no keys.
 
-Responsible for connecting the parts in `leto.server.clients` and `leto.server.admin`. At a node that replicates keys and
-values, `leto.server.keys.frontend` adds the commands for these.
+It wires together the parts in `leto.server.clients` and `leto.server.admin`. A node that is
+embedded in a program uses it directly. A key-value node uses the subclass in
+`leto.server.keys.frontend`, which overrides the hooks that are empty here.
 """
 
 from __future__ import annotations
@@ -36,10 +37,11 @@ if TYPE_CHECKING:
 
 
 class AdminFrontend:
-    """Connections, and the commands of operators and of other nodes.
+    """The client-facing part of every node: connections and admin commands.
 
     Args:
-        process_use: tells INFO about the process, if the server has one.
+        process_use: Returns the CPU and memory usage of the process for INFO; None if the server
+            has no process of its own.
     """
 
     def __init__(
@@ -83,70 +85,73 @@ class AdminFrontend:
         process_use: Callable[[], ProcessUsage] | None,
         clock: Callable[[], Micros] | None,
     ) -> AdminFrontend:
-        """The door of a node whose state machine belongs to a program."""
+        """Create the frontend for a node that replicates a program's own state machine."""
         connected: dict[ConnectionId, ClientConnection] = {}
-        runtime_config, access = (
+        runtime_config, access_control = (
             RuntimeConfig.from_limits(host.settings.limits),
             AccessControl(host, connected),
         )
-        channels, statistics = PubSub(), Statistics(host.turn, CommandStats(clock))
-        commands = CommandDispatcher(log, channels, statistics)
+        pubsub, statistics = PubSub(), Statistics(host.turn, CommandStats(clock))
+        dispatcher = CommandDispatcher(log, pubsub, statistics)
         clients = ClientTable(
             host,
             runtime_config,
             connected,
-            commands,
-            channels,
+            dispatcher,
+            pubsub,
             statistics,
-            access.assign_default_user,
+            access_control.assign_default_user,
         )
-        return cls(host, log, runtime_config, clients, access, process_use)
+        return cls(host, log, runtime_config, clients, access_control, process_use)
 
-    # --- the node ----------------------------------------------------------------------------
+    # --- node lifecycle ---
 
     def on_boot(self, _member: LocalMember, _opened: Opened) -> None:
-        """The node takes part in its cluster from now on."""
+        """Start admitting clients, now that the node has booted."""
         self.access_control.start_admitting_clients()
 
     def on_stall(self) -> None:
-        """The process did not move for seconds. A program has stood still with its node."""
+        """Handle a stall of the process that lasted for seconds.
+
+        An embedded node has nothing to do, because its program stalled with it.
+        """
 
     def on_disk_measured(self) -> None:
-        """The world has measured the disk, as it does a few times in a second."""
+        """Run periodic checks after each disk space measurement, a few times per second."""
         self._health_log.poll()
 
     def wants_snapshot(self) -> bool:
-        """Whether to take a snapshot now, because it frees memory."""
+        """Return whether the node should take a snapshot now to free the log's memory."""
         return False
 
     def reject_all(self, error: ErrorReply) -> None:
-        """Answer all requests that do not wait for the log."""
+        """Fail the waiting requests that are not in the log's queues; this frontend has none."""
 
-    # --- a turn ------------------------------------------------------------------------------
+    # --- end of a turn ---
 
     def flush_replies(self) -> bool:
-        """Send the replies that are ready; return whether there were any."""
+        """Send the replies that are ready, and return whether any connection needed a flush."""
         if self.topology.needs_poll:
             self.topology.poll()
         return self.clients.flush()
 
     def end_turn(self) -> None:
-        """Count the answers of this turn."""
+        """Record the statistics of the commands that completed in this turn."""
         self._command_stats.end_turn(self._turn.now)
 
-    # --- the log -------------------------------------------------------------------------------
+    # --- events of the replicated log ---
 
     def on_applied(self) -> None:
-        """The state machine has changed."""
+        """Handle newly applied log entries. This is a hook for subclasses."""
 
     def on_restored(self) -> None:
-        """The state machine has been restored from a snapshot."""
+        """Handle a restore from a snapshot. This is a hook for subclasses."""
 
     def on_role_change(self) -> None:
-        """The core's role, term or leader has changed."""
+        """Handle a change of this node's Raft role, term or leader."""
         self.topology.on_role_change()
 
-    def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
-        """Take in a message from the same door of another node."""
-        if not isinstance(word, CheckMessage):  # the door to keys compares data
-            self.leader_commands.on_peer_message(sender, word)
+    def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
+        """Handle a message from the frontend of another node."""
+        if not isinstance(message, CheckMessage):  # only the key-value frontend handles these
+            self.leader_commands.on_peer_message(sender, message)

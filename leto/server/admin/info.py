@@ -1,7 +1,8 @@
-"""INFO, ROLE, WAIT and MEMORY: descriptions of this node.
+"""The replies to INFO, ROLE, WAIT, WAITAOF and MEMORY, which describe this node.
 
-Responsible for the texts. Clients find the fields that they know from Redis, with the nearest meaning that these have in Leto.
-The section `raft` has Leto's own fields.
+Each `_..._fields` function yields the names and values of one INFO section. Fields that clients
+know from Redis have the closest meaning that Leto can give them. The `raft` section has Leto's own
+fields.
 """
 
 from collections import Counter
@@ -43,15 +44,14 @@ generic_command(
 )
 
 _UNITS: Final = "BKMGT"
-_SANITIZE_TABLE: Final = str.maketrans(
-    "#:\r\n", "____"
-)  # characters that would end a name or a line
+# Replaces the characters that would end a field name or a line in INFO.
+_SANITIZE_TABLE: Final = str.maketrans("#:\r\n", "____")
 _SUBSCRIPTION_FIELDS: Final = {
     SubscriptionKind.CHANNEL: "pubsub_channels",
     SubscriptionKind.PATTERN: "pubsub_patterns",
     SubscriptionKind.SHARD: "pubsubshard_channels",
 }
-_ZERO_MEMORY_STATS: Final[Mapping[bytes, Reply]] = dict.fromkeys(  # Leto does not have these
+_ZERO_MEMORY_STATS: Final[Mapping[bytes, Reply]] = dict.fromkeys(  # not applicable to Leto
     [
         *(b"startup.allocated", b"replication.backlog", b"clients.slaves", b"cluster.links"),
         *(b"aof.buffer", b"lua.caches", b"functions.caches"),
@@ -59,8 +59,8 @@ _ZERO_MEMORY_STATS: Final[Mapping[bytes, Reply]] = dict.fromkeys(  # Leto does n
     0,
 )
 _ALL_SECTIONS_ALIASES: Final = frozenset({b"all", b"everything"})
-# Monitors read these fields of Redis. Leto takes snapshots without a second process, deletes all expired keys, and does
-# not defragment memory.
+# Monitoring tools expect these Redis fields. They are always zero, because Leto takes snapshots
+# without forking, deletes all expired keys, and does not defragment memory.
 _ZERO_FORK_FIELDS: Final = {
     "aof_last_cow_size": 0,
     "module_fork_in_progress": 0,
@@ -84,46 +84,47 @@ _ZERO_STATS_FIELDS: Final[dict[str, str | int]] = {
     "slave_expires_tracked_keys": 0,
     "unexpected_error_replies": 0,
 }
-_NON_DEFAULT_SECTIONS: Final = frozenset({b"commandstats", b"latencystats"})  # not in a plain INFO
+_NON_DEFAULT_SECTIONS: Final = frozenset({b"commandstats", b"latencystats"})  # only on request
 
 
 def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
-    """INFO [section ...]."""
+    """Build the reply to INFO with the given sections, or the default sections if none is given."""
     wanted = {section.lower() for section in sections}
-    names = {name.lower().encode(): name for name in _SECTIONS}
+    titles = {name.lower().encode(): name for name in _SECTIONS}
     if not wanted.isdisjoint(_ALL_SECTIONS_ALIASES):
-        wanted = set(names)
+        wanted = set(titles)
     elif not wanted or b"default" in wanted:
-        wanted |= names.keys() - _NON_DEFAULT_SECTIONS
+        wanted |= titles.keys() - _NON_DEFAULT_SECTIONS
     texts = [
-        _format_section(shown, chain(_SECTIONS[shown](server), server.extra_info_fields(shown)))
-        for name, shown in names.items()
+        _format_section(title, chain(_SECTIONS[title](server), server.extra_info_fields(title)))
+        for name, title in titles.items()
         if name in wanted
     ]
     return Verbatim("\r\n".join(texts).encode("utf-8", "surrogateescape"))
 
 
 def role(server: ServerStatus) -> Reply:
-    """ROLE: the leader is the master, and followers are its replicas."""
-    consensus = server.cluster_view
-    if consensus is None:
+    """Build the reply to ROLE. The leader appears as the master, and followers as its replicas."""
+    cluster_view = server.cluster_view
+    if cluster_view is None:
         return (b"slave", b"", 0, b"connect", 0)
-    status = consensus.raft
-    if consensus.is_master:
+    status = cluster_view.raft
+    if cluster_view.is_master:
         replicas = tuple(
             (host.encode(), str(port).encode(), str(match_index).encode())
-            for _, host, port, match_index in _replica_rows(consensus)
+            for _, host, port, match_index in _replica_rows(cluster_view)
         )
         return (b"master", status.commit_index, replicas)
-    host, port = _host_and_port(consensus.leader_address)
+    host, port = _host_and_port(cluster_view.leader_address)
     state = b"connected" if status.leader is not None else b"connect"
     return (b"slave", host.encode(), port, state, status.last_applied)
 
 
 def wait(server: ServerStatus, request: Request) -> Reply:
-    """WAIT numreplicas timeout: how many replicas certainly have the earlier writes of this connection.
+    """Serve WAIT: return how many replicas are certain to have this connection's earlier writes.
 
-    Replies keep their order, so these writes are answered before WAIT is, and a majority of the voters has them.
+    There is no need to block. Replies are sent in order, so those writes are acknowledged before
+    this reply, and by then a majority of the voters has them.
     """
     if parse_integer(request[1]) is None:
         return errors.NOT_AN_INTEGER
@@ -132,72 +133,77 @@ def wait(server: ServerStatus, request: Request) -> Reply:
         return errors.TIMEOUT_NOT_AN_INTEGER
     if timeout_ms < 0:
         return errors.NEGATIVE_TIMEOUT
-    consensus = server.cluster_view
-    return len(consensus.raft.configuration.voters) // 2 if consensus is not None else 0
+    cluster_view = server.cluster_view
+    return len(cluster_view.raft.configuration.voters) // 2 if cluster_view is not None else 0
 
 
 def waitaof(server: ServerStatus, request: Request) -> Reply:
-    """WAITAOF numlocal numreplicas timeout: on how many disks the writes are, this node's and those of replicas."""
+    """Serve WAITAOF: count the local disks (always 1) and replicas that have the earlier writes."""
     replicas = wait(server, request[1:])
     return (1, replicas) if isinstance(replicas, int) else replicas
 
 
 def memory_stats(server: ServerStatus) -> Reply:
-    """MEMORY STATS: what the node's memory holds, in bytes. The log counts as overhead."""
-    dataset, count = server.machine.memory_bytes, server.key_count
-    used = dataset + (
+    """Build the reply to MEMORY STATS. Sizes are in bytes, and the Raft log counts as overhead."""
+    dataset_bytes, key_count = server.machine.memory_bytes, server.key_count
+    used_bytes = dataset_bytes + (
         server.cluster_view.raft.log_memory_bytes if server.cluster_view is not None else 0
     )
     stats: dict[bytes, Reply] = {
-        b"total.allocated": used,
+        b"total.allocated": used_bytes,
         **_ZERO_MEMORY_STATS,
         b"clients.normal": server.clients.buffered_bytes,
-        b"overhead.total": used - dataset,
-        b"keys.count": count,
-        b"keys.bytes-per-key": dataset // max(count, 1),
-        b"dataset.bytes": dataset,
-        b"dataset.percentage": Double(100 * dataset / max(used, 1)),
+        b"overhead.total": used_bytes - dataset_bytes,
+        b"keys.count": key_count,
+        b"keys.bytes-per-key": dataset_bytes // max(key_count, 1),
+        b"dataset.bytes": dataset_bytes,
+        b"dataset.percentage": Double(100 * dataset_bytes / max(used_bytes, 1)),
     }
     if server.process_usage is not None:
-        use = server.process_usage()
-        resident, ratio = use.resident_bytes, Double(use.resident_bytes / max(used, 1))
+        usage = server.process_usage()
+        resident_bytes, ratio = (
+            usage.resident_bytes,
+            Double(usage.resident_bytes / max(used_bytes, 1)),
+        )
         stats |= {
-            b"peak.allocated": use.peak_bytes,
-            b"peak.percentage": Double(100 * resident / max(use.peak_bytes, 1)),
-            # Only the total of the memory that Python has taken, but does not use, is known.
-            b"allocator.allocated": used,
-            b"allocator.active": resident,
-            b"allocator.resident": resident,
+            b"peak.allocated": usage.peak_bytes,
+            b"peak.percentage": Double(100 * resident_bytes / max(usage.peak_bytes, 1)),
+            # Leto knows only the total of the memory that Python has allocated but does not use.
+            b"allocator.allocated": used_bytes,
+            b"allocator.active": resident_bytes,
+            b"allocator.resident": resident_bytes,
             b"allocator-fragmentation.ratio": ratio,
-            b"allocator-fragmentation.bytes": resident - used,
+            b"allocator-fragmentation.bytes": resident_bytes - used_bytes,
             b"allocator-rss.ratio": Double(1.0),
             b"allocator-rss.bytes": 0,
             b"rss-overhead.ratio": Double(1.0),
             b"rss-overhead.bytes": 0,
             b"fragmentation": ratio,
-            b"fragmentation.bytes": resident - used,
+            b"fragmentation.bytes": resident_bytes - used_bytes,
         }
-    for number, keyspace in () if server.store is None else server.store.keyspaces():
+    for db_index, keyspace in () if server.store is None else server.store.keyspaces():
         tables = {
             b"overhead.hashtable.main": keyspace.key_count * KEY_OVERHEAD_BYTES,
             b"overhead.hashtable.expires": keyspace.expiring_count * EXPIRY_OVERHEAD_BYTES,
         }
-        stats[b"db.%d" % number] = MapReply.of(tables)
+        stats[b"db.%d" % db_index] = MapReply.of(tables)
     return MapReply.of(stats)
 
 
 def memory_doctor(server: ServerStatus) -> Reply:
-    """MEMORY DOCTOR: the warning about memory, if there is one."""
+    """Build the reply to MEMORY DOCTOR from the health warning about memory, if there is one."""
     warning = health_warnings(server).get("memory_runs_out", "The memory of this node is in order")
     return Verbatim(f"{warning}.\n".encode())
 
 
 def _format_section(name: str, fields: InfoFields) -> str:
+    """Format one INFO section: a `# name` header, then a `key:value` line for each field."""
     lines = [f"# {name}", *(f"{key}:{value}" for key, value in fields)]
     return "".join(f"{line}\r\n" for line in lines)
 
 
 def _server_fields(server: ServerStatus) -> InfoFields:
+    """Yield the fields of INFO's Server section."""
     settings = server.settings
     uptime_s = server.uptime_us // 1_000_000
     yield "redis_version", REDIS_VERSION
@@ -217,20 +223,28 @@ def _server_fields(server: ServerStatus) -> InfoFields:
 
 
 def _clients_fields(server: ServerStatus) -> InfoFields:
+    """Yield the fields of INFO's Clients section."""
     clients = server.clients
     blocked = [client for client in clients.connected.values() if client.blocked is not None]
     yield "connected_clients", len(clients)
     yield "maxclients", server.runtime_config.clients_max
-    yield "blocked_clients", len([one for one in clients.connected.values() if not one.is_serving])
+    yield (
+        "blocked_clients",
+        len([client for client in clients.connected.values() if not client.is_serving]),
+    )
     yield "clients_in_timeout_table", len(blocked)
     yield "client_recent_max_input_buffer", clients.largest_input_bytes
     yield "client_recent_max_output_buffer", clients.largest_output_bytes
-    yield "cluster_connections", 0  # of Redis's sharding
-    yield "tracking_clients", len([one for one in clients.connected.values() if one.tracking])
+    yield "cluster_connections", 0  # Leto has no Redis Cluster bus
+    yield (
+        "tracking_clients",
+        len([client for client in clients.connected.values() if client.tracking]),
+    )
     yield "serves_everybody", int(server.access_control.is_open_to_network)
 
 
 def _memory_fields(server: ServerStatus) -> InfoFields:
+    """Yield the fields of INFO's Memory section."""
     log_bytes = server.cluster_view.raft.log_memory_bytes if server.cluster_view is not None else 0
     dataset_bytes = server.machine.memory_bytes
     used_bytes = dataset_bytes + log_bytes
@@ -241,18 +255,18 @@ def _memory_fields(server: ServerStatus) -> InfoFields:
     yield "used_memory_overhead", log_bytes
     yield "used_memory_startup", 0  # only the data and the log are counted
     if server.process_usage is not None:
-        use = server.process_usage()
-        resident_bytes, system_bytes = use.resident_bytes, use.memory_max_bytes
+        usage = server.process_usage()
+        resident_bytes, system_bytes = usage.resident_bytes, usage.memory_max_bytes
         yield "used_memory_rss", resident_bytes
         yield "used_memory_rss_human", _format_size(resident_bytes)
-        yield "used_memory_peak", use.peak_bytes
-        yield "used_memory_peak_human", _format_size(use.peak_bytes)
+        yield "used_memory_peak", usage.peak_bytes
+        yield "used_memory_peak_human", _format_size(usage.peak_bytes)
         yield "mem_fragmentation_bytes", resident_bytes - used_bytes
         yield "total_system_memory", system_bytes
         yield "total_system_memory_human", _format_size(system_bytes)
         yield "mem_fragmentation_ratio", f"{resident_bytes / max(used_bytes, 1):.2f}"
     yield "mem_not_counted_for_evict", log_bytes
-    yield "mem_clients_slaves", 0  # other nodes are not clients
+    yield "mem_clients_slaves", 0  # followers are not client connections
     yield "mem_clients_normal", server.clients.buffered_bytes
     yield "maxmemory", server.runtime_config.memory_max_bytes
     yield "maxmemory_human", _format_size(server.runtime_config.memory_max_bytes)
@@ -262,7 +276,11 @@ def _memory_fields(server: ServerStatus) -> InfoFields:
 
 
 def _persistence_fields(server: ServerStatus) -> InfoFields:
-    consensus = server.cluster_view
+    """Yield the fields of INFO's Persistence section.
+
+    Redis's RDB saves and AOF rewrites both correspond to Leto's snapshots.
+    """
+    cluster_view = server.cluster_view
     yield "loading", int(server.is_loading)
     yield "aof_enabled", 1
     yield from _ZERO_FORK_FIELDS.items()
@@ -271,42 +289,43 @@ def _persistence_fields(server: ServerStatus) -> InfoFields:
         "disk_free_bytes",
         -1 if server.disk_space.free_bytes is None else server.disk_space.free_bytes,
     )
-    if consensus is None:
+    if cluster_view is None:
         return
-    mark = consensus.raft.snapshot
-    saved_index = mark.last_included.index if mark is not None else 0
-    yield "rdb_changes_since_last_save", consensus.raft.last_applied - saved_index
-    took_s = consensus.storage.last_snapshot_duration_us // 1_000_000
-    begun_us = consensus.storage.snapshot_started_at
-    passed_s = -1 if begun_us is None else (server.turn.now - begun_us) // 1_000_000
-    yield "rdb_bgsave_in_progress", int(consensus.storage.is_taking_snapshot)
-    yield "rdb_last_bgsave_time_sec", took_s
-    yield "rdb_current_bgsave_time_sec", passed_s
-    yield "aof_rewrite_in_progress", int(consensus.storage.is_taking_snapshot)
+    snapshot = cluster_view.raft.snapshot
+    snapshot_index = snapshot.last_included.index if snapshot is not None else 0
+    yield "rdb_changes_since_last_save", cluster_view.raft.last_applied - snapshot_index
+    last_duration_s = cluster_view.storage.last_snapshot_duration_us // 1_000_000
+    started_at = cluster_view.storage.snapshot_started_at
+    elapsed_s = -1 if started_at is None else (server.turn.now - started_at) // 1_000_000
+    yield "rdb_bgsave_in_progress", int(cluster_view.storage.is_taking_snapshot)
+    yield "rdb_last_bgsave_time_sec", last_duration_s
+    yield "rdb_current_bgsave_time_sec", elapsed_s
+    yield "aof_rewrite_in_progress", int(cluster_view.storage.is_taking_snapshot)
     yield "aof_rewrite_scheduled", 0
     yield "aof_last_bgrewrite_status", "ok"
-    yield "aof_last_rewrite_time_sec", took_s
-    yield "aof_current_rewrite_time_sec", passed_s
-    yield "rdb_last_save_time", consensus.storage.saved_at_ms // 1000
-    yield "rdb_last_bgsave_status", "ok"  # if one failed, the node would have ended
-    yield "snapshot_last_index", saved_index
-    yield "snapshot_size_bytes", mark.size_bytes if mark is not None else 0
-    yield "writes_in_flight", consensus.storage.writes_in_flight
+    yield "aof_last_rewrite_time_sec", last_duration_s
+    yield "aof_current_rewrite_time_sec", elapsed_s
+    yield "rdb_last_save_time", cluster_view.storage.saved_at_ms // 1000
+    yield "rdb_last_bgsave_status", "ok"  # a failed snapshot stops the node
+    yield "snapshot_last_index", snapshot_index
+    yield "snapshot_size_bytes", snapshot.size_bytes if snapshot is not None else 0
+    yield "writes_in_flight", cluster_view.storage.writes_in_flight
 
 
 def _stats_fields(server: ServerStatus) -> InfoFields:
+    """Yield the fields of INFO's Stats section."""
     yield "total_connections_received", server.clients.statistics.accepted_count
     yield "total_commands_processed", server.clients.statistics.request_count
     yield "total_commands_applied", server.applier.commands_applied
-    figures = server.clients.statistics.command_stats
-    yield "total_net_input_bytes", figures.received_bytes
-    yield "total_net_output_bytes", figures.sent_bytes
-    yield "total_reads_processed", figures.received_count
-    yield "total_writes_processed", figures.sent_count
-    yield "keyspace_hits", figures.hits
-    yield "keyspace_misses", figures.misses
+    command_stats = server.clients.statistics.command_stats
+    yield "total_net_input_bytes", command_stats.received_bytes
+    yield "total_net_output_bytes", command_stats.sent_bytes
+    yield "total_reads_processed", command_stats.received_count
+    yield "total_writes_processed", command_stats.sent_count
+    yield "keyspace_hits", command_stats.hits
+    yield "keyspace_misses", command_stats.misses
     if server.cluster_view is not None:
-        # A follower that has to be sent all is one that could not go on where it was.
+        # Sending a snapshot is a full sync, and happens only when a partial sync is impossible.
         yield "sync_full", server.cluster_view.storage.snapshots_sent_count
         yield "sync_partial_err", server.cluster_view.storage.snapshots_sent_count
     yield from _ZERO_STATS_FIELDS.items()
@@ -320,21 +339,22 @@ def _stats_fields(server: ServerStatus) -> InfoFields:
 
 
 def _replication_fields(server: ServerStatus) -> InfoFields:
-    consensus = server.cluster_view
-    if consensus is None:
+    """Yield the fields of INFO's Replication section. Offsets are Raft log indexes."""
+    cluster_view = server.cluster_view
+    if cluster_view is None:
         yield "role", "slave"
         return
-    status = consensus.raft
-    if consensus.is_master:
+    status = cluster_view.raft
+    if cluster_view.is_master:
         yield "role", "master"
-        replicas = list(_replica_rows(consensus))
-        yield "connected_slaves", sum(consensus.links.is_up(node_id) for node_id, *_ in replicas)
-        for number, (node_id, host, port, match_index) in enumerate(replicas):
-            state = "online" if consensus.links.is_up(node_id) else "wait_bgsave"
+        replicas = list(_replica_rows(cluster_view))
+        yield "connected_slaves", sum(cluster_view.links.is_up(node_id) for node_id, *_ in replicas)
+        for position, (node_id, host, port, match_index) in enumerate(replicas):
+            state = "online" if cluster_view.links.is_up(node_id) else "wait_bgsave"
             replica = f"ip={host},port={port},state={state},offset={match_index},lag=0"
-            yield f"slave{number}", replica
+            yield f"slave{position}", replica
     else:
-        host, port = _host_and_port(consensus.leader_address)
+        host, port = _host_and_port(cluster_view.leader_address)
         yield "role", "slave"
         yield "master_host", host
         yield "master_port", port
@@ -342,7 +362,7 @@ def _replication_fields(server: ServerStatus) -> InfoFields:
         yield "slave_repl_offset", status.last_applied
         yield "slave_read_only", 1
     yield "master_repl_offset", status.commit_index
-    # The log is what Redis calls the backlog: followers get from it what they have missed.
+    # The Raft log corresponds to Redis's backlog: followers catch up from it.
     yield "second_repl_offset", -1
     yield "repl_backlog_active", 1
     yield "repl_backlog_size", status.log_bytes
@@ -351,26 +371,27 @@ def _replication_fields(server: ServerStatus) -> InfoFields:
 
 
 def _raft_fields(server: ServerStatus) -> InfoFields:
-    consensus = server.cluster_view
-    if consensus is None:
+    """Yield the fields of INFO's Raft section: identity, Raft state, and one line per member."""
+    cluster_view = server.cluster_view
+    if cluster_view is None:
         yield "cluster_id", f"{0:016x}"
         return
-    status, identity = consensus.raft, consensus.identity
+    status, identity = cluster_view.raft, cluster_view.identity
     yield "cluster_id", f"{identity.cluster_id:016x}"
     yield "keys", server.key_count
-    if waits_for := consensus.own_membership.wait_reason:
-        yield "waits_for", waits_for
-        yield "founds_without", ",".join(consensus.own_membership.excluded_targets)
-    if two_clusters := consensus.cluster_mismatch.description:
-        yield "two_clusters", two_clusters
+    if wait_reason := cluster_view.own_membership.wait_reason:
+        yield "waits_for", wait_reason
+        yield "founds_without", ",".join(cluster_view.own_membership.excluded_targets)
+    if mismatch := cluster_view.cluster_mismatch.description:
+        yield "two_clusters", mismatch
     yield "node_id", f"{identity.node_id:016x}"
     yield "name", server.settings.name
     yield "peer_address", str(identity.peer_address)
     yield "incarnation", identity.incarnation
-    yield "raft_role", status.role.value  # `role` is what Redis calls it
+    yield "raft_role", status.role.value  # Redis already has a field named `role`
     yield "term", status.current_term
-    yield "leader", consensus.leader_name
-    yield "leader_address", consensus.leader_address or ""
+    yield "leader", cluster_view.leader_name
+    yield "leader_address", cluster_view.leader_address or ""
     yield "commit_index", status.commit_index
     yield "last_applied", status.last_applied
     yield "last_log_index", status.last_log.index
@@ -378,10 +399,10 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     yield "first_log_index", status.first_index
     yield "log_bytes", status.log_bytes
     yield "durable_index", status.durable_index
-    compared = server.last_check_result
-    if compared is not None:
-        yield "compared_at_ms", compared.unix_ms
-        yield "compared", str(compared).replace("\n", " ")
+    check_result = server.last_check_result
+    if check_result is not None:
+        yield "compared_at_ms", check_result.unix_ms
+        yield "compared", str(check_result).replace("\n", " ")
     yield "stamp_ms", server.machine.stamp_ms
     yield "correction_ms", server.machine.correction_ms
     configuration = status.configuration
@@ -391,53 +412,62 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     yield "lease_ms", configuration.lease_us // 1000
     yield "reads", server.settings.reads.value
     match_indexes = {follower.node_id: follower.match_index for follower in status.followers}
-    for number, member in enumerate(status.configuration.members):
-        yield f"member{number}", _format_member(consensus, member, match_indexes)
+    for position, member in enumerate(status.configuration.members):
+        yield f"member{position}", _format_member(cluster_view, member, match_indexes)
 
 
 def _health_fields(server: ServerStatus) -> InfoFields:
-    """The warnings of `leto status`."""
-    for number, text in enumerate(health_warnings(server).values()):
-        yield f"warning{number}", text
+    """Yield the fields of INFO's Health section: the warnings that `leto status` shows."""
+    for position, text in enumerate(health_warnings(server).values()):
+        yield f"warning{position}", text
 
 
 def _cpu_fields(server: ServerStatus) -> InfoFields:
+    """Yield the fields of INFO's CPU section."""
     if server.process_usage is not None:
-        use = server.process_usage()
-        yield "used_cpu_sys", f"{use.system_us / 1_000_000:.6f}"
-        yield "used_cpu_user", f"{use.user_us / 1_000_000:.6f}"
+        usage = server.process_usage()
+        yield "used_cpu_sys", f"{usage.system_us / 1_000_000:.6f}"
+        yield "used_cpu_user", f"{usage.user_us / 1_000_000:.6f}"
         yield "used_cpu_sys_children", "0.000000"  # a node has no child processes
         yield "used_cpu_user_children", "0.000000"
-        yield "used_cpu_sys_main_thread", f"{use.own_system_us / 1_000_000:.6f}"
-        yield "used_cpu_user_main_thread", f"{use.own_user_us / 1_000_000:.6f}"
+        yield "used_cpu_sys_main_thread", f"{usage.own_system_us / 1_000_000:.6f}"
+        yield "used_cpu_user_main_thread", f"{usage.own_user_us / 1_000_000:.6f}"
 
 
 def _command_stats_fields(server: ServerStatus) -> InfoFields:
-    """How often clients and scripts have called each command, and how long clients have waited."""
-    figures = server.clients.statistics.command_stats
+    """Yield the fields of INFO's Commandstats section: calls, duration and errors per command.
+
+    The call counts include calls from scripts.
+    """
+    command_stats = server.clients.statistics.command_stats
     calls = Counter(server.clients.statistics.calls)
     calls.update(server.clients.statistics.script_calls)
     for name, count in sorted(calls.items()):
         rejected = server.clients.statistics.rejected_calls.get(name, 0)
         failed = server.clients.statistics.failed_calls.get(name, 0)
-        took_us = figures.total_duration_us(name)
-        times = f"calls={count},usec={took_us},usec_per_call={took_us / max(count, 1):.2f}"
-        yield f"cmdstat_{name}", f"{times},rejected_calls={rejected},failed_calls={failed}"
+        duration_us = command_stats.total_duration_us(name)
+        timing = f"calls={count},usec={duration_us},usec_per_call={duration_us / max(count, 1):.2f}"
+        yield f"cmdstat_{name}", f"{timing},rejected_calls={rejected},failed_calls={failed}"
 
 
 def _latency_stats_fields(server: ServerStatus) -> InfoFields:
-    for name, times in server.clients.statistics.command_stats.percentiles():
-        told = [f"p{percent}={time:.3f}" for percent, time in zip(PERCENTILES, times, strict=True)]
-        yield f"latency_percentiles_usec_{name}", ",".join(told)
+    """Yield the fields of INFO's Latencystats section: latency percentiles per command."""
+    for name, durations in server.clients.statistics.command_stats.percentiles():
+        formatted = [
+            f"p{percent}={duration:.3f}"
+            for percent, duration in zip(PERCENTILES, durations, strict=True)
+        ]
+        yield f"latency_percentiles_usec_{name}", ",".join(formatted)
 
 
 def _error_stats_fields(server: ServerStatus) -> InfoFields:
+    """Yield the fields of INFO's Errorstats section: a count for each error code."""
     for name, count in sorted(server.clients.statistics.error_counts.items()):
         yield f"errorstat_{name.translate(_SANITIZE_TABLE)}", f"count={count}"
 
 
 def _format_size(size_bytes: int) -> str:
-    """Write a size with a unit, for people."""
+    """Format a size with a binary unit, such as `1.50M`."""
     size, unit = float(size_bytes), 0
     while size >= 1024 and unit < len(_UNITS) - 1:  # noqa: PLR2004 - the ratio of the units
         size, unit = size / 1024, unit + 1
@@ -455,44 +485,57 @@ _SECTIONS: Final[dict[str, Callable[[ServerStatus], InfoFields]]] = {
     "Commandstats": _command_stats_fields,
     "Errorstats": _error_stats_fields,
     "Latencystats": _latency_stats_fields,
-    # redis-cli --cluster asks for this field.
+    # `redis-cli --cluster` requires this field.
     "Cluster": lambda _: iter([("cluster_enabled", 1)]),
     "Health": _health_fields,
     "Raft": _raft_fields,
-    "Groups": lambda _: iter(()),  # `leto.server.sharding.info` writes these fields
+    "Groups": lambda _: iter(()),  # `leto.server.sharding.info` adds these fields
     "Keyspace": lambda _: iter(
         ()
     ),  # `leto.server.keys.keyspace_info` adds a line for each database
 }
 
 
-def _format_member(consensus: ClusterView, member: Member, match_indexes: dict[NodeId, int]) -> str:
-    is_here = member.node_id == consensus.identity.node_id
-    ours, theirs = consensus.identity.announced_address, consensus.links.client_addresses
+def _format_member(
+    cluster_view: ClusterView, member: Member, match_indexes: dict[NodeId, int]
+) -> str:
+    """Format a member's line in INFO's Raft section as comma-separated `key=value` pairs.
+
+    `match_indexes` has each follower's match index, and is empty unless this node is the leader.
+    """
+    is_self = member.node_id == cluster_view.identity.node_id
+    own_address, peer_addresses = (
+        cluster_view.identity.announced_address,
+        cluster_view.links.client_addresses,
+    )
     fields = {
         "name": member.name,
         "id": f"{member.node_id:016x}",
         "address": member.address,
         "role": member.role.value,
         "priority": str(member.priority),
-        "link": "up" if is_here or consensus.links.is_up(member.node_id) else "down",
-        "client_address": str(ours) if is_here else theirs.public_address(member.node_id) or "",
+        "link": "up" if is_self or cluster_view.links.is_up(member.node_id) else "down",
+        "client_address": str(own_address)
+        if is_self
+        else peer_addresses.public_address(member.node_id) or "",
     }
-    refused_for = consensus.links.rejection_reasons.get(member.node_id)
-    if refused_for is not None:
-        fields["refused_for"] = refused_for.replace(",", ";")
+    rejection_reason = cluster_view.links.rejection_reasons.get(member.node_id)
+    if rejection_reason is not None:
+        fields["refused_for"] = rejection_reason.replace(",", ";")
     if member.node_id in match_indexes:
         fields["match_index"] = str(match_indexes[member.node_id])
     return ",".join(f"{key}={value}" for key, value in fields.items())
 
 
-def _replica_rows(consensus: ClusterView) -> Iterator[tuple[NodeId, str, int, int]]:
-    for follower in consensus.raft.followers:
-        address = consensus.links.client_addresses.public_address(follower.node_id)
+def _replica_rows(cluster_view: ClusterView) -> Iterator[tuple[NodeId, str, int, int]]:
+    """Yield the node id, client host, client port and match index of each follower."""
+    for follower in cluster_view.raft.followers:
+        address = cluster_view.links.client_addresses.public_address(follower.node_id)
         host, port = _host_and_port(address)
         yield follower.node_id, host, port, follower.match_index
 
 
 def _host_and_port(address: str | None) -> tuple[str, int]:
+    """Split an address into host and port; return `("", 0)` if it is missing or invalid."""
     parsed = parse_address(address) if address else None
     return (parsed.host, parsed.port) if parsed is not None else ("", 0)

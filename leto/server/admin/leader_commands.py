@@ -1,7 +1,7 @@
-"""Operators' orders that only the leader can carry out: LEAVE, and most of RAFT.
+"""Admin commands that only the leader can execute: LEAVE, and most subcommands of RAFT.
 
-Responsible for carrying out an order at the leader, and for passing it on to the leader if this node forwards its clients'
-commands. JOIN is not passed on: a node that joins needs the leader's address.
+The leader executes them directly. A follower forwards them to the leader if it is configured to
+forward writes. JOIN is never forwarded, because the joining node needs the leader's address.
 """
 
 from collections.abc import Callable
@@ -39,104 +39,108 @@ _RESPONSE_TIMEOUT_US: Final = 5_000_000
 
 @attrs.define(eq=False)
 class LeaderCommands:
-    """Carries out orders, and passes requests on to other nodes."""
+    """The executor of leader-only commands, and a request-response channel between nodes."""
 
     _status: ServerStatus
     _admission: AdmissionControl
     _timers: Timers
-    # Requests that other nodes may send to the leader beside orders, by the first word; written by doors.
+    # Handlers of other requests that nodes forward to the leader, by command name. The key-value
+    # frontend registers them.
     extra_handlers: dict[bytes, Callable[[Request, ReplyCallback], None]] = attrs.field(
         factory=dict
     )
-    _pending_callbacks: dict[int, ReplyCallback] = attrs.field(
-        factory=dict
-    )  # to other nodes, without an answer
+    # Callbacks of the requests that await a response, by request id.
+    _pending_callbacks: dict[int, ReplyCallback] = attrs.field(factory=dict)
     _last_request_id: int = 0
 
-    def execute(self, request: Request, answer: ReplyCallback) -> None:
-        """Carry an order out, here or at the leader. There may be no answer."""
+    def execute(self, request: Request, on_reply: ReplyCallback) -> None:
+        """Execute an admin command if this node is the leader; otherwise forward or reject it.
+
+        `on_reply` may never be called, so the caller needs its own deadline.
+        """
         node, rejection = self._status.member, self._admission.check_leader_command()
         leader = node.raft_driver.status.leader if node is not None else None
         if rejection is None:
             assert node is not None, "or there was an objection"
-            execute_admin_command(node, request, answer)
+            execute_admin_command(node, request, on_reply)
         elif (
             node is not None
             and leader not in {None, node.identity.node_id}
             and self._admission.forwards_writes
             and node.links.peer_versions.supports_forwarding(leader)
         ):
-            self.send_to_leader(request, answer)
+            self.send_to_leader(request, on_reply)
         elif node is not None and rejection is errors.NO_LEADER:
-            answer(ErrorReply(rejection.message + node.membership.describe_unlinked_members()))
+            on_reply(ErrorReply(rejection.message + node.membership.describe_unlinked_members()))
         else:
-            answer(rejection)
+            on_reply(rejection)
 
-    def send_to_leader(self, request: Request, answer: ReplyCallback) -> None:
-        """Send a request to the leader, which carries it out."""
+    def send_to_leader(self, request: Request, on_reply: ReplyCallback) -> None:
+        """Forward a request to the leader, or reply with an error if no leader is known."""
         node = self._status.member
         leader = node.raft_driver.status.leader if node is not None else None
         if node is None or leader is None:
-            answer(errors.NO_LEADER)
+            on_reply(errors.NO_LEADER)
         else:
-            self.send_request(node, leader, request, answer)
+            self.send_request(node, leader, request, on_reply)
 
     def send_request(
-        self, node: LocalMember, other: NodeId, request: Request, answer: ReplyCallback
+        self, node: LocalMember, peer_id: NodeId, request: Request, on_reply: ReplyCallback
     ) -> None:
-        """Send a request to another node."""
+        """Send a request to a peer, and call `on_reply` with its response or a timeout error."""
         self._last_request_id += 1
-        number = self._last_request_id
-        self._pending_callbacks[number] = answer
-        # By then the deadline has answered the client: the result is unknown.
-        self._timers.call_in(_RESPONSE_TIMEOUT_US, lambda: self._on_response_timeout(number))
-        node.links.send(other, ForwardedAdminCommand(number, encode_request(request)))
+        request_id = self._last_request_id
+        self._pending_callbacks[request_id] = on_reply
+        # This timer only cleans up: the client's own deadline expires earlier.
+        self._timers.call_in(_RESPONSE_TIMEOUT_US, lambda: self._on_response_timeout(request_id))
+        node.links.send(peer_id, ForwardedAdminCommand(request_id, encode_request(request)))
 
     def on_peer_message(
-        self, sender: NodeId, word: ForwardedAdminCommand | AdminCommandResponse
+        self, sender: NodeId, message: ForwardedAdminCommand | AdminCommandResponse
     ) -> None:
-        """Another node has sent a request, or the answer to one."""
-        if isinstance(word, ForwardedAdminCommand):
-            self._serve_forwarded(sender, word)
-        elif (answer := self._pending_callbacks.pop(word.request_id, None)) is not None:
-            answer(decode_reply(word.reply))
+        """Serve a peer's forwarded request, or deliver a peer's response to its callback."""
+        if isinstance(message, ForwardedAdminCommand):
+            self._serve_forwarded(sender, message)
+        elif (on_reply := self._pending_callbacks.pop(message.request_id, None)) is not None:
+            on_reply(decode_reply(message.reply))
 
-    def _serve_forwarded(self, sender: NodeId, order: ForwardedAdminCommand) -> None:
-        """Answer a request of another node's client."""
+    def _serve_forwarded(self, sender: NodeId, message: ForwardedAdminCommand) -> None:
+        """Execute a request that another node has forwarded, and send the response to that node."""
         node = self._status.member
         assert node is not None, "it has links"
         parser = RequestParser()
-        parser.feed(order.request)
+        parser.feed(message.request)
         (request,) = parser.take(1)
 
-        def answer(reply: Reply) -> None:
+        def respond(reply: Reply) -> None:
             node.links.send(
-                sender, AdminCommandResponse(order.request_id, encode_reply(reply, RESP3))
+                sender, AdminCommandResponse(message.request_id, encode_reply(reply, RESP3))
             )
 
         rejection = self._admission.check_leader_command()
-        if request[0] == PUBSUB_COMMAND:  # every node answers for its own clients
-            answer(self._status.clients.pubsub.pubsub_reply(request))
+        if request[0] == PUBSUB_COMMAND:  # every node reports its own subscribers
+            respond(self._status.clients.pubsub.pubsub_reply(request))
         elif rejection is None and request[0] in self.extra_handlers:
-            self.extra_handlers[request[0]](request, answer)
+            self.extra_handlers[request[0]](request, respond)
         elif rejection is None:
-            execute_admin_command(node, request, answer)
+            execute_admin_command(node, request, respond)
         else:
-            answer(rejection)
+            respond(rejection)
 
-    def _on_response_timeout(self, number: int) -> None:
-        answer = self._pending_callbacks.pop(number, None)
-        if answer is not None:
-            answer(errors.CHANGE_UNKNOWN)
+    def _on_response_timeout(self, request_id: int) -> None:
+        """Fail a forwarded request as "result unknown" if its response has not arrived."""
+        on_reply = self._pending_callbacks.pop(request_id, None)
+        if on_reply is not None:
+            on_reply(errors.CHANGE_UNKNOWN)
 
 
-def execute_admin_command(node: LocalMember, request: Request, answer: ReplyCallback) -> None:
-    """Carry out an order at this node."""
+def execute_admin_command(node: LocalMember, request: Request, on_reply: ReplyCallback) -> None:
+    """Execute LEAVE or a RAFT subcommand on this node, and pass the reply to `on_reply`."""
     if request[0].upper() == b"LEAVE":
-        node.membership.leave(decode_arg(request[1]), answer)
+        node.membership.leave(decode_arg(request[1]), on_reply)
         return
-    order = parse_raft_command(request)
-    if isinstance(order, AdminCommand):
-        order.execute(node, answer)
+    parsed = parse_raft_command(request)
+    if isinstance(parsed, AdminCommand):
+        parsed.execute(node, on_reply)
     else:
-        answer(order)
+        on_reply(parsed)

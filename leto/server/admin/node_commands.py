@@ -1,6 +1,7 @@
-"""The commands that do not concern keys: INFO, CONFIG, TIME, JOIN, LEAVE, SNAPSHOT, RAFT and others.
+"""The table of commands that need no keys: INFO, CONFIG, TIME, JOIN, LEAVE, RAFT and others.
 
-Responsible for the table of these commands, and for those that are too short for a module of their own.
+This module maps each command name to its handler. It also implements the handlers that are too
+short for a module of their own.
 """
 
 from collections.abc import Callable
@@ -81,14 +82,14 @@ cluster_command("SNAPSHOT", "admin noscript no_multi; 0.1.0", "Take a snapshot a
 AdminHandler: TypeAlias = Callable[
     [LocalMember, ClientConnection, Request, PendingAdminReply], None
 ]
-"""Carries out a command at a node that has booted, and fills the slot."""
+"""A function that executes a command on a booted node, and resolves the pending reply."""
 
-# The one error after which redis-server neither asks for a SYNC nor gives up.
+# NOMASTERLINK is the only error after which redis-server neither falls back to SYNC nor gives up.
 _PSYNC_UNSUPPORTED: Final = ErrorReply(
     "NOMASTERLINK Leto sends no redis-server what changes: `leto export` makes a file for it to load"
 )
 
-_RECOVER_WAIT_US: Final = 10_000_000  # a node needs two or three election timeouts of 2 s
+_RECOVER_WAIT_US: Final = 10_000_000  # detecting a lost quorum takes 2 or 3 election timeouts
 _RECOVER_POLL_US: Final = 100_000
 
 _REPLICAOF_UNSUPPORTED: Final = ErrorReply(
@@ -100,35 +101,40 @@ _NOT_PROMOTED: Final = ErrorReply(
 
 
 class NodeCommands:
-    """The functions that serve these commands: `immediate_handlers` return a reply, `handlers` may answer later."""
+    """The handlers of the commands that need no keys.
+
+    Each of the `immediate_handlers` returns its reply. The `handlers` may reply later.
+    """
 
     def __init__(
         self,
         host: Host,
         log: ReplicatedLog,
         status: ServerStatus,
-        leadership: Topology,
-        orders: LeaderCommands,
+        topology: Topology,
+        leader_commands: LeaderCommands,
     ) -> None:
         self._status = status
         self._admission = admission = log.admission
         self._deadlines = log.deadlines
         self._cluster_secret = host.cluster_secret
         self._timers = timers = host.timers
-        clients, access = status.clients, status.access_control
+        clients, access_control = status.clients, status.access_control
         self.immediate_handlers: Final[dict[str, ImmediateHandler]] = {
             **CONNECTION_COMMANDS,
-            "auth": lambda connection, request: auth(connection, request, access),
+            "auth": lambda connection, request: auth(connection, request, access_control),
             "bgrewriteaof": self._begin_snapshot,
             "bgsave": self._begin_snapshot,
-            "client": lambda connection, request: client(clients, access, connection, request),
+            "client": lambda connection, request: client(
+                clients, access_control, connection, request
+            ),
             "config": lambda _, request: config_reply(status, request),
             "hello": self._hello,
             "info": lambda _, request: info(status, request[1:]),
             "lastsave": self._last_save,
             "psync": lambda *_: _PSYNC_UNSUPPORTED,
-            "pubsub": lambda _, request: clients.pubsub.pubsub_reply(request),  # in a transaction
-            "replconf": lambda *_: OK,  # `redis-cli --rdb` says what it can take
+            "pubsub": lambda _, request: clients.pubsub.pubsub_reply(request),  # used inside MULTI
+            "replconf": lambda *_: OK,  # `redis-cli --rdb` announces its capabilities
             "reset": lambda connection, _: reset(connection, clients),
             "memory|doctor": lambda *_: memory_doctor(status),
             "memory|stats": lambda *_: memory_stats(status),
@@ -139,14 +145,16 @@ class NodeCommands:
             "waitaof": lambda _, request: admission.check_write() or waitaof(status, request),
             "wait": lambda _, request: admission.check_write() or wait(status, request),
         }
-        cluster, sentinel = ClusterCommands(leadership), SentinelCommands(leadership)
+        cluster, sentinel = ClusterCommands(topology), SentinelCommands(topology)
         snapshot = self._make_async_handler(_serve_snapshot, errors.SNAPSHOT_IN_PROGRESS)
         self._serve_backup = self._make_async_handler(
             BackupCommands(status, timers).serve, BACKUP_TIMED_OUT
         )
         self._serve_locally = self._make_async_handler(_execute_locally)
         self._serve_on_leader = self._make_async_handler(
-            lambda _node, _connection, request, slot: orders.execute(request, slot.reply)
+            lambda _node, _connection, request, pending: leader_commands.execute(
+                request, pending.reply
+            )
         )
         self.handlers: Final[dict[str, CommandHandler]] = {
             "cluster": self._make_async_handler(
@@ -154,7 +162,7 @@ class NodeCommands:
             ),
             "join": self._make_async_handler(_serve_join, check=admission.check_leader_command),
             "leave": self._serve_on_leader,
-            "pubsub": PubSubCommand(status, timers, orders).serve,
+            "pubsub": PubSubCommand(status, timers, leader_commands).serve,
             "raft": self._serve_raft,
             "save": snapshot,
             "sentinel": self._make_async_handler(
@@ -164,31 +172,34 @@ class NodeCommands:
             "sync": self._serve_backup,
         }
 
-    # --- at once -----------------------------------------------------------------------
+    # --- commands that reply immediately ---
 
     def _hello(self, connection: ClientConnection, request: Request) -> Reply:
+        """Serve HELLO, reporting the role `master` if this node is the leader."""
         node = self._status.member
-        leads = node is not None and node.raft_driver.is_leading
-        return hello(connection, request, self._status.access_control, is_leader=leads)
+        is_leader = node is not None and node.raft_driver.is_leading
+        return hello(connection, request, self._status.access_control, is_leader=is_leader)
 
     def _replicaof(self, _connection: ClientConnection, request: Request) -> Reply:
-        """REPLICAOF NO ONE is OK at the leader. All other forms are refused with the reason."""
-        if [word.upper() for word in request[1:]] != [b"NO", b"ONE"]:
+        """Serve REPLICAOF: NO ONE succeeds on the leader, and everything else is rejected."""
+        if [arg.upper() for arg in request[1:]] != [b"NO", b"ONE"]:
             return _REPLICAOF_UNSUPPORTED
         node = self._status.member
         return OK if node is not None and node.raft_driver.is_leading else _NOT_PROMOTED
 
     def _last_save(self, _connection: ClientConnection, _request: Request) -> Reply:
-        consensus = self._status.cluster_view
-        return errors.LOADING if consensus is None else consensus.storage.saved_at_ms // 1000
+        """Serve LASTSAVE: return the Unix time of the last snapshot, in seconds."""
+        cluster_view = self._status.cluster_view
+        return errors.LOADING if cluster_view is None else cluster_view.storage.saved_at_ms // 1000
 
     def _time(self, _connection: ClientConnection, _request: Request) -> Reply:
+        """Serve TIME: return the replicated clock's Unix time as seconds and microseconds."""
         seconds, milliseconds = divmod(self._status.log_clock.unix_time_ms(), 1000)
         return b"%d" % seconds, b"%d" % (milliseconds * 1000)
 
     def _begin_snapshot(self, _connection: ClientConnection, request: Request) -> Reply:
-        """BGSAVE [SCHEDULE] and BGREWRITEAOF: begin a snapshot, and answer at once."""
-        if [word.upper() for word in request[1:]] not in ([], [b"SCHEDULE"]):
+        """Serve BGSAVE or BGREWRITEAOF: start a snapshot, and reply without waiting for it."""
+        if [arg.upper() for arg in request[1:]] not in ([], [b"SCHEDULE"]):
             return SYNTAX
         rejection = self._admission.check_read()
         if rejection is not None:
@@ -198,14 +209,17 @@ class NodeCommands:
         if node.storage.is_taking_snapshot:
             return ErrorReply("ERR Background save already in progress")
         node.raft_driver.request_snapshot(lambda _: None)
-        is_save = request[0].upper() == b"BGSAVE"
-        what = "saving" if is_save else "append only file rewriting"
-        return Simple(f"Background {what} started")
+        is_bgsave = request[0].upper() == b"BGSAVE"
+        operation = "saving" if is_bgsave else "append only file rewriting"
+        return Simple(f"Background {operation} started")
 
-    # --- later -----------------------------------------------------------------------------
+    # --- commands that may reply later ---
 
     def _serve_raft(self, connection: ClientConnection, request: Request) -> None:
-        """Serve RAFT. Only other nodes send PROVE and AS: see `leto.server.host.secret`."""
+        """Dispatch a RAFT subcommand to its handler.
+
+        PROVE and AS are sent only by other nodes, to authenticate: see `leto.server.host.secret`.
+        """
         match request[1].upper(), request[2:]:
             case b"PROVE", _:
                 reply, connection.challenge = self._cluster_secret.answer_challenge(
@@ -219,10 +233,10 @@ class NodeCommands:
             case b"BACKUP", _:
                 self._serve_backup(connection, request)
             case _:
-                order = parse_raft_command(request)
-                if not isinstance(order, AdminCommand):
-                    connection.reply(order)
-                elif order.needs_leadership:
+                parsed = parse_raft_command(request)
+                if not isinstance(parsed, AdminCommand):
+                    connection.reply(parsed)
+                elif parsed.needs_leadership:
                     self._serve_on_leader(connection, request)
                 elif request[1].upper() == b"RECOVER":
                     self._serve_recover(connection, request)
@@ -230,34 +244,36 @@ class NodeCommands:
                     self._serve_locally(connection, request)
 
     def _serve_recover(self, connection: ClientConnection, request: Request) -> None:
-        """Carry out RAFT RECOVER as soon as this node can tell whether a quorum is alive.
+        """Execute RAFT RECOVER as soon as this node knows whether a quorum is alive.
 
-        A node that has just started, or has just lost its leader, needs a few seconds for that.
+        A node that has just started, or has just lost its leader, needs a few seconds to find out.
+        After `_RECOVER_WAIT_US` the command is executed regardless.
         """
-        refusal = self._admission.check_read()
-        if refusal is not None:
-            connection.reply(refusal)
+        rejection = self._admission.check_read()
+        if rejection is not None:
+            connection.reply(rejection)
             return
         member, timers = self._status.member, self._timers
         assert member is not None, "or there was an objection"
-        raft, give_up_at = member.raft_driver.status, timers.now + _RECOVER_WAIT_US
-        slot = PendingAdminReply(connection, request, timers.now, errors.CHANGE_UNKNOWN)
-        connection.add_pending(slot)
+        raft, wait_deadline = member.raft_driver.status, timers.now + _RECOVER_WAIT_US
+        pending = PendingAdminReply(connection, request, timers.now, errors.CHANGE_UNKNOWN)
+        connection.add_pending(pending)
 
-        def go_on() -> None:
-            can_tell = raft.leader is not None or raft.is_without_quorum
+        def recover_when_ready() -> None:
+            is_quorum_state_known = raft.leader is not None or raft.is_without_quorum
             if connection.id not in self._status.clients.connected:
                 return  # the operator has disconnected
-            if not can_tell and timers.now < give_up_at:
-                timers.call_in(_RECOVER_POLL_US, go_on)
+            if not is_quorum_state_known and timers.now < wait_deadline:
+                timers.call_in(_RECOVER_POLL_US, recover_when_ready)
                 return
-            slot.received_at = timers.now  # the deadline of the answer counts from now
-            self._deadlines.add_pending(slot)
-            execute_admin_command(member, request, slot.reply)
+            pending.received_at = timers.now  # the reply deadline starts now
+            self._deadlines.add_pending(pending)
+            execute_admin_command(member, request, pending.reply)
 
-        go_on()
+        recover_when_ready()
 
     def _check_booted(self) -> ErrorReply | None:
+        """Return a LOADING error while the node is booting, and None afterwards."""
         return errors.LOADING if self._status.member is None else None
 
     def _make_async_handler(
@@ -266,55 +282,62 @@ class NodeCommands:
         timeout_error: ErrorReply = errors.CHANGE_UNKNOWN,
         check: Callable[[], ErrorReply | None] | None = None,
     ) -> CommandHandler:
-        """Make a function that performs a command unless there is an objection, and owes the client an answer.
+        """Wrap `perform` in a handler that checks admission and registers a pending reply.
 
         Args:
-            perform: fills the slot.
-            timeout_error: the answer if `perform` takes too long.
-            check: why the command cannot be done now; by default, the objection to reads.
+            perform: Executes the command, and resolves the pending reply.
+            timeout_error: The reply if `perform` misses the reply deadline.
+            check: Returns an error if the command must be rejected now. The default is the
+                admission check for reads.
         """
 
         def serve(connection: ClientConnection, request: Request) -> None:
-            refusal = (check or self._admission.check_read)()
-            if refusal is not None:
-                connection.reply(refusal)
+            rejection = (check or self._admission.check_read)()
+            if rejection is not None:
+                connection.reply(rejection)
                 return
             assert self._status.member is not None, "or there was an objection"
-            slot = PendingAdminReply(connection, request, self._status.turn.now, timeout_error)
-            connection.add_pending(slot)
-            self._deadlines.add_pending(slot)
-            perform(self._status.member, connection, request, slot)
+            pending = PendingAdminReply(connection, request, self._status.turn.now, timeout_error)
+            connection.add_pending(pending)
+            self._deadlines.add_pending(pending)
+            perform(self._status.member, connection, request, pending)
 
         return serve
 
 
 def _serve_join(
-    node: LocalMember, connection: ClientConnection, request: Request, slot: PendingAdminReply
+    node: LocalMember, connection: ClientConnection, request: Request, pending: PendingAdminReply
 ) -> None:
+    """Serve JOIN: add the node with the given address and name to the cluster."""
     address, name = decode_arg(request[1]), decode_arg(request[2])
-    node.membership.join(address, name, connection.local_address, slot.reply)
+    node.membership.join(address, name, connection.local_address, pending.reply)
 
 
 def _execute_locally(
-    node: LocalMember, _: ClientConnection, request: Request, slot: PendingAdminReply
+    node: LocalMember, _: ClientConnection, request: Request, pending: PendingAdminReply
 ) -> None:
-    execute_admin_command(node, request, slot.reply)
+    """Execute an admin command on this node, even if it is not the leader."""
+    execute_admin_command(node, request, pending.reply)
 
 
 def _serve_snapshot(
-    node: LocalMember, _: ClientConnection, request: Request, slot: PendingAdminReply
+    node: LocalMember, _: ClientConnection, request: Request, pending: PendingAdminReply
 ) -> None:
+    """Serve SNAPSHOT or SAVE: take a snapshot, and reply when it is complete.
+
+    Unlike SNAPSHOT, SAVE also succeeds if nothing has been applied since the last snapshot.
+    """
     is_save = request[0].upper() == b"SAVE"
 
-    def taken(outcome: Outcome) -> None:
-        is_there = is_save and outcome == Refused(Refusal.NOTHING_APPLIED)
-        slot.reply(OK if is_there else snapshot_reply(outcome))
+    def on_outcome(outcome: Outcome) -> None:
+        is_already_saved = is_save and outcome == Refused(Refusal.NOTHING_APPLIED)
+        pending.reply(OK if is_already_saved else snapshot_reply(outcome))
 
-    node.raft_driver.request_snapshot(taken)
+    node.raft_driver.request_snapshot(on_outcome)
 
 
 def snapshot_reply(outcome: Outcome) -> Reply:
-    """The answer to SNAPSHOT."""
+    """Convert the outcome of a snapshot request into the reply to SNAPSHOT."""
     match outcome:
         case SnapshotDone():
             return OK

@@ -1,11 +1,14 @@
-"""The node's settings in Redis's words, as CONFIG tells and changes them.
+"""The Redis configuration parameters that CONFIG GET reports and CONFIG SET changes.
 
-Responsible for those parameters of Redis's that have a meaning here, since clients and tools
-choose by them what to do. What an operator decides about a node stands in its flags, so most
-parameters can be set to what they are, and to nothing else; but `notify-keyspace-events` and what
-is `RuntimeConfig` to anything. What tunes how Redis keeps and replicates its values is taken and
-told again, so that programs that set it go on, and changes nothing. For whom and for how long a
-change holds is `config_command`'s business.
+Clients and tools adapt their behaviour to these parameters, so Leto offers those that have a
+meaning here. There are three kinds:
+
+- Adjustable parameters are stored in `RuntimeConfig`, and accept any valid value.
+- Tuning parameters control how Redis stores and replicates values. Leto accepts and reports them,
+  so that programs that set them keep working, but they have no effect.
+- All others are fixed by the node's flags or by design, and accept only their current value.
+
+`config_command` applies a change to this node, and `leto.server.keys.cluster_config` to all nodes.
 """
 
 from typing import Final
@@ -21,7 +24,7 @@ from leto.server.world import KeepAlive
 
 _KEYSPACE_EVENTS: Final = b"notify-keyspace-events"
 _MAXMEMORY: Final = b"maxmemory"
-_AUTO: Final = b"auto"  # the nodes derive the limit from their memory
+_AUTO: Final = b"auto"  # each node derives `maxmemory` from its available memory
 _MIN_REPLICAS: Final = b"min-replicas-to-write"
 _REPLICATION_SIZE_PARAMETERS: Final = frozenset({b"repl-backlog-size"})
 _YES_OR_NO: Final = frozenset({b"yes", b"no"})
@@ -34,23 +37,23 @@ _IMMUTABLE_REASONS: Final = {
     b"save": f"{_ALWAYS_DURABLE_REASON}, and snapshots are taken as the log grows",
     b"slaveof": "nodes follow their leader: RAFT TRANSFER chooses another one",
 }
-"""Why some cannot be changed."""
+"""The explanation in the error when a client tries to change one of these parameters."""
 
 _INVALID_EVENT_CLASS: Final = (
     f"Invalid event class character. Use 'A{ALL_EVENT_CLASSES}{SPECIAL_EVENT_CLASSES}'."
 )
 _NOT_AN_INTEGER: Final = "argument couldn't be parsed into an integer"
-_HIDDEN: Final = b"(hidden)"  # only its hash is known
+_HIDDEN: Final = b"(hidden)"  # shown in place of the password, of which only a hash is kept
 
 
 @attrs.frozen
 class _NumericParameter:
-    """An adjustable parameter: the field of `RuntimeConfig`, and the range that Redis has."""
+    """An adjustable integer parameter: its field in `RuntimeConfig`, and its range in Redis."""
 
     field: str
     minimum: int
     maximum: int
-    is_size: bool = False  # 100mb may be said
+    is_size: bool = False  # the value may have a unit, as in 100mb
 
 
 _SIZE_UNITS: Final = {
@@ -73,7 +76,7 @@ _NUMERIC_PARAMETERS: Final = {
     b"tracking-table-max-keys": _NumericParameter("tracked_keys_max", 0, (1 << 63) - 1),
 }
 
-# With Redis 7.2's defaults.
+# The tuning parameters, with the defaults of Redis 7.2.
 TUNING_DEFAULTS: Final = {
     b"active-expire-effort": b"1",
     b"busy-reply-threshold": b"5000",
@@ -82,7 +85,7 @@ TUNING_DEFAULTS: Final = {
     b"hll-sparse-max-bytes": b"3000",
     b"hz": b"10",
     b"maxmemory-samples": b"5",
-    # Leto has no such replicas: each write is on a majority before it is answered.
+    # Leto has no asynchronous replicas: a majority has each write before it is acknowledged.
     b"min-replicas-max-lag": b"10",
     b"min-replicas-to-write": b"0",
     b"repl-backlog-size": b"1048576",
@@ -106,25 +109,23 @@ TUNING_DEFAULTS: Final = {
 
 @attrs.frozen(kw_only=True)
 class ConfigChanges:
-    """The valid changes of one CONFIG SET."""
+    """The validated changes of one CONFIG SET."""
 
-    keyspace_events: str | None = None  # classes of keyspace events
-    numeric_values: dict[str, int] = attrs.field(
-        factory=dict[str, int]
-    )  # by the fields of `RuntimeConfig`
-    derives_memory_max: bool = False  # the limit is to follow from the machine's memory
+    keyspace_events: str | None = None  # the new classes of keyspace events, if they change
+    # New values, by the name of the field in `RuntimeConfig`.
+    numeric_values: dict[str, int] = attrs.field(factory=dict[str, int])
+    derives_memory_max: bool = False  # `maxmemory` was set to `auto`
     tuning: dict[bytes, bytes] = attrs.field(factory=dict[bytes, bytes])
-    cluster_wide: dict[bytes, bytes] = attrs.field(
-        factory=dict[bytes, bytes]
-    )  # those for all nodes
+    # The parameters and values that must be replicated to all nodes.
+    cluster_wide: dict[bytes, bytes] = attrs.field(factory=dict[bytes, bytes])
 
     @property
     def must_persist(self) -> bool:
-        """Whether the log has to keep the changes. Parameters that only tune Redis need not survive a restart."""
+        """True if the changes must go through the log; tuning parameters may be lost on restart."""
         return not {_KEYSPACE_EVENTS, _MAXMEMORY}.isdisjoint(self.cluster_wide)
 
     def apply(self, status: ServerStatus) -> None:
-        """Use the new values at this node."""
+        """Apply the new values to this node's runtime configuration."""
         runtime_config = status.runtime_config
         if self.keyspace_events is not None:
             runtime_config.keyspace_events = self.keyspace_events
@@ -135,109 +136,114 @@ class ConfigChanges:
             status.turn.emit(KeepAlive(self.numeric_values["keepalive_s"]))
         if "memory_max_bytes" in self.numeric_values:
             runtime_config.derives_memory_max = self.derives_memory_max
-        for field, number in self.numeric_values.items():
-            setattr(runtime_config, field, number)
+        for field, value in self.numeric_values.items():
+            setattr(runtime_config, field, value)
         runtime_config.tuning.update(self.tuning)
         status.clients.schedule_idle_check()
         status.on_config_change()
 
 
 def config_get(status: ServerStatus, patterns: Request) -> Reply:
-    """Answer CONFIG GET: each parameter once, with its name as the client has written it."""
-    parameters, names = _current_parameters(status), dict[bytes, bytes]()
+    """Build the reply to CONFIG GET: each parameter that matches a pattern, once.
+
+    A parameter that is named exactly keeps the client's capitalisation.
+    """
+    parameters, reply_names = _current_parameters(status), dict[bytes, bytes]()
     for pattern in patterns:
         for name in filter_by_glob(pattern.lower(), parameters):
-            names.setdefault(name, pattern if pattern.lower() == name else name)
-    return MapReply.of({shown: parameters[name] for name, shown in names.items()})
+            reply_names.setdefault(name, pattern if pattern.lower() == name else name)
+    return MapReply.of({reply_name: parameters[name] for name, reply_name in reply_names.items()})
 
 
-def parse_config_changes(status: ServerStatus, words: Request) -> ConfigChanges | ErrorReply:
-    """Check the parameters and values of CONFIG SET; return the changes, or why one value is not possible."""
-    if len(words) % 2:
+def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges | ErrorReply:
+    """Validate the parameter-value pairs of CONFIG SET; return the changes, or the first error."""
+    if len(args) % 2:
         return errors.SYNTAX
     parameters, changes, seen = _current_parameters(status), ConfigChanges(), dict[bytes, None]()
-    for parameter, value in zip(words[::2], words[1::2], strict=True):
-        name, shown = parameter.lower(), parameter.decode("utf-8", "surrogateescape")
+    for parameter, value in zip(args[::2], args[1::2], strict=True):
+        name, display_name = parameter.lower(), parameter.decode("utf-8", "surrogateescape")
         if name not in parameters:
             return ErrorReply(
-                f"ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
+                f"ERR Unknown option or number of arguments for CONFIG SET - '{display_name}'"
             )
         if name in seen:
-            return _config_set_error(shown, "duplicate parameter")
+            return _config_set_error(display_name, "duplicate parameter")
         seen[name] = None
-        newer = _canonical_name(name)
+        canonical_name = _canonical_name(name)
         if name == _KEYSPACE_EVENTS:
             events = parse_event_classes(value.decode("latin-1"))
             if events is None:
-                return _config_set_error(shown, _INVALID_EVENT_CLASS)
+                return _config_set_error(display_name, _INVALID_EVENT_CLASS)
             changes = attrs.evolve(changes, keyspace_events=events)
         elif name == _MAXMEMORY and value.lower() == _AUTO:
             changes = attrs.evolve(changes, derives_memory_max=True)
-            changes.numeric_values["memory_max_bytes"] = (
-                0  # until `memory_room` measures, within a second
-            )
+            # No limit until `MemoryLimit` derives one, within a second.
+            changes.numeric_values["memory_max_bytes"] = 0
         elif name in _NUMERIC_PARAMETERS:
-            number = _parse_numeric_value(name, value, status.settings.limits.clients_possible)
-            if isinstance(number, str):
-                return _config_set_error(shown, number)
-            changes.numeric_values[_NUMERIC_PARAMETERS[name].field] = number
-        elif newer in TUNING_DEFAULTS:
-            if rejection := _check_tuning_value(status, newer, value):
-                return _config_set_error(shown, rejection)
-            changes.tuning[newer] = value
+            parsed = _parse_numeric_value(name, value, status.settings.limits.clients_possible)
+            if isinstance(parsed, str):
+                return _config_set_error(display_name, parsed)
+            changes.numeric_values[_NUMERIC_PARAMETERS[name].field] = parsed
+        elif canonical_name in TUNING_DEFAULTS:
+            if rejection := _check_tuning_value(status, canonical_name, value):
+                return _config_set_error(display_name, rejection)
+            changes.tuning[canonical_name] = value
         elif value.lower() != parameters[name]:
             return _config_set_error(
-                shown,
+                display_name,
                 _IMMUTABLE_REASONS.get(name, "can't set immutable config: the node's flags decide"),
             )
-        if name in {_KEYSPACE_EVENTS, _MAXMEMORY} or newer in TUNING_DEFAULTS:
-            changes.cluster_wide[newer] = value
+        if name in {_KEYSPACE_EVENTS, _MAXMEMORY} or canonical_name in TUNING_DEFAULTS:
+            changes.cluster_wide[canonical_name] = value
     return changes
 
 
 def _check_tuning_value(status: ServerStatus, name: bytes, value: bytes) -> str:
-    """Why a parameter that only tunes Redis cannot have this value; empty if it can."""
+    """Return why a tuning parameter cannot have this value, or an empty string if it can."""
     if TUNING_DEFAULTS[name] in _YES_OR_NO:
         return "" if value.lower() in _YES_OR_NO else "argument must be 'yes' or 'no'"
-    number = (
+    parsed = (
         parse_integer(value.lower().rstrip(b"kmgb"))
         if name in _REPLICATION_SIZE_PARAMETERS
         else parse_integer(value)
     )
-    if number is None:
+    if parsed is None:
         return _NOT_AN_INTEGER
     if name == _MIN_REPLICAS:
         raft = status.raft
-        has = len(raft.configuration.voters) // 2 if raft is not None else 0
-        if number > has:
-            return f"each write is on a majority, so on {has} other nodes, and waits for no more"
+        guaranteed_replicas = len(raft.configuration.voters) // 2 if raft is not None else 0
+        if parsed > guaranteed_replicas:
+            return f"each write is on a majority, so on {guaranteed_replicas} other nodes, and waits for no more"
     return ""
 
 
 def _parse_numeric_value(name: bytes, value: bytes, clients_possible: int) -> int | str:
-    """The value of an adjustable parameter, or why the value is not possible."""
-    kind, unit = _NUMERIC_PARAMETERS[name], 1
-    if kind.is_size:
+    """Parse the value of a numeric parameter; return the integer, or the reason why it is invalid.
+
+    `clients_possible` is the most connections that the operating system allows.
+    """
+    parameter, unit = _NUMERIC_PARAMETERS[name], 1
+    if parameter.is_size:
         digits = value.rstrip(b"bBkKmMgG")
         unit, value = _SIZE_UNITS.get(value[len(digits) :].lower(), 0), digits
-    number = parse_integer(value)
-    if number is None or not unit:
-        if kind.is_size:
+    parsed = parse_integer(value)
+    if parsed is None or not unit:
+        if parameter.is_size:
             return "argument must be a memory value"
         return _NOT_AN_INTEGER
-    number *= unit
-    if not kind.minimum <= number <= kind.maximum:
-        return f"argument must be between {kind.minimum} and {kind.maximum} inclusive"
-    if name == b"maxclients" and number > clients_possible:
+    parsed *= unit
+    if not parameter.minimum <= parsed <= parameter.maximum:
+        return f"argument must be between {parameter.minimum} and {parameter.maximum} inclusive"
+    if name == b"maxclients" and parsed > clients_possible:
         return (
             "The operating system is not able to handle the specified number of clients,"
             f" try with {clients_possible}"
         )
-    return number
+    return parsed
 
 
 def _canonical_name(name: bytes) -> bytes:
-    """Today's name of a parameter in Redis."""
+    """Return the current Redis name of a parameter that may be given by a legacy alias."""
     if name == b"lua-time-limit":
         return b"busy-reply-threshold"
     return name.replace(b"ziplist", b"listpack").replace(b"slave", b"replica")
@@ -250,14 +256,14 @@ def _config_set_error(parameter: str, reason: str) -> ErrorReply:
 
 
 def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
-    """All parameters with their values, by name."""
-    settings, runtime_config, consensus = (
+    """Return the current value of every parameter, by name, including legacy aliases."""
+    settings, runtime_config, cluster_view = (
         status.settings,
         status.runtime_config,
         status.cluster_view,
     )
-    follows = consensus is not None and not consensus.is_master
-    leader = (status.leader_address or "") if follows else ""
+    is_follower = cluster_view is not None and not cluster_view.is_master
+    leader_address = (status.leader_address or "") if is_follower else ""
     has_password = not status.access_control.default_user.needs_no_password
     tuning = {**TUNING_DEFAULTS, **runtime_config.tuning}
     parameters = {
@@ -275,18 +281,20 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
         b"proto-max-bulk-len": b"%d" % settings.limits.bulk_bytes_max,
         b"replica-priority": b"100",
         b"replica-read-only": b"yes",
-        b"replicaof": " ".join(leader.rsplit(":", 1)).encode(),  # as Redis says it: host and port
-        b"requirepass": _HIDDEN if has_password else b"",  # which `acl_command` sets
-        b"save": b"",  # snapshots are taken as the log grows, not as time passes
+        b"replicaof": " ".join(
+            leader_address.rsplit(":", 1)
+        ).encode(),  # Redis's format: "host port"
+        b"requirepass": _HIDDEN if has_password else b"",  # set by `acl_command`
+        b"save": b"",  # snapshots are triggered by log growth, not by time
         **{
-            name: b"%d" % attrs.asdict(runtime_config)[number.field]
-            for name, number in _NUMERIC_PARAMETERS.items()
+            name: b"%d" % attrs.asdict(runtime_config)[parameter.field]
+            for name, parameter in _NUMERIC_PARAMETERS.items()
         },
         **tuning,
     }
-    # Redis still knows the older names.
+    # Redis still accepts the legacy names.
     for name, value in list(parameters.items()):
-        older = name.replace(b"listpack", b"ziplist").replace(b"replica", b"slave")
-        parameters.setdefault(older, value)
+        legacy_name = name.replace(b"listpack", b"ziplist").replace(b"replica", b"slave")
+        parameters.setdefault(legacy_name, value)
     parameters[b"lua-time-limit"] = tuning[b"busy-reply-threshold"]
     return parameters

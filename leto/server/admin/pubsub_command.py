@@ -1,7 +1,7 @@
-"""PUBSUB: the subscribers of channels, at all nodes together.
+"""The PUBSUB command, which reports the subscriptions on all nodes together.
 
-Responsible for asking the other members, and for combining their answers. Processes of one application count each other in this
-way. A node that does not answer in time is not counted.
+The node queries the other members and merges their responses (scatter-gather), because applications
+use PUBSUB to count their own processes. A node that does not respond in time is left out.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,11 +20,11 @@ from leto.server.log.pending import PendingAdminReply
 RESPONSE_TIMEOUT_US: Final = 500_000
 
 MergeReplies: TypeAlias = Callable[[Sequence[tuple[Reply, ...]]], Reply]
-"""Combines the answers of several nodes; this node's is the first."""
+"""A function that merges the replies of several nodes. This node's reply is the first."""
 
 
 class PubSubCommand:
-    """Serves PUBSUB."""
+    """The handler of PUBSUB."""
 
     def __init__(
         self, status: ServerStatus, timers: Timers, leader_commands: LeaderCommands
@@ -34,54 +34,64 @@ class PubSubCommand:
         self._leader_commands = leader_commands
 
     def serve(self, connection: ClientConnection, request: Request) -> None:
-        """PUBSUB subcommand [argument ...]: answer for this node and all that it reaches."""
-        channels, node = self._status.clients.pubsub, self._status.member
-        own, subcommand = channels.pubsub_reply(request), request[1].upper()
-        if node is None or isinstance(own, ErrorReply) or subcommand not in _MERGE_FUNCTIONS:
-            connection.reply(own)
+        """Serve PUBSUB by merging this node's reply with those of all reachable members."""
+        pubsub, node = self._status.clients.pubsub, self._status.member
+        local_reply, subcommand = pubsub.pubsub_reply(request), request[1].upper()
+        if (
+            node is None
+            or isinstance(local_reply, ErrorReply)
+            or subcommand not in _MERGE_FUNCTIONS
+        ):
+            connection.reply(local_reply)
             return
-        join, asked = _MERGE_FUNCTIONS[subcommand], (PUBSUB_COMMAND, subcommand, *request[2:])
-        if subcommand == b"NUMPAT":  # several nodes may have the same pattern
-            asked = PUBSUB_COMMAND, PATTERNS_SUBCOMMAND
-            own = channels.pubsub_reply(asked)
-        assert isinstance(own, tuple), "a list, or there was an error"
-        found, links = [own], node.links
-        others = [
+        merge, peer_request = (
+            _MERGE_FUNCTIONS[subcommand],
+            (PUBSUB_COMMAND, subcommand, *request[2:]),
+        )
+        if subcommand == b"NUMPAT":  # fetch the patterns themselves, to count duplicates once
+            peer_request = PUBSUB_COMMAND, PATTERNS_SUBCOMMAND
+            local_reply = pubsub.pubsub_reply(peer_request)
+        assert isinstance(local_reply, tuple), "a list, or there was an error"
+        replies, links = [local_reply], node.links
+        peer_ids = [
             member.node_id
             for member in node.raft_driver.status.configuration.members
             if member.node_id != node.identity.node_id
             and links.is_up(member.node_id)
             and links.peer_versions.supports_forwarding(member.node_id)
         ]
-        if not others:
-            connection.reply(join(found))
+        if not peer_ids:
+            connection.reply(merge(replies))
             return
-        slot = PendingAdminReply(connection, request, self._status.turn.now, errors.CHANGE_UNKNOWN)
-        connection.add_pending(slot)
-        missing_count = len(others)
+        pending = PendingAdminReply(
+            connection, request, self._status.turn.now, errors.CHANGE_UNKNOWN
+        )
+        connection.add_pending(pending)
+        missing_count = len(peer_ids)
 
-        def hear(reply: Reply) -> None:
+        def on_response(reply: Reply) -> None:
             nonlocal missing_count
             missing_count -= 1
-            if isinstance(reply, tuple):  # older nodes answer with an error
-                found.append(reply)
+            if isinstance(reply, tuple):  # nodes of older releases respond with an error
+                replies.append(reply)
             if not missing_count:
-                slot.reply(join(found))
+                pending.reply(merge(replies))
 
-        for other in others:
-            self._leader_commands.send_request(node, other, asked, hear)
-        self._timers.call_in(RESPONSE_TIMEOUT_US, lambda: slot.reply(join(found)))
-
-
-def _merge_unique(lists: Sequence[tuple[Reply, ...]]) -> Reply:
-    return tuple(dict.fromkeys(chain.from_iterable(lists)))
+        for peer_id in peer_ids:
+            self._leader_commands.send_request(node, peer_id, peer_request, on_response)
+        self._timers.call_in(RESPONSE_TIMEOUT_US, lambda: pending.reply(merge(replies)))
 
 
-def _merge_counts(lists: Sequence[tuple[Reply, ...]]) -> Reply:
-    """Add the numbers, each of which follows a name."""
-    counts = zip(*[one[1::2] for one in lists], strict=False)
+def _merge_unique(replies: Sequence[tuple[Reply, ...]]) -> Reply:
+    """Concatenate the nodes' replies, and remove duplicates."""
+    return tuple(dict.fromkeys(chain.from_iterable(replies)))
+
+
+def _merge_counts(replies: Sequence[tuple[Reply, ...]]) -> Reply:
+    """Sum the subscriber counts per channel. Each reply is `(channel, count, channel, ...)`."""
+    counts = zip(*[reply[1::2] for reply in replies], strict=False)
     totals = [sum([count for count in column if isinstance(count, int)]) for column in counts]
-    return tuple(chain.from_iterable(zip(lists[0][::2], totals, strict=False)))
+    return tuple(chain.from_iterable(zip(replies[0][::2], totals, strict=False)))
 
 
 _MERGE_FUNCTIONS: Final[dict[bytes, MergeReplies]] = {

@@ -1,6 +1,7 @@
-"""RAFT: the commands with which operators change a cluster.
+"""The RAFT command, with which operators manage a cluster.
 
-Responsible for reading the subcommands, and for the words of their answers. `leto.server.log.member` carries them out.
+This module parses the subcommands and formats their replies. `leto.server.log.member` does the
+work.
 """
 
 from collections.abc import Callable, Mapping
@@ -84,22 +85,22 @@ PRIORITY_MAX: Final = 100
 
 @attrs.frozen
 class AdminCommand:
-    """A valid command: `execute` carries it out, and answers once."""
+    """A parsed admin command. `execute` runs it on a node, and calls the reply callback once."""
 
     execute: Callable[[LocalMember, ReplyCallback], None]
     needs_leadership: bool = True
 
 
 def parse_raft_command(request: Request) -> AdminCommand | Reply:
-    """Read a RAFT command; return its order, or the reply if there is nothing to carry out."""
+    """Parse a RAFT request into an `AdminCommand`; return a reply instead for HELP or an error."""
     subcommand, arguments = request[1].upper(), [decode_arg(argument) for argument in request[2:]]
     match subcommand, arguments:
         case b"TRANSFER", []:
-            return AdminCommand(lambda node, answer: _transfer_leadership(node, None, answer))
+            return AdminCommand(lambda node, on_reply: _transfer_leadership(node, None, on_reply))
         case b"TRANSFER", [name]:
-            return AdminCommand(lambda node, answer: _transfer_leadership(node, name, answer))
+            return AdminCommand(lambda node, on_reply: _transfer_leadership(node, name, on_reply))
         case b"COMPARE", []:
-            return AdminCommand(lambda node, answer: node.start_consistency_check(answer))
+            return AdminCommand(lambda node, on_reply: node.start_consistency_check(on_reply))
         case b"PRIORITY", [name, text]:
             return _parse_priority(name, text)
         case b"ROLE", [name, text]:
@@ -107,19 +108,20 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
         case b"LEASE", [text]:
             return _parse_lease(text)
         case b"DIVIDE" | b"MEET" | b"WEIGH", _:
-            return AdminCommand(lambda node, answer: node.serve_shard_command(request, answer))
+            return AdminCommand(lambda node, on_reply: node.serve_shard_command(request, on_reply))
         case b"UPGRADE", []:
-            return AdminCommand(lambda node, answer: node.upgrade(answer))
-        case b"FOUND", [without, *named] if without.upper() == "WITHOUT" and named:
+            return AdminCommand(lambda node, on_reply: node.upgrade(on_reply))
+        case b"FOUND", [keyword, *addresses] if keyword.upper() == "WITHOUT" and addresses:
             return AdminCommand(
-                lambda node, answer: node.own_membership.bootstrap_without(named, answer),
+                lambda node, on_reply: node.own_membership.bootstrap_without(addresses, on_reply),
                 needs_leadership=False,
             )
         case b"FOUND", _:
             return ErrorReply("ERR name the nodes that are dead: RAFT FOUND WITHOUT 10.0.0.3")
-        case b"RECOVER", [lost, *names] if lost.upper() == "LOST" and names:
+        case b"RECOVER", [option, *names] if option.upper() == "LOST" and names:
             return AdminCommand(
-                lambda node, answer: _force_recovery(node, names, answer), needs_leadership=False
+                lambda node, on_reply: _force_recovery(node, names, on_reply),
+                needs_leadership=False,
             )
         case b"RECOVER", _:
             return ErrorReply("ERR name the members that are lost for good: RAFT RECOVER LOST name")
@@ -127,106 +129,123 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
             return help_or_error(request)
 
 
-# --- changes of the configuration -------------------------------------------------------
+# --- configuration changes ---
 
 
-def _parse_priority(name: str, text: str) -> AdminCommand | ErrorReply:
-    priority = parse_integer(text.encode())
+def _parse_priority(name: str, priority_text: str) -> AdminCommand | ErrorReply:
+    """Parse RAFT PRIORITY, which sets the leader priority of the member called `name`."""
+    priority = parse_integer(priority_text.encode())
     if priority is None or not 0 <= priority <= PRIORITY_MAX:
         return ErrorReply(f"ERR a priority is a number from 0 to {PRIORITY_MAX}")
     return AdminCommand(
-        lambda node, answer: node.membership.change_member(
-            name, lambda node_id: ChangePriority(node_id, priority), answer
+        lambda node, on_reply: node.membership.change_member(
+            name, lambda node_id: ChangePriority(node_id, priority), on_reply
         )
     )
 
 
+# The leader promotes a joining member to a voter once it has caught up (§4.2.1).
 _ROLES: Final = {
-    # The leader gives the member its vote once it has caught up (§4.2.1).
     "VOTER": MemberRole.JOINING,
     "LEARNER": MemberRole.LEARNER,
 }
 
 
-def _parse_role(name: str, text: str) -> AdminCommand | ErrorReply:
-    role = _ROLES.get(text.upper())
+def _parse_role(name: str, role_text: str) -> AdminCommand | ErrorReply:
+    """Parse RAFT ROLE, which makes the member called `name` a voter or a learner."""
+    role = _ROLES.get(role_text.upper())
     if role is None:
-        return ErrorReply(f"ERR a role is VOTER or LEARNER, not '{text}'")
+        return ErrorReply(f"ERR a role is VOTER or LEARNER, not '{role_text}'")
 
-    def perform(node: LocalMember, answer: ReplyCallback) -> None:
+    def change_role(node: LocalMember, on_reply: ReplyCallback) -> None:
         member = node.raft_driver.status.configuration.named(name)
         if role is MemberRole.JOINING and member is not None and member.is_voter:
-            answer(OK)  # a voter that joins again would lose its vote for a while
+            on_reply(OK)  # already a voter: as JOINING it would lose its vote for a while
         else:
-            node.membership.change_member(name, lambda node_id: ChangeRole(node_id, role), answer)
+            node.membership.change_member(name, lambda node_id: ChangeRole(node_id, role), on_reply)
 
-    return AdminCommand(perform)
+    return AdminCommand(change_role)
 
 
-def _parse_lease(text: str) -> AdminCommand | ErrorReply:
-    milliseconds = parse_integer(text.encode())
+def _parse_lease(duration_text: str) -> AdminCommand | ErrorReply:
+    """Parse RAFT LEASE, which sets the duration of read leases in milliseconds."""
+    milliseconds = parse_integer(duration_text.encode())
     if milliseconds is None or milliseconds < 0:
         return ErrorReply("ERR a lease is a number of milliseconds, 0 for none")
     return AdminCommand(
-        lambda node, answer: node.membership.change_lease(ChangeLease(milliseconds * 1000), answer)
+        lambda node, on_reply: node.membership.change_lease(
+            ChangeLease(milliseconds * 1000), on_reply
+        )
     )
 
 
-# --- leadership, and the loss of a quorum ---------------------------------------------
+# --- leadership transfer and forced recovery ---
 
 
-def _transfer_leadership(node: LocalMember, name: str | None, answer: ReplyCallback) -> None:
+def _transfer_leadership(node: LocalMember, name: str | None, on_reply: ReplyCallback) -> None:
+    """Execute RAFT TRANSFER: hand leadership to the named member, or to the best one if None."""
     target = None
     if name is not None:
         member = node.raft_driver.status.configuration.named(name)
         if member is None:
-            answer(ErrorReply(f"ERR no such member '{name}'"))
+            on_reply(ErrorReply(f"ERR no such member '{name}'"))
             return
         target = member.node_id
         if target == node.identity.node_id:
-            answer(OK)
+            on_reply(OK)
             return
     node.raft_driver.request_transfer(
-        target, lambda outcome: answer(_transfer_reply(outcome, name))
+        target, lambda outcome: on_reply(_transfer_reply(outcome, name))
     )
 
 
 def _transfer_reply(outcome: Outcome, name: str | None) -> Reply:
-    refusals = {
+    """Convert the outcome of a leadership transfer to the member `name` into a reply."""
+    refusal_texts = {
         Refusal.CANNOT_LEAD: "no other member can lead; nothing was changed"
         if name is None
         else f"'{name}' cannot lead: it is not a voter, has priority 0, or lacks too much",
         Refusal.TIMED_OUT: "the member did not take over in time; nothing was changed",
     }
-    return _outcome_to_reply(outcome, refusals, errors.CHANGE_UNKNOWN)
+    return _outcome_to_reply(outcome, refusal_texts, errors.CHANGE_UNKNOWN)
 
 
-def _force_recovery(node: LocalMember, lost: list[str], answer: ReplyCallback) -> None:
+def _force_recovery(node: LocalMember, lost_names: list[str], on_reply: ReplyCallback) -> None:
+    """Execute RAFT RECOVER LOST: force a configuration without the members named in `lost_names`.
+
+    The command is rejected if a name is unknown, or if an unreachable member may have moved to a
+    new shard.
+    """
     status = node.raft_driver.status
-    possible = status.possible_members.values()
-    unknown = sorted(set(lost) - {member.name for member in possible})
-    if unknown:
-        answer(ErrorReply(f"ERR no such member '{unknown[0]}'; nothing was changed"))
+    possible_members = status.possible_members.values()
+    unknown_names = sorted(set(lost_names) - {member.name for member in possible_members})
+    if unknown_names:
+        on_reply(ErrorReply(f"ERR no such member '{unknown_names[0]}'; nothing was changed"))
         return
-    dividing = [m for m in status.configuration.members if m.role is MemberRole.SPLITTING]
-    silent = [m.name for m in dividing if not (m.name in lost or node.links.is_alive(m.node_id))]
-    if silent and node.identity.node_id not in status.configuration.splitting:
-        # This node may lack the dividing entry. A new group that runs tells this node which slots it has.
-        answer(
+    splitting = [m for m in status.configuration.members if m.role is MemberRole.SPLITTING]
+    unreachable_names = [
+        m.name for m in splitting if not (m.name in lost_names or node.links.is_alive(m.node_id))
+    ]
+    if unreachable_names and node.identity.node_id not in status.configuration.splitting:
+        # This node may lack the split entry. If the new shard is running, it reports which slots it
+        # has taken.
+        on_reply(
             ErrorReply(
-                f"ERR {silent[0]} may have moved to a new group, and does not answer; nothing was changed."
+                f"ERR {unreachable_names[0]} may have moved to a new group, and does not answer; nothing was changed."
                 " Start that node; if it is lost too, add its name"
             )
         )
         return
-    staying = [m for m in status.configuration.everyone if m not in dividing]
-    asked = {node.identity.node_id, *(member.node_id for member in staying)}
-    # If the removal of this node is not committed, it is still a survivor. Other nodes whose removal is not committed
-    # are not: most often they have left long ago, and this node has not heard of the commit.
+    staying = [m for m in status.configuration.everyone if m not in splitting]
+    candidate_ids = {node.identity.node_id, *(member.node_id for member in staying)}
+    # This node counts as a survivor even if its own removal is in the log but uncommitted. Other
+    # nodes in that state do not: usually they left long ago, and this node missed the commit.
     survivors = tuple(
-        member.node_id for member in possible if member.name not in lost and member.node_id in asked
+        member.node_id
+        for member in possible_members
+        if member.name not in lost_names and member.node_id in candidate_ids
     )
-    node.force_recovery(lost, survivors, lambda outcome: answer(_recover_reply(outcome)))
+    node.force_recovery(lost_names, survivors, lambda outcome: on_reply(_recover_reply(outcome)))
 
 
 _RECOVERY_REFUSAL_TEXTS: Final = {
@@ -251,23 +270,27 @@ _RECOVERY_UNDECIDED: Final = ErrorReply(
 
 
 def _recover_reply(outcome: Outcome) -> Reply:
+    """Convert the outcome of a forced recovery into the reply to RAFT RECOVER."""
     return _outcome_to_reply(outcome, _RECOVERY_REFUSAL_TEXTS, _RECOVERY_UNDECIDED)
 
 
 def _outcome_to_reply(
-    outcome: Outcome, refusals: Mapping[Refusal, str], unknown: ErrorReply
+    outcome: Outcome, refusal_texts: Mapping[Refusal, str], unknown_reply: ErrorReply
 ) -> Reply:
-    """OK, or why an order was refused: by `refusals`, or else in the core's words."""
+    """Convert an outcome of the Raft core into OK, an error, or `unknown_reply` if it is undecided.
+
+    A refusal is explained by its text in `refusal_texts`, or else by the core's own message.
+    """
     match outcome:
         case Refused(refusal=refusal):
-            reason = refusals.get(refusal, f"{refusal.value}; nothing was changed")
+            reason = refusal_texts.get(refusal, f"{refusal.value}; nothing was changed")
             return ErrorReply(f"ERR {reason}")
         case Unknown():
-            return unknown
+            return unknown_reply
         case _:
             return OK
 
 
 def decode_arg(argument: bytes) -> str:
-    """Decode an argument, such as a name; bytes that are not UTF-8 become replacement characters."""
+    """Decode an argument as UTF-8, replacing invalid bytes."""
     return argument.decode("utf-8", "replace")

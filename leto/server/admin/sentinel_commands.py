@@ -1,8 +1,9 @@
-"""SENTINEL: every node answers as a Sentinel that watches the cluster's leader.
+"""The SENTINEL command: every node acts as a Redis Sentinel that monitors the cluster's leader.
 
-Responsible for the texts. Clients of Sentinel ask for the master by a name that they were given, and this node accepts any
-name. But some clients, such as redis-py, look for their name in the answer to MASTERS: for these the operator sets
-the name. While there is no leader, answers that need one wait for a moment; then clients ask the next node.
+Sentinel clients look up the master by a configured name, and this node accepts any name. Some
+clients, such as redis-py, search for their name in the reply to SENTINEL MASTERS; for them the
+operator must configure the name. While there is no leader, a request waits briefly for one. After
+that, the client tries the next node.
 """
 
 from typing import Final
@@ -29,15 +30,17 @@ command("SENTINEL MASTERS", "2.8.4", "List the masters")
 command("SENTINEL MYID", "6.2.0", "Return the id of this node")
 command("SENTINEL REPLICAS master-name", "5.0.0", "List the followers")
 command("SENTINEL SENTINELS master-name", "2.8.4", "List the other nodes")
-command("SENTINEL SLAVES master-name", "2.8.0", "List the followers")  # as most clients ask
+# The name that most clients use.
+command("SENTINEL SLAVES master-name", "2.8.0", "List the followers")
 
 LEADER_WAIT_MAX_US: Final = 1_000_000
 
-_NO_SUCH_MASTER: Final = ErrorReply("ERR No such master with that name")  # that lives
+# Sent if there is no leader.
+_NO_SUCH_MASTER: Final = ErrorReply("ERR No such master with that name")
 
 
 class SentinelCommands:
-    """Answers SENTINEL."""
+    """The handler of SENTINEL."""
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
@@ -47,25 +50,36 @@ class SentinelCommands:
         _node: LocalMember,
         connection: ClientConnection,
         request: Request,
-        slot: PendingAdminReply,
+        pending: PendingAdminReply,
     ) -> None:
-        """SENTINEL subcommand [name]: answer, now or when a leader is known."""
-        asked, words = subcommand_for(request), request[2:]
-        if not isinstance(asked, Command):
-            slot.reply(asked)
-        elif asked.name == "sentinel|myid":
-            slot.reply(format_node_id(self._topology.status.node_id))
+        """Serve SENTINEL. All subcommands except MYID first wait briefly for a leader to be known.
+
+        They also mark the connection as a Sentinel client.
+        """
+        subcommand, args = subcommand_for(request), request[2:]
+        if not isinstance(subcommand, Command):
+            pending.reply(subcommand)
+        elif subcommand.name == "sentinel|myid":
+            pending.reply(format_node_id(self._topology.status.node_id))
         else:
             connection.client_mode = ClientMode.SENTINEL
-            for name in words:
+            for name in args:
                 self._topology.remember_master_name(name)
 
-            def tell(nodes: list[TopologyNode]) -> None:
-                slot.reply(self._subcommand_reply(asked.name, words[0] if words else b"", nodes))
+            def reply_with_nodes(nodes: list[TopologyNode]) -> None:
+                pending.reply(
+                    self._subcommand_reply(subcommand.name, args[0] if args else b"", nodes)
+                )
 
-            self._topology.await_leader(connection.local_address, tell, LEADER_WAIT_MAX_US)
+            self._topology.await_leader(
+                connection.local_address, reply_with_nodes, LEADER_WAIT_MAX_US
+            )
 
     def _subcommand_reply(self, subcommand: str, name: bytes, nodes: list[TopologyNode]) -> Reply:
+        """Build the reply to a SENTINEL subcommand about the master called `name`.
+
+        SENTINEL REPLICAS and SLAVES are the default case.
+        """
         leader = next((node for node in nodes if node.is_leader), None)
         match subcommand:
             case "sentinel|masters":
@@ -73,8 +87,8 @@ class SentinelCommands:
                     return ()
                 return tuple(
                     [
-                        self._describe_master(one, leader, nodes)
-                        for one in self._topology.master_names
+                        self._describe_master(known_name, leader, nodes)
+                        for known_name in self._topology.master_names
                     ]
                 )
             case "sentinel|master":
@@ -98,42 +112,51 @@ class SentinelCommands:
     def _describe_master(
         self, name: bytes, leader: TopologyNode, nodes: list[TopologyNode]
     ) -> Reply:
-        others = len(nodes) - 1
+        """Describe the leader as the master called `name`.
+
+        Every other node is a replica and a Sentinel.
+        """
+        other_count = len(nodes) - 1
         extra = {
-            "num-slaves": others,
-            "num-other-sentinels": others,
+            "num-slaves": other_count,
+            "num-other-sentinels": other_count,
             "quorum": len(nodes) // 2 + 1,
         }
         return _describe_node(leader, "master", name=name, extra=extra)
 
     def _ckquorum_reply(self, nodes: list[TopologyNode]) -> Reply:
-        up = sum([node.is_up for node in nodes])
-        if up > len(nodes) // 2:
+        """Build the reply to SENTINEL CKQUORUM: OK if a majority of the nodes is reachable."""
+        up_count = sum([node.is_up for node in nodes])
+        if up_count > len(nodes) // 2:
             return Simple(
-                f"OK {up} usable Sentinels. Quorum and failover authorization can be reached"
+                f"OK {up_count} usable Sentinels. Quorum and failover authorization can be reached"
             )
-        return ErrorReply(f"NOQUORUM {up} usable Sentinels. Not enough to elect a leader")
+        return ErrorReply(f"NOQUORUM {up_count} usable Sentinels. Not enough to elect a leader")
 
 
 def _describe_node(
     node: TopologyNode,
-    kind: str,
+    role: str,
     master: TopologyNode | None = None,
     *,
     name: bytes = b"",
     extra: dict[str, int] | None = None,
 ) -> MapReply:
-    """A node in Sentinel's words; all values are texts there."""
+    """Describe a node in Sentinel's format, in which all values are strings.
+
+    `role` is "master", "slave" or "sentinel". `master` is the node that a replica follows. `name`
+    defaults to the node's address, and `extra` has additional fields.
+    """
     fields = {
         "ip": node.address.host,
         "port": str(node.address.port),
         "runid": format_node_id(node.node_id).decode(),
-        "flags": kind if node.is_up else f"{kind},s_down,disconnected",
+        "flags": role if node.is_up else f"{role},s_down,disconnected",
         **{key: str(value) for key, value in (extra or {}).items()},
     }
-    if kind == "slave":
+    if role == "slave":
         fields["master-host"] = master.address.host if master is not None else "?"
         fields["master-port"] = str(master.address.port) if master is not None else "0"
         fields["master-link-status"] = "ok" if master is not None and node.is_up else "err"
-    told = {key.encode(): value.encode() for key, value in fields.items()}
-    return MapReply.of({b"name": name or str(node.address).encode(), **told})
+    encoded_fields = {key.encode(): value.encode() for key, value in fields.items()}
+    return MapReply.of({b"name": name or str(node.address).encode(), **encoded_fields})

@@ -1,6 +1,6 @@
-"""A view of the whole node: for INFO, ROLE, the web page, metrics and the simulator's checkers.
+"""A view of the whole node, for INFO, ROLE, the web page, metrics and the simulator's checkers.
 
-Responsible for collecting the parts that can be asked. Each value is computed when it is read.
+The view holds references to the node's parts, so each value is current when it is read.
 """
 
 from collections.abc import Callable, Iterator
@@ -27,15 +27,12 @@ from leto.server.settings import Settings
 from leto.server.world import ProcessUsage
 
 InfoFields: TypeAlias = Iterator[tuple[str, str | int]]
-"""Names and values, as INFO prints them."""
+"""The names and values of the fields in an INFO section."""
 
 
 @attrs.define(kw_only=True)
 class ServerStatus:
-    """A read-only view of a node; it changes as the node does.
-
-    `member` is None while it boots.
-    """
+    """A live view of a node. `member` is None while the node is booting."""
 
     settings: Settings
     runtime_config: RuntimeConfig
@@ -51,43 +48,41 @@ class ServerStatus:
     member: LocalMember | None = None
     certificate_expires_at_ms: int | None = None  # Unix time; None without TLS
     started_at: Micros | None = None
-    # Given by the door to keys and values, at a node that has them.
+    # The key-value frontend sets the remaining fields.
     store: KeyValueMachine | None = None
-    last_check_result: CheckResult | None = (
-        None  # the last comparison, as far as this node has heard
-    )
-    # Returns more fields of a section of INFO.
+    # The result of the last consistency check that this node has received.
+    last_check_result: CheckResult | None = None
+    # Returns additional fields for the INFO section with the given title.
     extra_info_fields: Callable[[str], InfoFields] = lambda _section: iter(())
-    shard_fields: Callable[[], list[dict[str, str]]] = (
-        list  # the fields of each; none while there is one
-    )
+    # Returns the fields of each shard; empty if the cluster has never split.
+    shard_fields: Callable[[], list[dict[str, str]]] = list
     extra_warnings: Callable[[], Iterator[tuple[str, str]]] = lambda: iter(())
     on_stats_reset: Callable[[], None] = lambda: None
     on_config_change: Callable[[], None] = lambda: None  # called after CONFIG SET
 
     @property
     def cluster_view(self) -> ClusterView | None:
-        """The view of the member; None while the node boots."""
+        """This member's view of the cluster, or None while the node is booting."""
         return self.member.cluster_view if self.member is not None else None
 
     @property
     def raft(self) -> Status | None:
-        """The core's view; None while the node boots."""
+        """The status of the Raft core, or None while the node is booting."""
         return self.cluster_view.raft if self.cluster_view is not None else None
 
     @property
     def node_id(self) -> NodeId | None:
-        """The id of this node; None while it boots."""
+        """The id of this node, or None while it is booting."""
         return self.cluster_view.identity.node_id if self.cluster_view is not None else None
 
     @property
     def leader_address(self) -> str | None:
-        """The leader's client address, if a leader is known."""
+        """The leader's client address, or None if no leader is known."""
         return self.cluster_view.leader_address if self.cluster_view is not None else None
 
     @property
     def is_loading(self) -> bool:
-        """Whether the node boots, or restores a snapshot."""
+        """True while the node is booting or restoring a snapshot."""
         return self.cluster_view is None or self.cluster_view.storage.is_restoring
 
     @property
@@ -96,7 +91,7 @@ class ServerStatus:
         return 0 if self.store is None else self.store.key_count
 
     def reset_stats(self) -> None:
-        """Set the counts in INFO to zero."""
+        """Reset the statistics in INFO, for CONFIG RESETSTAT."""
         self.clients.statistics.reset()
         self.clients.memory_rejection_count = 0
         self.applier.commands_applied = 0
@@ -104,5 +99,5 @@ class ServerStatus:
 
     @property
     def uptime_us(self) -> Micros:
-        """How long the node has been running."""
+        """The time since the node started."""
         return self.turn.now - self.started_at if self.started_at is not None else 0
