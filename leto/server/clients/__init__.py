@@ -1,11 +1,12 @@
-"""The connections of clients: from a client's bytes to its requests, and back.
+"""Client connections: parsing requests, sending replies, and per-connection commands.
 
 Reading order:
-
-- `connections` (reads requests from bytes, and sends replies in order), `connection_state` (the state of a connection), `client_modes`
-  (how each kind of client learns that another node leads), `reply_filter` (CLIENT REPLY), `client_table` (all connections),
-  `dispatch` (the function for each command)
-- `connection_commands` (PING, HELLO, SELECT and others), `client_command` (CLIENT, with `client_info` and
-  `client_filters`), `pubsub` (SUBSCRIBE and PUBLISH), `auth` (users, passwords and permissions)
-- `statistics` and `command_stats` (the counts in INFO)
+- `connections` parses requests and sends replies in order, and `connection_state` defines the state
+  that a connection keeps. `client_modes` adapts "not leader" errors to the kind of client, and
+  `reply_filter` implements CLIENT REPLY.
+- `client_table` owns all connections, and `dispatch` maps each command to its handler.
+- `connection_commands` serves PING, HELLO, SELECT and similar commands. `client_command` serves
+  CLIENT, using `client_info` and `client_filters`. `pubsub` handles subscriptions, and `auth`
+  handles authentication and permissions.
+- `statistics` and `command_stats` keep the counters for INFO.
 """

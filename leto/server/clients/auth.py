@@ -1,17 +1,20 @@
-"""The user of each connection, and what this user may do.
+"""Authentication and ACL enforcement for client connections.
 
-Responsible for passwords, for checking commands against a user's rules, and for connections whose user has changed. Users
-come with the log, and `leto.kv.acl` knows their rules; each node checks its own clients. The connection of a user who
-may do everything has no guard, so its commands cost nothing here.
+Users are replicated through the log, and `leto.kv.acl` defines their rules. Each node checks its
+own clients. A restricted connection has a *guard*: a function that checks each request, and returns
+either the command or an error in its place. An unrestricted connection has no guard, so its
+commands pay nothing for ACL.
 
-A node that starts admits clients only when it knows its users: see `leto.server.keys.boot_acl`.
+A starting node admits clients only once it knows the users: see `leto.server.keys.boot_acl`.
 
 Invariants:
-    1. A client keeps its user when the password changes later, as in Redis. But a client that logged in after the change,
-       at a node that did not know of the change yet, must know the new password.
-    2. A script's commands are checked where the script runs, with one result on all nodes: its request names the user.
-    3. A command is allowed by the rules that this node has. It is refused only by the newest rules: `leto.server.keys.routing`
-       asks the leader for these.
+    1. A client stays logged in when its user's password changes, as in Redis. But a client that
+       logged in after the change, on a node that had not applied it yet, is disconnected unless its
+       password is still valid.
+    2. A script's request names its user, so that the script's commands are checked where it runs,
+       with the same result on every node.
+    3. This node's possibly stale rules suffice to allow a command, but only up-to-date rules may
+       deny one: `leto.server.keys.routing` retries a denied command after a read barrier.
 """
 
 from __future__ import annotations
@@ -54,7 +57,7 @@ _PROTECTED_MODE_DENIED: Final = ErrorReply(
     " SET requirepass from the machine that the node runs on, or start it with -protected-mode no"
 )
 _BOOT_COMMANDS: Final = frozenset({"hello", "info", "quit", "reset", "role"})
-# If one of these were refused, the next commands of its pipeline would do something else.
+# Rejecting one of these would change the meaning of the commands that follow it in a pipeline.
 _CONTEXT_SETTING_COMMANDS: Final = frozenset({"discard", "multi", "select"})
 _ACL_LOG_LENGTH: Final = 128
 _ACL_LOG_MERGE_WINDOW_US: Final = 60_000_000
@@ -62,23 +65,23 @@ _ACL_LOG_MERGE_WINDOW_US: Final = 60_000_000
 
 @attrs.define
 class AclLogEntry:
-    """A refusal in ACL LOG; equal ones are counted together."""
+    """An entry of ACL LOG. Equal denials within a minute are merged into one entry."""
 
     reason: str  # auth, command, key or channel
     context: str
-    name: bytes  # of the refused command, key or channel
+    name: bytes  # the denied command, key or channel
     user: bytes
-    client_info: bytes = attrs.field(eq=False)  # as CLIENT INFO described it
-    updated_at: Micros = attrs.field(eq=False)  # the last time
+    client_info: bytes = attrs.field(eq=False)  # in the format of CLIENT INFO
+    updated_at: Micros = attrs.field(eq=False)  # the time of the latest denial
     entry_id: int = attrs.field(eq=False)
     created_at: Micros = attrs.field(eq=False)
     count: int = attrs.field(default=1, eq=False)
 
 
 class AccessControl:
-    """Knows the users, and gives each connection its guard.
+    """The ACL users of this node, which determine each connection's identity and guard.
 
-    The password in the settings is that of the default user until the log changes any user.
+    The configured `-requirepass` is the default user's password until the log changes any user.
     """
 
     def __init__(
@@ -93,32 +96,30 @@ class AccessControl:
         self._is_loopback_only = settings.listen_address.is_loopback
         self._turn = host.turn
         self._disk_space = host.disk_space
-        self._user_source = (
-            users  # None at a program's node, where all clients are the default user
-        )
-        self._uses_boot_acl = False  # these users count only until the node knows a leader
+        # None on an embedded node, where every client is the default user.
+        self._user_source = users
+        self._uses_boot_acl = False  # True while the provisional users of `BootAcl` are in force
         self._are_users_loaded = False
         self._connected = connected
         self.bootstrap_password = hash_password(password.encode()) if password else b""
-        self.users = (
-            self._load_users()
-        )  # by name; `source` has none while a snapshot is being restored
-        self.acl_log: list[AclLogEntry] = []  # the latest first
+        # A copy, by name, because `_user_source` is empty while a snapshot is being restored.
+        self.users = self._load_users()
+        self.acl_log: list[AclLogEntry] = []  # newest first
         self._next_entry_id = 0
 
     @property
     def are_users_unchanged(self) -> bool:
-        """Whether the log has never changed a user."""
+        """True if no log entry has ever changed a user."""
         return self._user_source is None or self._user_source.are_default
 
     @property
     def default_user(self) -> User:
-        """The user of a client that has not logged in."""
+        """The user of clients that have not authenticated."""
         return self.users[DEFAULT_USER]
 
     @property
     def is_open_to_network(self) -> bool:
-        """Whether clients of other machines need no password."""
+        """True if clients on other machines can connect without a password."""
         return (
             self.default_user.allows_anonymous
             and not self._is_loopback_only
@@ -126,7 +127,7 @@ class AccessControl:
         )
 
     def start_admitting_clients(self) -> None:
-        """Admit clients from now on: the node knows its users."""
+        """Load the users, and stop rejecting the requests of clients with LOADING."""
         self._are_users_loaded = True
         self.users = self._load_users()
         for connection in list(self._connected.values()):
@@ -134,52 +135,59 @@ class AccessControl:
                 self.assign_default_user(connection)
 
     def use_users(self, users: Users, *, is_boot_acl: bool = False) -> None:
-        """Check clients against these users; `is_early`: until the node knows a leader."""
+        """Take users from this source from now on.
+
+        `is_boot_acl` marks the provisional users that apply until the node knows a leader.
+        """
         self._user_source, self._uses_boot_acl = users, is_boot_acl
 
-    # --- identities ------------------------------------------------------------------------
+    # --- authentication ---
 
     def assign_default_user(self, connection: ClientConnection) -> None:
-        """Make a new client, or one that has sent RESET, the default user."""
-        is_known = self.default_user.allows_anonymous and not self._is_blocked_by_protected_mode(
-            connection
+        """Assign the default user to a client that has just connected or has sent RESET."""
+        is_authenticated = (
+            self.default_user.allows_anonymous
+            and not self._is_blocked_by_protected_mode(connection)
         )
-        self._set_identity(connection, DEFAULT_USER, None, is_authenticated=is_known)
+        self._set_identity(connection, DEFAULT_USER, None, is_authenticated=is_authenticated)
 
     def needs_auth(self, connection: ClientConnection) -> bool:
-        """Whether a client has to log in first."""
+        """Return whether the client must authenticate before it can run commands."""
         return connection.guard is _guard_unauthenticated
 
     def authenticate(
-        self, connection: ClientConnection, name: bytes, password: bytes, command: bytes
+        self, connection: ClientConnection, name: bytes, password: bytes, command_name: bytes
     ) -> ErrorReply | None:
-        """Log a client in, if the password is right."""
-        user, proof = self.users.get(name), hash_password(password)
-        is_right = user is not None and user.is_enabled
+        """Log the client in as user `name`; return an error if the credentials are wrong.
+
+        `command_name` (AUTH or HELLO) is recorded in ACL LOG if the failure is final.
+        """
+        user, password_hash = self.users.get(name), hash_password(password)
+        is_valid = user is not None and user.is_enabled
         if user is not None and not user.needs_no_password:
-            # Compare with all passwords, each in constant time, so that the duration tells nothing.
-            found = [compare_digest(proof, one) for one in user.passwords]
-            is_right = is_right and any(found)
-        if not is_right:
+            # Compare with every password in constant time, to prevent timing attacks.
+            matches = [compare_digest(password_hash, stored_hash) for stored_hash in user.passwords]
+            is_valid = is_valid and any(matches)
+        if not is_valid:
             if connection.has_passed_barrier:
-                self.log_denial(connection, "auth", command, name)
+                self.log_denial(connection, "auth", command_name, name)
             return WRONG_PASSWORD
-        self._set_identity(connection, name, proof, is_authenticated=True)
+        self._set_identity(connection, name, password_hash, is_authenticated=True)
         return None
 
     def authenticate_as_node(self, connection: ClientConnection) -> None:
-        """A connection has proved that it comes from a node of this cluster: such nodes may do everything."""
+        """Grant full access to a connection that has proved that it is a node of this cluster."""
         connection.identity = ClientIdentity(
             DEFAULT_USER,
             None,
             self._turn.unix_ms,
-            True,  # noqa: FBT003 - a field
+            True,  # noqa: FBT003 - a positional field
             is_node=True,
         )
         connection.set_guard(None, needs_auth=False)
 
     def act_as(self, connection: ClientConnection, name: bytes) -> Reply:
-        """A node forwards the commands of this user."""
+        """Serve RAFT AS: check a node's connection as the user whose commands it forwards."""
         if name not in self.users:
             return WRONG_PASSWORD
         connection.identity = attrs.evolve(connection.identity, name=name)
@@ -190,22 +198,28 @@ class AccessControl:
         self,
         connection: ClientConnection,
         name: bytes,
-        proof: bytes | None,
+        password_hash: bytes | None,
         *,
         is_authenticated: bool,
     ) -> None:
-        connection.identity = ClientIdentity(name, proof, self._turn.unix_ms, is_authenticated)
+        """Set the connection's user, and choose the guard that matches it."""
+        connection.identity = ClientIdentity(
+            name, password_hash, self._turn.unix_ms, is_authenticated
+        )
         self._update_guard(connection)
 
     def _is_blocked_by_protected_mode(self, connection: ClientConnection) -> bool:
+        """Return whether protected mode is on and the client is not on this machine."""
         address = parse_address(connection.remote_address)
         return self._is_protected and (address is None or not address.is_loopback)
 
     def _update_guard(self, connection: ClientConnection) -> None:
+        """Install the guard that matches the connection's current identity."""
         guard = self._choose_guard(connection)
         connection.set_guard(guard, needs_auth=guard is _guard_unauthenticated)
 
     def _choose_guard(self, connection: ClientConnection) -> Guard | None:
+        """Return the function that checks this connection's requests, or None if unrestricted."""
         identity = connection.identity
         if not (self._are_users_loaded or identity.is_node):
             return self._guard_while_loading
@@ -219,16 +233,20 @@ class AccessControl:
     def _guard_while_loading(
         self, command: Command | ErrorReply, request: Request
     ) -> CheckedRequest:
-        """Answer LOADING to clients, but let another node prove that it belongs to this cluster."""
+        """Reject commands with LOADING while the users are not known yet.
+
+        RAFT PROVE from other nodes and `_CONTEXT_SETTING_COMMANDS` always pass. `_BOOT_COMMANDS`
+        pass if no password is required or given.
+        """
         if (
             isinstance(command, ErrorReply)
             or _is_raft_prove(request)
             or command.name in _CONTEXT_SETTING_COMMANDS
         ):
             return command, request
-        says_no_password = b"AUTH" not in [word.upper() for word in request]
-        is_open = self.default_user.allows_anonymous and not self._is_protected
-        if is_open and command.name in _BOOT_COMMANDS and says_no_password:
+        has_no_credentials = b"AUTH" not in [arg.upper() for arg in request]
+        allows_anonymous = self.default_user.allows_anonymous and not self._is_protected
+        if allows_anonymous and command.name in _BOOT_COMMANDS and has_no_credentials:
             return command, request
         return (LOADING if self._disk_space.has_space else LOADING_DISK_FULL), request
 
@@ -239,35 +257,41 @@ class AccessControl:
         command: Command | ErrorReply,
         request: Request,
     ) -> CheckedRequest:
-        """Check a request against the user's rules."""
+        """Check a request against the user's ACL; if denied, an error replaces the command.
+
+        A script's request is wrapped with the user's name, so that its commands are checked too.
+        """
         if isinstance(command, ErrorReply):
             return command, request
-        # Each argument may be a key, and the check is not done in steps.
+        # Every argument may be a key, and this check cannot yield to other clients.
         if len(request) > ARGUMENTS_MAX:
             return errors.too_many_arguments(command.name, ARGUMENTS_MAX), request
-        denied = user.check_command(command, request)
-        if denied is not None:
-            if denied.reason != "option" and connection.has_passed_barrier:
-                self.log_denial(connection, denied.reason, denied.name)
-            return denied.error, request
+        denial = user.check_command(command, request)
+        if denial is not None:
+            if denial.reason != "option" and connection.has_passed_barrier:
+                self.log_denial(connection, denial.reason, denial.name)
+            return denial.error, request
         if runs_script(request):
-            if self._uses_boot_acl:  # the state machine would judge the script by older users
+            if self._uses_boot_acl:  # the state machine would check the script against stale users
                 return LOADING, request
             return command, (AS_USER, connection.identity.name, *request)
         return command, request
 
-    # --- changes ---------------------------------------------------------------------------
+    # --- changes of users ---
 
     def on_users_changed(self, stamp_ms: int | None) -> None:
-        """The log has changed users at that time; None: the users come from a snapshot."""
-        before, self.users = self.users, self._load_users()
+        """Reload the users, and update or close each connection whose user has changed.
+
+        `stamp_ms` is the log time of the change, or None if the users come from a snapshot.
+        """
+        old_users, self.users = self.users, self._load_users()
         if self.bootstrap_password and self.bootstrap_password not in self.default_user.passwords:
             self.bootstrap_password = b""
             self._turn.warn("-requirepass is not the password of this cluster, which counts")
         for connection in list(self._connected.values()):
             identity = connection.identity
             user = self.users.get(identity.name)
-            if user == before.get(identity.name):
+            if user == old_users.get(identity.name):
                 continue
             if user is None or not _may_stay_connected(connection, identity, user, stamp_ms):
                 self._close_client(connection)
@@ -276,21 +300,23 @@ class AccessControl:
                 connection.on_users_changed()
 
     def _load_users(self) -> dict[bytes, User]:
+        """Return a copy of the users by name, with `-requirepass` applied while it is in force."""
         users = (
             {DEFAULT_USER: UNRESTRICTED_USER}
             if self._user_source is None
             else dict(self._user_source)
         )
         if self.are_users_unchanged and self.bootstrap_password:
-            password = self.bootstrap_password
+            password_hash = self.bootstrap_password
             users[DEFAULT_USER] = attrs.evolve(
-                UNRESTRICTED_USER, needs_no_password=False, passwords=(password,)
+                UNRESTRICTED_USER, needs_no_password=False, passwords=(password_hash,)
             )
         return users
 
     def _close_client(self, connection: ClientConnection) -> None:
+        """Close a connection; if it has an ACL change pending, send the replies first."""
         if any(map(_is_acl_write, connection.pending)):
-            connection.close_after_replies()  # after the answer
+            connection.close_after_replies()
         else:
             connection.close_now()
 
@@ -299,18 +325,24 @@ class AccessControl:
     def log_denial(
         self, connection: ClientConnection, reason: str, name: bytes, user: bytes | None = None
     ) -> None:
-        """Add a refusal to ACL LOG."""
+        """Record a denial in ACL LOG, merging it with a recent equal entry.
+
+        `name` is the denied command, key or channel. `user` defaults to the connection's user.
+        """
         context = "toplevel" if connection.transaction is None else "multi"
         user = connection.identity.name if user is None else user
-        number, now = self._next_entry_id, self._turn.now
+        entry_id, now = self._next_entry_id, self._turn.now
         entry = AclLogEntry(
-            reason, context, name, user, format_client_info(connection), now, number, now
+            reason, context, name, user, format_client_info(connection), now, entry_id, now
         )
-        for other in self.acl_log:
-            if other == entry and entry.updated_at - other.updated_at < _ACL_LOG_MERGE_WINDOW_US:
-                self.acl_log.remove(other)
-                entry.count += other.count
-                entry.entry_id, entry.created_at = other.entry_id, other.created_at
+        for earlier in self.acl_log:
+            if (
+                earlier == entry
+                and entry.updated_at - earlier.updated_at < _ACL_LOG_MERGE_WINDOW_US
+            ):
+                self.acl_log.remove(earlier)
+                entry.count += earlier.count
+                entry.entry_id, entry.created_at = earlier.entry_id, earlier.created_at
                 break
         else:
             self._next_entry_id += 1
@@ -320,40 +352,47 @@ class AccessControl:
 def recheck_permissions(
     connection: ClientConnection, commands: Sequence[tuple[Command, Request]]
 ) -> Sequence[CheckedRequest]:
-    """Check the commands of a transaction again: the rules may have changed since they were queued."""
+    """Check a transaction's commands again, because the ACL may have changed since MULTI.
+
+    In the result, each denied command is replaced by its error.
+    """
     guard = connection.guard
     if guard is None:
         return commands
-    connection.has_passed_barrier = True  # they were allowed by older rules
+    connection.has_passed_barrier = True  # a denial is final: the rules can only have become newer
     checked = [guard(command, unwrap_envelope(request)) for command, request in commands]
     return [(command, with_user(connection.identity.name, request)) for command, request in checked]
 
 
 def _guard_unauthenticated(command: Command | ErrorReply, request: Request) -> CheckedRequest:
-    """Allow a client that has not logged in only the commands for that."""
+    """Reject every command with NOAUTH, except those that need no authentication."""
     if isinstance(command, ErrorReply) or "no_auth" in command.flags:
         return command, request
     return (command if _is_raft_prove(request) else _NO_AUTH), request
 
 
 def _guard_protected_mode(command: Command | ErrorReply, request: Request) -> CheckedRequest:
-    """In protected mode, refuse clients of other machines, but let nodes prove the secret."""
+    """Reject every command except RAFT PROVE, for a remote client in protected mode."""
     return (command if _is_raft_prove(request) else _PROTECTED_MODE_DENIED), request
 
 
 def _is_raft_prove(request: Request) -> bool:
-    """Whether a node proves the cluster's secret."""
-    return [word.upper() for word in request[:2]] == [b"RAFT", b"PROVE"]
+    """Return whether the request is RAFT PROVE, with which another node authenticates."""
+    return [arg.upper() for arg in request[:2]] == [b"RAFT", b"PROVE"]
 
 
 def _may_stay_connected(
     connection: ClientConnection, identity: ClientIdentity, user: User, stamp_ms: int | None
 ) -> bool:
-    """Whether a connection may stay after a change of its user."""
-    is_older = stamp_ms is not None and identity.authenticated_at_ms <= stamp_ms
+    """Return whether a connection may stay open after its user has changed to `user`.
+
+    The client must have logged in before the change at `stamp_ms`, or with a password that is still
+    valid. All its subscriptions must still be permitted.
+    """
+    logged_in_before_change = stamp_ms is not None and identity.authenticated_at_ms <= stamp_ms
     if (
         identity.is_authenticated
-        and not is_older
+        and not logged_in_before_change
         and not user.accepts_password_hash(identity.password_hash)
     ):
         return False  # invariant 1
@@ -364,5 +403,6 @@ def _may_stay_connected(
     )
 
 
-def _is_acl_write(owed: PendingReply | bytes) -> bool:
-    return isinstance(owed, PendingWrite) and owed.requests[0][2:3] == (CHANGE_USERS,)
+def _is_acl_write(pending: PendingReply | bytes) -> bool:
+    """Return whether an item of a connection's reply queue is a pending change of ACL users."""
+    return isinstance(pending, PendingWrite) and pending.requests[0][2:3] == (CHANGE_USERS,)

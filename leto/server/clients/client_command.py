@@ -1,6 +1,6 @@
-"""CLIENT: describes, changes and closes the connections of this node's clients.
+"""The CLIENT command, which lists, configures and closes this node's client connections.
 
-`leto.server.keys.client_command` adds the subcommands that concern keys.
+`leto.server.keys.client_command` adds the subcommands that involve keys.
 """
 
 from typing import Final
@@ -85,7 +85,7 @@ _NO_SUCH_CLIENT: Final = ErrorReply("ERR No such client")
 def client(
     clients: ClientTable, access: AccessControl, connection: ClientConnection, request: Request
 ) -> Reply:
-    """CLIENT, with its subcommand and that one's arguments."""
+    """Execute a CLIENT subcommand, and return its reply."""
     match request[1].upper(), request[2:]:
         case b"ID", ():
             return connection.id
@@ -97,13 +97,15 @@ def client(
             return _set_info(connection, attribute, value)
         case b"INFO", ():
             return Verbatim(format_client_info(connection, request))
-        case b"LIST", words:
+        case b"LIST", args:
             return _list_clients(clients, access, connection, request)
         case b"KILL", (address,):
-            only = b"ADDR", address, b"SKIPME", b"NO"
-            return OK if _kill_clients(clients, access, connection, only) else _NO_SUCH_CLIENT
-        case b"KILL", words if words:
-            return _kill_clients(clients, access, connection, words)
+            filter_args = b"ADDR", address, b"SKIPME", b"NO"
+            return (
+                OK if _kill_clients(clients, access, connection, filter_args) else _NO_SUCH_CLIENT
+            )
+        case b"KILL", args if args:
+            return _kill_clients(clients, access, connection, args)
         case b"REPLY", (mode,):
             return _set_reply_mode(connection, mode)
         case b"NO-EVICT" | b"NO-TOUCH", (switch,):
@@ -114,6 +116,7 @@ def client(
 
 
 def _set_name(connection: ClientConnection, name: bytes) -> Reply:
+    """Serve CLIENT SETNAME."""
     if not is_valid_client_name(name):
         return INVALID_CLIENT_NAME
     connection.client_name = name
@@ -121,6 +124,7 @@ def _set_name(connection: ClientConnection, name: bytes) -> Reply:
 
 
 def _set_info(connection: ClientConnection, attribute: bytes, value: bytes) -> Reply:
+    """Serve CLIENT SETINFO, which records the name or version of the client's library."""
     name = attribute.decode("utf-8", "surrogateescape")
     if name.lower() not in {"lib-name", "lib-ver"}:
         return ErrorReply(f"ERR Unrecognized option '{name}'")
@@ -133,51 +137,57 @@ def _set_info(connection: ClientConnection, attribute: bytes, value: bytes) -> R
 
 
 def is_valid_client_name(name: bytes) -> bool:
-    """Tell if a client may call itself so."""
+    """Return whether a name consists only of printable ASCII characters other than space."""
     return all(_FIRST_PRINTABLE <= byte <= _LAST_PRINTABLE for byte in name)
 
 
-# --- one among all ------------------------------------------------------------------------
+# --- LIST, KILL and REPLY ---
 
 
 def _list_clients(
     clients: ClientTable, access: AccessControl, connection: ClientConnection, request: Request
 ) -> Reply:
-    """LIST [filter value ...]."""
+    """Serve CLIENT LIST: describe each connection that matches the request's filters."""
     filters = parse_filters(access, request[2:], skips_caller=False)
     if isinstance(filters, ErrorReply):
-        has_ids = request[2].upper() == b"ID" and len(request) > 3  # noqa: PLR2004 - behind ID
+        has_ids = request[2].upper() == b"ID" and len(request) > 3  # noqa: PLR2004 - CLIENT LIST ID
         return ErrorReply("ERR Invalid client ID") if has_ids else filters
     lines = [
-        format_client_info(one, request if one is connection else ())
-        for one in clients.connected.values()
-        if filters.matches(one, connection)
+        format_client_info(other, request if other is connection else ())
+        for other in clients.connected.values()
+        if filters.matches(other, connection)
     ]
     return Verbatim(b"".join(lines))
 
 
 def _kill_clients(
-    clients: ClientTable, access: AccessControl, connection: ClientConnection, words: Request
+    clients: ClientTable, access: AccessControl, connection: ClientConnection, filter_args: Request
 ) -> int | ErrorReply:
-    """KILL filter value [filter value ...]: close what fits them all; return how many."""
-    filters = parse_filters(access, words, skips_caller=True)
+    """Serve CLIENT KILL: close the connections that match all filters, and return their number."""
+    filters = parse_filters(access, filter_args, skips_caller=True)
     if isinstance(filters, ErrorReply):
         return filters
-    chosen = [one for one in clients.connected.values() if filters.matches(one, connection)]
-    for other in chosen:
-        _close_client(connection, other)
-    return len(chosen)
+    targets = [
+        candidate
+        for candidate in clients.connected.values()
+        if filters.matches(candidate, connection)
+    ]
+    for target in targets:
+        _close_client(connection, target)
+    return len(targets)
 
 
-def _close_client(connection: ClientConnection, other: ClientConnection) -> None:
-    if other is connection:
-        connection.close_after_replies()  # behind the answer
+def _close_client(caller: ClientConnection, target: ClientConnection) -> None:
+    """Close `target`. If it is the caller's own connection, send the pending replies first."""
+    if target is caller:
+        caller.close_after_replies()
     else:
-        other.close_now()
+        target.close_now()
 
 
-def _set_reply_mode(connection: ClientConnection, word: bytes) -> Reply:
-    if word.upper() not in list(ReplyMode):
+def _set_reply_mode(connection: ClientConnection, mode: bytes) -> Reply:
+    """Serve CLIENT REPLY ON, OFF or SKIP."""
+    if mode.upper() not in list(ReplyMode):
         return errors.SYNTAX
-    connection.set_reply_mode(ReplyMode(word.upper()))
+    connection.set_reply_mode(ReplyMode(mode.upper()))
     return OK

@@ -15,11 +15,11 @@ from leto.server.clients.connections import ClientConnection
 ClientPredicate: TypeAlias = Callable[[ClientConnection], bool]
 
 _TYPES: Final = (b"normal", b"master", b"primary", b"replica", b"slave", b"pubsub")
-# Redis's flags of clients; connections here never have most of them.
+# All client flags of Redis. Leto's connections never have most of them.
 _FLAGS: Final = frozenset("ABIMNOPRSTUbcdeirtux")
 _SECOND_US: Final = 1_000_000
 _NEGATION_PREFIX: Final = b"NOT-"
-# The value of a connection that each filter compares.
+# For each equality filter, the function that gets the value to compare from a connection.
 _FIELD_GETTERS: Final[dict[bytes, Callable[[ClientConnection], bytes]]] = {
     b"ADDR": lambda one: one.remote_address.encode(),
     b"LADDR": lambda one: one.local_address.encode(),
@@ -33,45 +33,52 @@ _FIELD_GETTERS: Final[dict[bytes, Callable[[ClientConnection], bytes]]] = {
 
 @attrs.define
 class ClientFilters:
-    """All filters of a request; if one comes twice, the last counts."""
+    """The filters of one request. If a filter is given twice, the last one wins."""
 
     skips_caller: bool  # SKIPME
     predicates: dict[bytes, ClientPredicate] = attrs.field(factory=dict)
 
-    def matches(self, one: ClientConnection, asking: ClientConnection) -> bool:
-        """Whether a connection fits all filters in the request of `asking`."""
-        is_spared = self.skips_caller and one is asking
-        return not is_spared and all(choice(one) for choice in self.predicates.values())
+    def matches(self, connection: ClientConnection, caller: ClientConnection) -> bool:
+        """Return whether `connection` matches all filters of the request that `caller` has sent."""
+        is_skipped = self.skips_caller and connection is caller
+        return not is_skipped and all(
+            predicate(connection) for predicate in self.predicates.values()
+        )
 
 
 def parse_filters(
-    access: AccessControl, words: Request, *, skips_caller: bool
+    access: AccessControl, args: Request, *, skips_caller: bool
 ) -> ClientFilters | ErrorReply:
-    """Read `filter value [filter value ...]`; ID and NOT-ID have one value or more."""
-    filters, at = ClientFilters(skips_caller), 0
-    while at < len(words):
-        name, values = words[at].upper(), words[at + 1 :]
+    """Parse `filter value [filter value ...]`; return the filters, or an error reply.
+
+    ID and NOT-ID take one or more values. `skips_caller` is the default of SKIPME.
+    """
+    filters, position = ClientFilters(skips_caller), 0
+    while position < len(args):
+        name, values = args[position].upper(), args[position + 1 :]
         if not values:
             return errors.SYNTAX
-        kind = name.removeprefix(_NEGATION_PREFIX)
-        count = _count_leading_ids(values) if kind == b"ID" else 1
+        base_name = name.removeprefix(_NEGATION_PREFIX)
+        value_count = _count_leading_ids(values) if base_name == b"ID" else 1
         if name == b"SKIPME" and values[0].upper() in {b"YES", b"NO"}:
             filters.skips_caller = values[0].upper() == b"YES"
         else:
-            choice = _parse_predicate(access, name, kind, values[:count])
-            if isinstance(choice, ErrorReply):
-                return choice
-            filters.predicates[name] = choice if name == kind else partial(_does_not_match, choice)
-        at += 1 + count
+            predicate = _parse_predicate(access, name, base_name, values[:value_count])
+            if isinstance(predicate, ErrorReply):
+                return predicate
+            filters.predicates[name] = (
+                predicate if name == base_name else partial(_does_not_match, predicate)
+            )
+        position += 1 + value_count
     return filters
 
 
-def _does_not_match(choice: ClientPredicate, one: ClientConnection) -> bool:
-    return not choice(one)
+def _does_not_match(predicate: ClientPredicate, connection: ClientConnection) -> bool:
+    return not predicate(connection)
 
 
 def _count_leading_ids(values: Request) -> int:
-    """Count the ids, of which there is at least one."""
+    """Return how many values belong to an ID filter: the first, and the integers that follow it."""
     count = 1
     while count < len(values) and parse_integer(values[count]) is not None:
         count += 1
@@ -79,65 +86,75 @@ def _count_leading_ids(values: Request) -> int:
 
 
 def _parse_predicate(
-    access: AccessControl, name: bytes, kind: bytes, values: Request
+    access: AccessControl, name: bytes, base_name: bytes, values: Request
 ) -> ClientPredicate | ErrorReply:
+    """Build the predicate for one filter, or return an error reply if the filter is invalid.
+
+    `base_name` is the filter's `name` without a NOT- prefix. The caller applies the negation.
+    """
     value = values[0]
-    shown = value.decode("utf-8", "surrogateescape")
-    match kind:
+    value_text = value.decode("utf-8", "surrogateescape")
+    match base_name:
         case b"ID":
             return _id_predicate(values)
         case b"TYPE":
             return _type_predicate(value)
         case b"FLAGS":
-            return _flags_predicate(name.decode(), shown)
+            return _flags_predicate(name.decode(), value_text)
         case b"DB":
             return _database_predicate(name.decode(), value)
-        case b"MAXAGE" | b"IDLE" if name == kind:
-            return _min_duration_predicate(kind.decode().lower(), value)
+        case b"MAXAGE" | b"IDLE" if name == base_name:
+            return _min_duration_predicate(base_name.decode().lower(), value)
         case b"USER" if value not in access.users:
-            return ErrorReply(f"ERR No such user '{shown}'")
-        case _ if kind in _FIELD_GETTERS:
-            return lambda one: _FIELD_GETTERS[kind](one) == value
+            return ErrorReply(f"ERR No such user '{value_text}'")
+        case _ if base_name in _FIELD_GETTERS:
+            return lambda connection: _FIELD_GETTERS[base_name](connection) == value
         case _:
             return errors.SYNTAX
 
 
 def _id_predicate(values: Request) -> ClientPredicate | ErrorReply:
+    """Build the ID filter, which matches connections with any of these client ids."""
     ids = [parse_integer(value) for value in values]
-    if any(number is None or number < 1 for number in ids):
+    if any(client_id is None or client_id < 1 for client_id in ids):
         return ErrorReply("ERR client-id should be greater than 0")
-    return lambda one: one.id in ids
+    return lambda connection: connection.id in ids
 
 
 def _type_predicate(name: bytes) -> ClientPredicate | ErrorReply:
+    """Build the TYPE filter. Every Leto connection has the type `normal` or `pubsub`."""
     if name.lower() not in _TYPES:
-        shown = name.decode("utf-8", "surrogateescape")
-        return ErrorReply(f"ERR Unknown client type '{shown}'")
-    return lambda one: name.lower() == (b"pubsub" if one.subscriptions else b"normal")
+        type_text = name.decode("utf-8", "surrogateescape")
+        return ErrorReply(f"ERR Unknown client type '{type_text}'")
+    return lambda connection: name.lower() == (b"pubsub" if connection.subscriptions else b"normal")
 
 
 def _flags_predicate(name: str, flags: str) -> ClientPredicate | ErrorReply:
+    """Build the FLAGS filter, which matches connections that have all the given flags."""
     if not _FLAGS.issuperset(flags):
-        where = "the provided filter" if name == "FLAGS" else f"the {name} filter"
-        return ErrorReply(f"ERR Unknown flags found in {where}: {flags}")
-    return lambda one: set(flags).issubset(format_client_flags(one))
+        filter_description = "the provided filter" if name == "FLAGS" else f"the {name} filter"
+        return ErrorReply(f"ERR Unknown flags found in {filter_description}: {flags}")
+    return lambda connection: set(flags).issubset(format_client_flags(connection))
 
 
 def _database_predicate(name: str, value: bytes) -> ClientPredicate | ErrorReply:
-    number = parse_integer(value)
-    if number is None:
+    """Build the DB filter, which matches connections that have selected the given database."""
+    db_index = parse_integer(value)
+    if db_index is None:
         return ErrorReply(f"ERR {name} is not an integer or out of range")
-    if not 0 <= number < DATABASE_COUNT:
+    if not 0 <= db_index < DATABASE_COUNT:
         return ErrorReply(f"ERR {name} number should be between 0 and {DATABASE_COUNT - 1}")
-    return lambda one: one.db_index == number
+    return lambda connection: connection.db_index == db_index
 
 
 def _min_duration_predicate(name: str, value: bytes) -> ClientPredicate | ErrorReply:
-    """Fit connections that are this old, or idle for this long, in seconds."""
+    """Build the MAXAGE or IDLE filter: the age or idle time is at least `value` seconds."""
     seconds = parse_integer(value)
     if seconds is None:
         return ErrorReply(f"ERR {name} is not an integer or out of range")
     if seconds < 1:
         return ErrorReply(f"ERR {name} should be greater than 0")
-    least_us = seconds * _SECOND_US
-    return lambda one: (one.age_us if name == "maxage" else one.idle_us) >= least_us
+    min_us = seconds * _SECOND_US
+    return lambda connection: (
+        (connection.age_us if name == "maxage" else connection.idle_us) >= min_us
+    )

@@ -1,4 +1,4 @@
-"""A line that describes a client: for CLIENT LIST and ACL LOG."""
+"""The one-line description of a client in CLIENT LIST, CLIENT INFO and ACL LOG."""
 
 from typing import Final
 
@@ -7,15 +7,18 @@ from leto.resp import Request, encode_request
 from leto.server.clients.connection_state import SubscriptionKind
 from leto.server.clients.connections import ClientConnection
 
-UNKNOWN_COMMAND_NAME: Final = "NULL"  # as Redis writes it
+UNKNOWN_COMMAND_NAME: Final = "NULL"  # as in Redis
 _SECOND_US: Final = 1_000_000
 
 
 def format_client_info(connection: ClientConnection, request: Request = ()) -> bytes:
-    """Describe a client as Redis does; `request`: its own request that is being served."""
+    """Format a connection as a line of CLIENT LIST.
+
+    `request` is the request that this connection is executing, if any. Its size is shown as `qbuf`.
+    """
     request_bytes = len(encode_request(request)) if request else 0
     subscriptions = {kind: len(connection.subscriptions.get(kind, ())) for kind in SubscriptionKind}
-    queue, tracked = connection.transaction, connection.tracking
+    transaction, tracking = connection.transaction, connection.tracking
     fields = {
         "id": connection.id,
         "addr": connection.remote_address,
@@ -29,7 +32,7 @@ def format_client_info(connection: ClientConnection, request: Request = ()) -> b
         "sub": subscriptions[SubscriptionKind.CHANNEL],
         "psub": subscriptions[SubscriptionKind.PATTERN],
         "ssub": subscriptions[SubscriptionKind.SHARD],
-        "multi": len(queue.commands) if queue is not None else -1,
+        "multi": len(transaction.commands) if transaction is not None else -1,
         "watch": len(connection.watched_keys),
         "qbuf": request_bytes,
         **dict.fromkeys(["qbuf-free", "argv-mem", "multi-mem", "rbs", "rbp", "obl", "oll"], 0),
@@ -38,7 +41,7 @@ def format_client_info(connection: ClientConnection, request: Request = ()) -> b
         "events": "r",
         "cmd": full_command_name(connection.last_command),
         "user": connection.identity.name.decode("utf-8", "replace"),
-        "redir": -1 if tracked is None else tracked.redirect_client_id,
+        "redir": -1 if tracking is None else tracking.redirect_client_id,
         "resp": connection.protocol,
         "lib-name": connection.library_info.get("lib-name", b"").decode(),
         "lib-ver": connection.library_info.get("lib-ver", b"").decode(),
@@ -47,21 +50,21 @@ def format_client_info(connection: ClientConnection, request: Request = ()) -> b
 
 
 def format_client_flags(connection: ClientConnection) -> str:
-    """The state of a connection in letters, as in Redis; N if there is nothing special."""
-    tracked = connection.tracking
+    """Return the connection's flag letters as in Redis, or "N" if no flag is set."""
+    tracking = connection.tracking
     flags = [
         ("P", bool(connection.subscriptions)),
         ("x", connection.transaction is not None),
         ("b", connection.blocked is not None),
         ("r", connection.reads_locally),
-        ("t", tracked is not None),
-        ("R", tracked is not None and tracked.is_redirect_broken),
-        ("B", tracked is not None and tracked.is_broadcast),
+        ("t", tracking is not None),
+        ("R", tracking is not None and tracking.is_redirect_broken),
+        ("B", tracking is not None and tracking.is_broadcast),
     ]
-    return "".join([letter for letter, is_so in flags if is_so]) or "N"
+    return "".join([letter for letter, is_set in flags if is_set]) or "N"
 
 
-def full_command_name(words: Request) -> str:
-    """The name of a command, such as `get` or `client|list`."""
-    command = find_command(words[0]) if words else None
-    return UNKNOWN_COMMAND_NAME if command is None else command.subcommand_of(words).name
+def full_command_name(request: Request) -> str:
+    """Return the name of a request's command and subcommand, such as `get` or `client|list`."""
+    command = find_command(request[0]) if request else None
+    return UNKNOWN_COMMAND_NAME if command is None else command.subcommand_of(request).name

@@ -1,8 +1,9 @@
-"""How each kind of client learns that another node leads.
+"""Translation of the "not leader" error for each kind of client.
 
-Responsible for the words of this error. Clients of Redis Cluster follow `MOVED`. Clients of Sentinel ask for the master again
-after `READONLY`. All others get `not leader <address>`, for people to read. Clients often ask about the cluster on one
-connection and write on others, which do not show what kind of client it is: for these there is `-writes`.
+Redis Cluster clients get `MOVED`, which they follow. Sentinel clients get `READONLY`, after which
+they look up the master again. All others get `not leader <address>`, which is meant for people. The
+kind is detected from the connection's commands. Many clients discover the topology on one
+connection and write on others, where detection fails; the `-writes` flag sets the kind for these.
 """
 
 import enum
@@ -16,27 +17,30 @@ from leto.server.log import errors
 READ_ONLY: Final = ErrorReply("READONLY You can't write against a read only replica.")
 
 FORWARDER_LIB_NAME: Final = b"leto-forward"
-"""The library that a `ClientMode.NODE` names."""
+"""The library name by which a `ClientMode.NODE` connection identifies itself."""
 
 
 class ClientMode(enum.Enum):
-    """A kind of client, as its commands have shown, or as the operator has set for all."""
+    """The kind of a client, detected from its commands or set by the `-writes` flag."""
 
     PLAIN = "plain"
     CLUSTER = "cluster"  # has sent CLUSTER SLOTS, SHARDS or NODES
     SENTINEL = "sentinel"  # has sent SENTINEL
-    NODE = "node"  # of an earlier release, which forwards commands as a client of the leader
+    NODE = "node"  # a node of an earlier release, which forwards commands as a client
 
 
 def error_for_client(client_mode: ClientMode, error: ErrorReply, request: Request) -> ErrorReply:
-    """Translate an error for this kind of client."""
+    """Translate a "not leader" error into the form that this kind of client can act on.
+
+    Sentinel clients also get READONLY for CLUSTERDOWN. All other errors are returned unchanged.
+    """
     if client_mode in {ClientMode.PLAIN, ClientMode.NODE}:
         return error
-    address = errors.parse_leader_address(error)
+    leader_address = errors.parse_leader_address(error)
     if client_mode is ClientMode.SENTINEL:
-        # READONLY lets the client ask for the master again, and then repeat the command.
-        is_no_master = address is not None or error.message.startswith("CLUSTERDOWN")
-        return READ_ONLY if is_no_master else error
-    if address is None:
+        # READONLY makes the client look up the master again, and retry the command.
+        needs_new_master = leader_address is not None or error.message.startswith("CLUSTERDOWN")
+        return READ_ONLY if needs_new_master else error
+    if leader_address is None:
         return error
-    return moved_error(slot_of_first_key(request), address)
+    return moved_error(slot_of_first_key(request), leader_address)

@@ -1,8 +1,9 @@
-"""The connections of all clients of this node.
+"""The table of all client connections of this node.
 
-Responsible for accepting connections, for sending the replies at the end of a turn, and for limiting the memory that clients
-take with unanswered requests and unread replies. When they take too much, the client whose large request began last gets
-an error. Small amounts are not counted, because `maxclients` limits their sum. `dispatcher` serves the requests.
+The table accepts connections, flushes their replies at the end of each turn (one call into the
+server), and limits the total memory of buffered requests and unread replies. When the limit is
+exceeded, the client that most recently started a large request gets an error. Small buffers are not
+counted, because `maxclients` bounds their sum. The `dispatcher` serves the requests.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,7 +34,7 @@ _CLIENT_MODES: Final = {
 
 
 class ClientTable(ConnectionOwner):
-    """The clients' connections."""
+    """The owner of all client connections. A key-value node uses a subclass."""
 
     def __init__(
         self,
@@ -50,21 +51,22 @@ class ClientTable(ConnectionOwner):
         self.connection_table = host.connection_table
         self._limits = host.settings.limits
         self._runtime_config = runtime_config
-        # The persona of new clients.
+        # The mode that new clients start in.
         self._default_client_mode = _CLIENT_MODES.get(host.settings.writes, ClientMode.PLAIN)
-        self.connected = connected  # the oldest first; only this class changes it
+        self.connected = connected  # oldest first; only this class modifies it
         self.dispatcher = dispatcher
         self.pubsub = pubsub
         self.statistics = statistics
-        self.assign_default_user = assign_default_user  # gives a new client its user
+        self.assign_default_user = assign_default_user  # called for each new client
         self.buffered_bytes = 0
-        self.memory_rejection_count = 0  # requests and replies for which there was no memory
-        # The bytes held for each client; the client that began last is last.
+        self.memory_rejection_count = 0  # requests and replies rejected for lack of memory
+        # The buffered bytes of each client, in the order in which the clients started buffering.
         self._buffered_bytes_by_client: dict[ClientConnection, int] = {}
-        # Sent in the turn `_sent_in_turn`: the world has not said yet how many of these bytes wait.
+        # Bytes of large replies that were sent in turn `_sent_in_turn`. The I/O layer has not yet
+        # reported how many of them are still buffered.
         self._sent_bytes = 0
         self._sent_in_turn = 0
-        self._large_parse_turn = 0  # the turn
+        self._large_parse_turn = 0  # the last turn in which a large request was parsed
         self.flush_queue: list[ClientConnection] = []
         self._idle_timer = Timer(host.timers, self._close_idle)
         self._next_protocol_warning_at = 0
@@ -74,40 +76,40 @@ class ClientTable(ConnectionOwner):
         return len(self.connected)
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
-        """Take in requests."""
+        """Pass a connection's parsed requests to the dispatcher."""
         self.dispatcher.serve(connection, requests)
 
-    def execute_read(self, slot: PendingRead, bytes_max: int) -> bool:  # noqa: ARG002 - see `ConnectionOwner`
-        """Fill a read whose turn has come."""
+    def execute_read(self, read: PendingRead, bytes_max: int) -> bool:  # noqa: ARG002 - see `ConnectionOwner`
+        """Execute a pending read. Only the key-value subclass has reads, and it overrides this."""
         raise AssertionError("`leto.server.keys` alone has reads")
 
     def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
-        """Tell the client when a key changes that these requests have read: only `leto.server.keys` has keys."""
+        """Record a client's reads for CLIENT TRACKING. A subclass overrides this."""
 
     def try_proxy(
-        self, connection: ClientConnection, slot: PendingReply, replies: Sequence[Reply]
+        self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
-        """Whether another group will answer: only `leto.server.keys` has groups."""
-        del connection, slot, replies
+        """Return False: only the key-value subclass can proxy requests to another shard."""
+        del connection, pending, replies
         return False
 
     @property
     def largest_input_bytes(self) -> int:
-        """The size of the largest incomplete request."""
+        """The size of the largest input buffer of any client."""
         return max([client.input_buffer_bytes for client in self.connected.values()], default=0)
 
     @property
     def largest_output_bytes(self) -> int:
-        """The most bytes of replies that a client has not read."""
+        """The size of the largest output buffer of any client."""
         return max([client.unsent_bytes for client in self.connected.values()], default=0)
 
     @property
     def has_partial_reply(self) -> bool:
-        """Whether a client has got a part of a long reply, but not all of it."""
+        """True if a large reply to some client has been sent only in part."""
         return any(client.has_partial_reply for client in self.connected.values())
 
     def accept(self, fact: ConnectionAccepted) -> Endpoint:
-        """Make the connection of a new client."""
+        """Create the connection for a new client; reject it if `maxclients` is reached."""
         self.statistics.accepted_count += 1
         connection = ClientConnection(fact, self, self._turn, self._limits)
         if len(self.connected) >= self._runtime_config.clients_max:
@@ -120,39 +122,40 @@ class ClientTable(ConnectionOwner):
         return connection
 
     def schedule_idle_check(self) -> None:
-        """Begin to look for idle clients, if there is a time limit for them."""
+        """Schedule a check for idle clients, if there is an idle timeout and none is pending."""
         if self._runtime_config.idle_client_s and self._idle_timer.deadline is None:
             self._idle_timer.set_in(_IDLE_CHECK_INTERVAL_US)
 
-    def on_input_ended(self, client: ConnectionId) -> None:
-        """A client will send nothing more, but still reads."""
-        connection = self.connected.get(client)
+    def on_input_ended(self, connection_id: ConnectionId) -> None:
+        """Handle a half-close: the client will send nothing more, but still reads replies."""
+        connection = self.connected.get(connection_id)
         if connection is not None:
             connection.on_input_ended()
 
     def flush(self) -> bool:
-        """Send all replies that are ready; return whether there were any."""
+        """Flush every connection that has requested it, and return whether there was any."""
         if not self.flush_queue:
             return False
-        touched, self.flush_queue = self.flush_queue, []
-        for connection in touched:
+        connections, self.flush_queue = self.flush_queue, []
+        for connection in connections:
             connection.flush()
         return True
 
-    # --- calls of the connections: see `ConnectionOwner` -----------------------------
+    # --- callbacks of the connections: see `ConnectionOwner` ---
 
     def remove(self, connection: ClientConnection) -> None:
+        """Remove a closed connection, and release its buffer accounting and subscriptions."""
         self.connected.pop(connection.id, None)
         self.set_buffered_bytes(connection, 0)
         self.unsubscribe(connection)
 
     def unsubscribe(self, connection: ClientConnection) -> None:
-        """End all subscriptions of the client."""
+        """Cancel all subscriptions of the client."""
         if connection.subscriptions:
             self.pubsub.unsubscribe_all(connection)
 
     def log_protocol_error(self, connection: ClientConnection, violation: str) -> None:
-        """Log a client's violation of the protocol, at most once a second."""
+        """Log a client's protocol violation, at most once per second for all clients."""
         if self._turn.now >= self._next_protocol_warning_at:
             self._next_protocol_warning_at = self._turn.now + _PROTOCOL_WARNING_INTERVAL_US
             self._turn.warn(
@@ -160,6 +163,7 @@ class ClientTable(ConnectionOwner):
             )
 
     def disconnect(self, connection: ClientConnection, reason: str | None) -> None:
+        """Close a connection and drop its pending replies. With a `reason`, log it and abort."""
         if reason is not None:
             self._turn.warn("client dropped", client=connection.remote_address, reason=reason)
         connection.drop_pending()
@@ -167,23 +171,27 @@ class ClientTable(ConnectionOwner):
         self.connection_table.close(connection.id, abort=reason is not None)
 
     def set_buffered_bytes(self, connection: ClientConnection, size_bytes: int) -> None:
-        """Note how many bytes are held for a client. If all clients have too many, refuse the newest large request."""
-        before = self._buffered_bytes_by_client.get(connection, 0)
-        self.buffered_bytes += size_bytes - before
+        """Update a client's buffered byte count, and enforce the memory limit for all clients.
+
+        If the total grows beyond the limit, the newest large request that is still arriving is
+        rejected. A client that is the only one with a large buffer is never rejected.
+        """
+        previous_bytes = self._buffered_bytes_by_client.get(connection, 0)
+        self.buffered_bytes += size_bytes - previous_bytes
         if not size_bytes:
             self._buffered_bytes_by_client.pop(connection, None)
             return
         self._buffered_bytes_by_client[connection] = size_bytes
         if (
-            size_bytes > before
+            size_bytes > previous_bytes
             and self.buffered_bytes > self._memory_max_bytes
             and len(self._buffered_bytes_by_client) > 1
         ):
             newest = next(
                 (
-                    one
-                    for one in reversed(self._buffered_bytes_by_client)
-                    if one.is_receiving_large_request
+                    client
+                    for client in reversed(self._buffered_bytes_by_client)
+                    if client.is_receiving_large_request
                 ),
                 None,
             )
@@ -192,48 +200,58 @@ class ClientTable(ConnectionOwner):
                 newest.reject_large_request()
 
     def claim_large_parse(self) -> bool:
-        """Whether a large request may be parsed in this turn: one a turn, so that other clients do not wait."""
-        may_take, self._large_parse_turn = (
+        """Claim this turn's permit to parse a large request, and return whether it was available.
+
+        There is one permit per turn, so that other clients are not starved.
+        """
+        is_available, self._large_parse_turn = (
             self._large_parse_turn != self._turn.number,
             self._turn.number,
         )
-        return may_take
+        return is_available
 
     def reserve_reply_memory(self, reply_bytes: int) -> bool:
-        """Whether there is memory for a large reply. One alone is always sent."""
+        """Reserve memory for a large reply, and return whether it fits within the clients' limit.
+
+        A reply of any size fits if nothing else is buffered.
+        """
         if self._sent_in_turn != self._turn.number:
             self._sent_in_turn, self._sent_bytes = self._turn.number, 0
-        held_bytes = self.buffered_bytes + self._sent_bytes
-        if held_bytes and held_bytes + reply_bytes > self._memory_max_bytes:
+        used_bytes = self.buffered_bytes + self._sent_bytes
+        if used_bytes and used_bytes + reply_bytes > self._memory_max_bytes:
             self.memory_rejection_count += 1
             return False
         self._sent_bytes += reply_bytes
         return True
 
-    # --- inside ------------------------------------------------------------------
+    # --- internals ---
 
     @property
     def _memory_max_bytes(self) -> int:
+        """The limit on the buffers of all clients together; a setting of 0 means no limit."""
         return self._runtime_config.client_memory_max_bytes or 1 << 62
 
     def _reject_over_maxclients(self, connection: ClientConnection) -> None:
-        """Refuse a client because there are too many; log that at most once a minute."""
+        """Reject a new client because `maxclients` is reached. Log this at most once per minute."""
         self.statistics.rejected_count += 1
         if self._turn.now >= self._next_maxclients_warning_at:
             self._next_maxclients_warning_at = self._turn.now + _MAXCLIENTS_WARNING_INTERVAL_US
-            count = self._runtime_config.clients_max
+            clients_max = self._runtime_config.clients_max
             self._turn.warn(
-                "clients are refused", client=connection.remote_address, maxclients=count
+                "clients are refused", client=connection.remote_address, maxclients=clients_max
             )
         connection.push(encode_reply(errors.MAX_CLIENTS_REACHED, RESP2))
         connection.close_after_replies()
 
     def _close_idle(self) -> None:
-        """Close connections that have been silent for too long, and do not wait for anything."""
-        idle_us = self._runtime_config.idle_client_s * 1_000_000
-        for connection in list(self.connected.values()) if idle_us else ():
-            waits = connection.pending or connection.subscriptions or connection.is_monitoring
-            if connection.idle_us > idle_us and connection.is_serving and not waits:
+        """Close the connections that have exceeded the idle timeout, and schedule the next check.
+
+        Clients that are waiting for replies or messages are exempt.
+        """
+        idle_timeout_us = self._runtime_config.idle_client_s * 1_000_000
+        for connection in list(self.connected.values()) if idle_timeout_us else ():
+            is_waiting = connection.pending or connection.subscriptions or connection.is_monitoring
+            if connection.idle_us > idle_timeout_us and connection.is_serving and not is_waiting:
                 self.disconnect(connection, None)
         if self.connected:
             self.schedule_idle_check()

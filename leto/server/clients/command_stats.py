@@ -1,7 +1,8 @@
-"""Statistics of answered commands, for monitoring: their duration, and hits and misses of reads.
+"""Statistics of completed commands for INFO: latencies, keyspace hits and misses, and traffic.
 
-Responsible for counting the answers of each turn at its end. The duration begins when the request arrives. So it includes the
-replication, but not the network to the client. Commands that need no state machine, such as PING, are not timed.
+Completed commands are recorded together at the end of each turn. Latency is measured from the
+arrival of the request, so it includes replication but not the network to the client. Commands that
+do not use the state machine, such as PING, are not timed.
 """
 
 from collections import defaultdict
@@ -14,115 +15,121 @@ from leto.resp import Request
 from leto.server.log.pending import PendingRead, PendingReply
 
 _CONTROL_COMMAND_NAMES: Final = {CHANGE_USERS: "acl|setuser", CHANGE_SETTINGS: "config|set"}
-_NAME_CACHE_MAX: Final = 1_000  # different spellings of commands
-# The leading bits of a duration that are kept: the error is less than an eighth.
+_NAME_CACHE_MAX: Final = 1_000  # distinct spellings of command names
+# Histograms keep only this many leading bits of a duration, which bounds their relative error.
 _PRECISION_BITS: Final = 3
 
-PERCENTILES: Final = (50, 99, 99.9)  # Redis's
+PERCENTILES: Final = (50, 99, 99.9)  # Redis's defaults
 
 
 class CommandStats:
-    """The figures since the node began, or since CONFIG RESETSTAT.
+    """Command statistics since the node started, or since CONFIG RESETSTAT.
 
     Args:
-        clock: tells the time within a turn; without a clock, the work in a turn is not counted.
+        clock: Returns the current time within a turn. Without it, latencies exclude the time spent
+            in the current turn.
     """
 
     def __init__(self, clock: Callable[[], Micros] | None) -> None:
         self._clock = clock
-        # The names of commands without subcommands, by the spelling of clients.
+        # Maps a client's spelling to the canonical name, for commands without subcommands.
         self._name_cache: dict[bytes, str] = {}
-        self.completed: list[
-            PendingReply
-        ] = []  # in this turn; connections write this and the next line
+        # Replies sent in this turn; connections update this list and the counters below.
+        self.completed: list[PendingReply] = []
         self.received_bytes = self.sent_bytes = self.received_count = self.sent_count = 0
         self.reset()
 
     def reset(self) -> None:
-        """Set all counts to zero."""
+        """Reset all counters and histograms."""
         self.hits = self.misses = 0
         self.received_bytes = self.sent_bytes = self.received_count = self.sent_count = 0
         self._total_us: dict[str, int] = defaultdict(int)
-        # The number of calls, by command and rounded duration.
+        # For each command, the number of calls by rounded duration.
         self._histograms: dict[str, dict[int, int]] = defaultdict(dict)
 
     def end_turn(self, now: Micros) -> None:
-        """Count the answers of this turn."""
+        """Record the latency and the keyspace hits of the commands that completed in this turn."""
         if not self.completed:
             return
-        answered, self.completed = self.completed, []
+        completed, self.completed = self.completed, []
         now = self._clock() if self._clock is not None else now
-        alike, alike_since, alike_count = "", now, 0  # equal commands in a row are counted together
-        for slot in answered:
-            requests, since = slot.requests, slot.received_at
+        # Consecutive calls with the same name and arrival time are recorded as one run, for speed.
+        run_name, run_received_at, run_count = "", now, 0
+        for pending in completed:
+            requests, received_at = pending.requests, pending.received_at
             if not requests:
-                continue  # the slot only made others wait
-            word, count = requests[0][0], len(requests)
-            name = self._name_cache.get(word, "")
-            if count > 1 and any(request[0] != word for request in requests):
+                continue  # a placeholder that only delayed later requests
+            raw_name, count = requests[0][0], len(requests)
+            name = self._name_cache.get(raw_name, "")
+            if count > 1 and any(request[0] != raw_name for request in requests):
                 name = ""
-            if isinstance(slot, PendingRead):
-                if name == "get":  # a null reply means that there was no such key
-                    self.misses += slot.null_count
-                    self.hits += count - slot.null_count
+            if isinstance(pending, PendingRead):
+                if name == "get":  # a null reply to GET is a miss
+                    self.misses += pending.null_count
+                    self.hits += count - pending.null_count
                 else:
                     self.count_keyspace_hits(requests)
             if not name:
                 for request in requests:
-                    self._record_calls(self._command_name(request), now - since, 1)
-            elif name == alike and since == alike_since:
-                alike_count += count
+                    self._record_calls(self._command_name(request), now - received_at, 1)
+            elif name == run_name and received_at == run_received_at:
+                run_count += count
             else:
-                self._record_calls(alike, now - alike_since, alike_count)
-                alike, alike_since, alike_count = name, since, count
-        self._record_calls(alike, now - alike_since, alike_count)
+                self._record_calls(run_name, now - run_received_at, run_count)
+                run_name, run_received_at, run_count = name, received_at, count
+        self._record_calls(run_name, now - run_received_at, run_count)
 
-    def _record_calls(self, name: str, took_us: Micros, count: int) -> None:
+    def _record_calls(self, name: str, duration_us: Micros, count: int) -> None:
+        """Add `count` calls with the same duration to the command's total time and histogram."""
         if not count:
             return
-        self._total_us[name] += took_us * count
-        counts, shift = self._histograms[name], max(0, took_us.bit_length() - _PRECISION_BITS)
-        time = took_us >> shift << shift
-        counts[time] = counts.get(time, 0) + count
+        self._total_us[name] += duration_us * count
+        histogram, shift = (
+            self._histograms[name],
+            max(0, duration_us.bit_length() - _PRECISION_BITS),
+        )
+        rounded_us = duration_us >> shift << shift
+        histogram[rounded_us] = histogram.get(rounded_us, 0) + count
 
     def _command_name(self, request: Request) -> str:
-        word = unwrap_envelope(request)[0]
-        command = find_command(word)
-        if command is None:  # a word of the server's own, in place of the client's command
-            return _CONTROL_COMMAND_NAMES.get(word, "exec")
+        """Return the name under which a request is counted, and cache it if possible."""
+        raw_name = unwrap_envelope(request)[0]
+        command = find_command(raw_name)
+        if command is None:  # a control command that replaced the client's command
+            return _CONTROL_COMMAND_NAMES.get(raw_name, "exec")
         if (
-            word is request[0]
+            raw_name is request[0]
             and not command.subcommands
             and len(self._name_cache) < _NAME_CACHE_MAX
         ):
-            self._name_cache[word] = command.name
+            self._name_cache[raw_name] = command.name
         return command.subcommand_of(unwrap_envelope(request)).name
 
     def count_keyspace_hits(self, requests: list[Request]) -> None:
-        """Count the hits and misses of these reads: only `leto.server.keys` has keys."""
+        """Count the keyspace hits and misses of these reads. A subclass overrides this."""
 
     def total_duration_us(self, command: str) -> Micros:
-        """The total duration of a command's calls."""
+        """Return the total duration of all calls of a command."""
         return self._total_us.get(command, 0)
 
     def percentiles(self) -> Iterator[tuple[str, list[float]]]:
-        """For each command, the durations in microseconds at the `PERCENTILES`."""
-        for name, counts in sorted(self._histograms.items()):
-            times, total = sorted(counts), sum(counts.values())
+        """Yield each command's name with its latencies at the `PERCENTILES`, in microseconds."""
+        for name, histogram in sorted(self._histograms.items()):
+            durations, call_count = sorted(histogram), sum(histogram.values())
             yield (
                 name,
                 [
-                    _duration_at_rank(times, counts, total * percent / 100)
+                    _duration_at_rank(durations, histogram, call_count * percent / 100)
                     for percent in PERCENTILES
                 ],
             )
 
 
-def _duration_at_rank(times: list[int], counts: dict[int, int], wanted: float) -> float:
-    """The shortest duration within which so many calls were answered."""
-    seen = 0
-    for time in times:
-        seen += counts[time]
-        if seen >= wanted:
-            return float(time)
-    return float(times[-1])
+def _duration_at_rank(durations: list[int], histogram: dict[int, int], rank: float) -> float:
+    """Return the first of the sorted `durations` within which `rank` calls completed."""
+    cumulative_count = 0
+    for duration in durations:
+        cumulative_count += histogram[duration]
+        if cumulative_count >= rank:
+            return float(duration)
+    return float(durations[-1])

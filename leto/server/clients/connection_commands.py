@@ -1,4 +1,4 @@
-"""The commands that concern only one connection: PING, HELLO, SELECT and others."""
+"""The commands that affect only the caller's connection: PING, HELLO, SELECT and others."""
 
 from typing import Final
 
@@ -42,7 +42,7 @@ _NO_DEBUGGER: Final = ErrorReply("ERR Leto has no debugger for scripts")
 
 
 def ping(connection: ClientConnection, request: Request) -> Reply:
-    """PING [message]."""
+    """Serve PING [message]. A subscribed RESP2 client gets the reply as an array, as in Redis."""
     if len(request) > _PING_WITH_MESSAGE_ARGS:
         return wrong_arity("ping")
     if connection.subscriptions and connection.protocol == RESP2:
@@ -51,7 +51,7 @@ def ping(connection: ClientConnection, request: Request) -> Reply:
 
 
 def select(connection: ClientConnection, request: Request) -> Reply:
-    """SELECT index."""
+    """Serve SELECT: switch the connection to the given database."""
     index = parse_integer(request[1])
     if index is None:
         return NOT_AN_INTEGER
@@ -71,7 +71,10 @@ def select(connection: ClientConnection, request: Request) -> Reply:
 def hello(
     connection: ClientConnection, request: Request, access: AccessControl, *, is_leader: bool
 ) -> Reply:
-    """HELLO [2 | 3 [AUTH user password] [SETNAME name]]."""
+    """Serve HELLO: optionally authenticate, name the client and switch the protocol version.
+
+    The reply describes the server. Nothing changes if an option is invalid or authentication fails.
+    """
     protocol = connection.protocol
     if len(request) > 1:
         version = parse_integer(request[1])
@@ -91,8 +94,8 @@ def hello(
                 if not is_valid_client_name(name):
                     return INVALID_CLIENT_NAME
             case _:
-                shown = options[0].decode("utf-8", "surrogateescape")
-                return ErrorReply(f"ERR Syntax error in HELLO option '{shown}'")
+                option_text = options[0].decode("utf-8", "surrogateescape")
+                return ErrorReply(f"ERR Syntax error in HELLO option '{option_text}'")
         options = tuple(rest)
     rejection = access.authenticate(connection, *credentials, b"HELLO") if credentials else None
     if rejection is None and access.needs_auth(connection):
@@ -121,7 +124,7 @@ def hello(
     differs="If the user `default` has no password, every password is accepted.",
 ).server_handler
 def auth(connection: ClientConnection, request: Request, access: AccessControl) -> Reply:
-    """AUTH [user] password."""
+    """Serve AUTH [username] password."""
     match request[1:]:
         case (_,) if access.users[DEFAULT_USER].needs_no_password:
             return _NO_PASSWORD
@@ -140,7 +143,7 @@ def auth(connection: ClientConnection, request: Request, access: AccessControl) 
     differs="This node answers the reads of this connection without asking the leader, so the data may be slightly old.",
 ).server_handler
 def readonly(connection: ClientConnection, _request: Request) -> Reply:
-    """READONLY: this node answers the reads of this connection without asking the leader, perhaps with old data."""
+    """Serve READONLY: execute this connection's reads locally, possibly on stale data."""
     connection.reads_locally = True
     return OK
 
@@ -149,13 +152,13 @@ def readonly(connection: ClientConnection, _request: Request) -> Reply:
     "READWRITE", "loading stale fast @connection; 3.0.0", "End READONLY"
 ).server_handler
 def readwrite(connection: ClientConnection, _request: Request) -> Reply:
-    """READWRITE: end READONLY."""
+    """Serve READWRITE, which undoes READONLY."""
     connection.reads_locally = False
     return OK
 
 
 def unwatch(connection: ClientConnection, _request: Request) -> Reply:
-    """UNWATCH: forget all watched keys."""
+    """Serve UNWATCH: forget all watched keys."""
     connection.watched_keys = {}
     return OK
 
@@ -167,7 +170,7 @@ def unwatch(connection: ClientConnection, _request: Request) -> Reply:
     arity=-1,
 ).server_handler
 def quit_(connection: ClientConnection, _request: Request) -> Reply:
-    """QUIT: close the connection after its last answer."""
+    """Serve QUIT: close the connection after its last reply."""
     connection.close_after_replies()
     return OK
 
@@ -176,7 +179,7 @@ def quit_(connection: ClientConnection, _request: Request) -> Reply:
     "RESET", "noscript loading stale fast no_auth allow_busy; 6.2.0", "Reset the connection"
 ).server_handler
 def reset(connection: ClientConnection, clients: ClientTable) -> Reply:
-    """RESET: make the connection like a new one."""
+    """Serve RESET: return the connection to its initial state."""
     clients.assign_default_user(connection)
     connection.protocol = RESP2
     connection.client_name = b""
@@ -189,8 +192,8 @@ def reset(connection: ClientConnection, clients: ClientTable) -> Reply:
 
 
 def script_debug(_connection: ClientConnection, request: Request) -> Reply:
-    """SCRIPT DEBUG YES | SYNC | NO."""
-    match [word.upper() for word in request[2:]]:
+    """Serve SCRIPT DEBUG. Leto has no script debugger, so only NO succeeds."""
+    match [arg.upper() for arg in request[2:]]:
         case [b"NO"]:
             return OK
         case [b"YES" | b"SYNC"]:
@@ -208,7 +211,7 @@ CONNECTION_COMMANDS: Final[dict[str, ImmediateHandler]] = {
     "command": lambda _, request: command_reply(request),
     "readonly": readonly,
     "readwrite": readwrite,
-    "asking": lambda *_: OK,  # clients send this after an ASK, which Leto never answers
+    "asking": lambda *_: OK,  # a no-op, because Leto never sends an ASK redirect
     "unwatch": unwatch,
     "quit": quit_,
     "script|debug": script_debug,

@@ -1,7 +1,7 @@
-"""The commands for the node itself, with the function that serves each.
+"""Dispatch from a command's name to its handler, for the commands that need no keys.
 
-Responsible for the table of these functions, which other modules fill. `leto.server.keys.routing` adds the requests for keys
-and values.
+Other modules fill the handler tables. The subclass in `leto.server.keys.routing` adds reads and
+writes of keys.
 """
 
 from typing import Final
@@ -16,36 +16,36 @@ from leto.server.log.log import ReplicatedLog
 
 
 class CommandDispatcher:
-    """Serves the requests of clients.
+    """The tables of command handlers, and the loop that calls them.
 
-    Functions in `immediate_handlers` return the reply. Functions in `handlers` may reply later.
+    Each of the `immediate_handlers` returns its reply. The `handlers` may reply later.
     """
 
-    def __init__(self, log: ReplicatedLog, channels: PubSub, statistics: Statistics) -> None:
+    def __init__(self, log: ReplicatedLog, pubsub: PubSub, statistics: Statistics) -> None:
         self.statistics = statistics
         self._reads = log.reads
         self._admission = log.admission
-        self.handlers: Final[dict[str, CommandHandler]] = dict(channels.handlers)
+        self.handlers: Final[dict[str, CommandHandler]] = dict(pubsub.handlers)
         self.immediate_handlers: Final[dict[str, ImmediateHandler]] = {}
 
     def execute_immediate(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Reply:
-        """Answer a command that needs neither the log nor the state machine."""
-        is_early = self._admission.cluster_view is None and "loading" not in command.flags
-        if is_early and command.kind is Kind.CONNECTION:
+        """Execute a command that needs neither the log nor the state machine; return its reply."""
+        must_wait_for_boot = self._admission.cluster_view is None and "loading" not in command.flags
+        if must_wait_for_boot and command.kind is Kind.CONNECTION:
             return errors.LOADING
         if command.name == "readonly":
             self._reads.expect_stale_reads()
         return self.immediate_handlers[command.name](connection, request)
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
-        """Serve requests that have come together, in order."""
-        rest = iter(requests)
-        for request in rest:
+        """Check and dispatch requests in order, until the connection suspends or closes."""
+        remaining = iter(requests)
+        for request in remaining:
             command = command_for(request)
             if connection.guard is not None:
-                command, request = connection.guard(command, request)  # noqa: PLW2901 - as it goes on
+                command, request = connection.guard(command, request)  # noqa: PLW2901 - may rewrite it
             if isinstance(command, ErrorReply):
                 connection.reply(command)
             elif command.name in self.handlers:
@@ -57,5 +57,5 @@ class CommandDispatcher:
             if connection.close_after_reply:
                 return
             if not connection.is_serving:
-                connection.defer(list(rest))
+                connection.defer(list(remaining))
                 return

@@ -1,11 +1,11 @@
-"""SUBSCRIBE, PUBLISH and PUBSUB: the channels to which clients of this node listen.
+"""Pub/Sub: the subscriptions of this node's clients, and the delivery of messages to them.
 
-Responsible for subscriptions, and for sending messages to subscribers. PUBLISH is a write: each node applies it, and tells its
-own clients. So all clients see messages and other writes in one order. A client that is connected gets each message
-once. When a node gets a snapshot in place of entries, it may have missed messages, so it closes the connections of
-its subscribers.
+PUBLISH goes through the log like a write. Each node applies it and delivers the message to its own
+subscribers, so all clients see messages and writes in the same order, and a connected client
+receives each message once. A node that installs a snapshot may have skipped messages, so it closes
+its subscribers' connections.
 
-Channels, patterns and shard channels are independent of each other.
+Channels, patterns and shard channels are separate namespaces.
 """
 
 import re
@@ -20,7 +20,7 @@ from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_rep
 from leto.server.clients.connection_state import SubscriptionKind
 from leto.server.clients.connections import ClientConnection, CommandHandler
 
-_FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the commands that (un)subscribe
+_FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the (un)subscribe commands
 
 command = CommandGroup("pubsub", kind=CommandKind.CONNECTION)
 command(
@@ -45,7 +45,7 @@ command("PUBSUB NUMSUB [channel ...]", "2.8.0", "Count the subscribers of channe
 command("PUBSUB SHARDCHANNELS [pattern]", "7.0.0", "List the shard channels that have subscribers")
 command("PUBSUB SHARDNUMSUB [shardchannel ...]", "7.0.0", "Count the subscribers of shard channels")
 
-_ALLOWED_WHILE_SUBSCRIBED: Final = frozenset(  # with subscriptions, in RESP2
+_ALLOWED_WHILE_SUBSCRIBED: Final = frozenset(  # applies only to RESP2
     [
         *["ping", "quit", "reset", "subscribe", "unsubscribe", "psubscribe", "punsubscribe"],
         *["ssubscribe", "sunsubscribe"],
@@ -55,7 +55,7 @@ _ALLOWED_WHILE_SUBSCRIBED: Final = frozenset(  # with subscriptions, in RESP2
 
 PUBSUB_COMMAND: Final = b"PUBSUB"
 PATTERNS_SUBCOMMAND: Final = b"PATTERNS"
-"""Asks another node for its patterns; clients are told how many there are."""
+"""The internal PUBSUB subcommand that lists a node's patterns, used to compute NUMPAT."""
 
 
 class PubSub:
@@ -75,7 +75,10 @@ class PubSub:
     def check_subscribed_command(
         connection: ClientConnection, command: Command
     ) -> ErrorReply | None:
-        """Why a client that hears messages cannot be served: in RESP2 they would look like replies."""
+        """Return an error if a subscribed client may not run this command, and otherwise None.
+
+        Only RESP2 is restricted, because there a message cannot be distinguished from a reply.
+        """
         if connection.protocol == RESP3 or command.name in _ALLOWED_WHILE_SUBSCRIBED:
             return None
         return ErrorReply(
@@ -84,30 +87,35 @@ class PubSub:
         )
 
     def publish(self, channel: bytes, message: bytes, is_sharded: bool) -> int:  # noqa: FBT001 - `Publish`
-        """Send a message to the channel's subscribers; return how many there are."""
+        """Deliver a message to this node's matching subscribers, and return their number."""
         kind = SubscriptionKind.SHARD if is_sharded else SubscriptionKind.CHANNEL
-        word = kind.value.encode() + b"message"
-        told = _push_to_subscribers(
-            self.subscribers[kind].get(channel, {}), (word, channel, message)
+        message_type = kind.value.encode() + b"message"
+        receiver_count = _push_to_subscribers(
+            self.subscribers[kind].get(channel, {}), (message_type, channel, message)
         )
         if is_sharded:
-            return told
-        for pattern, hearers in self.subscribers[SubscriptionKind.PATTERN].items():
+            return receiver_count
+        for pattern, subscribers in self.subscribers[SubscriptionKind.PATTERN].items():
             if self._compiled_patterns[pattern].fullmatch(channel):
-                told += _push_to_subscribers(hearers, (b"pmessage", pattern, channel, message))
-        return told
+                receiver_count += _push_to_subscribers(
+                    subscribers, (b"pmessage", pattern, channel, message)
+                )
+        return receiver_count
 
     def close_all_subscribers(self) -> None:
-        """Messages are missing: each subscriber hears no later ones, and is to connect again."""
-        hearers = [
-            one for names in self.subscribers.values() for some in names.values() for one in some
+        """Unsubscribe and close all subscribers, so that they notice that messages were missed."""
+        subscribers = [
+            subscriber
+            for by_name in self.subscribers.values()
+            for connections in by_name.values()
+            for subscriber in connections
         ]
-        for connection in dict.fromkeys(hearers):
+        for connection in dict.fromkeys(subscribers):
             self.unsubscribe_all(connection)
             connection.drain_and_close()
 
     def unsubscribe_all(self, connection: ClientConnection) -> None:
-        """A client hears of nothing any more."""
+        """Cancel all subscriptions of a client, without sending confirmations."""
         for kind, names in connection.subscriptions.items():
             for name in names:
                 self._remove_subscriber(connection, kind, name)
@@ -116,6 +124,7 @@ class PubSub:
     def _subscribe(
         self, kind: SubscriptionKind, connection: ClientConnection, request: Request
     ) -> None:
+        """Serve SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE, confirming each channel or pattern."""
         if kind is SubscriptionKind.PATTERN and max(map(len, request[1:])) > PATTERN_BYTES_MAX:
             connection.reply(PATTERN_TOO_LONG)
             return
@@ -130,11 +139,15 @@ class PubSub:
     def _unsubscribe(
         self, kind: SubscriptionKind, connection: ClientConnection, request: Request
     ) -> None:
-        names = connection.subscriptions.get(kind, {})
-        ended: tuple[bytes | None, ...] = request[1:] or tuple(names) or (None,)
-        for name in ended:
-            if name in names:
-                del names[name]
+        """Serve (P|S)UNSUBSCRIBE. Without arguments, cancel all subscriptions of that kind.
+
+        As in Redis, a client without any such subscription gets one confirmation with a null name.
+        """
+        subscribed = connection.subscriptions.get(kind, {})
+        names_to_cancel: tuple[bytes | None, ...] = request[1:] or tuple(subscribed) or (None,)
+        for name in names_to_cancel:
+            if name in subscribed:
+                del subscribed[name]
                 self._remove_subscriber(connection, kind, name)
             _send_confirmation(connection, kind, "unsubscribe", name)
         if not any(connection.subscriptions.values()):
@@ -143,24 +156,25 @@ class PubSub:
     def _remove_subscriber(
         self, connection: ClientConnection, kind: SubscriptionKind, name: bytes
     ) -> None:
-        hearers = self.subscribers[kind][name]
-        del hearers[connection]
-        if not hearers:
+        """Remove a subscriber from a channel or pattern, and delete the name if it is unused."""
+        subscribers = self.subscribers[kind][name]
+        del subscribers[connection]
+        if not subscribers:
             del self.subscribers[kind][name]
             if kind is SubscriptionKind.PATTERN:
                 del self._compiled_patterns[name]
 
     def pubsub_reply(self, request: Request) -> Reply:
-        """PUBSUB CHANNELS | NUMSUB | NUMPAT | SHARDCHANNELS | SHARDNUMSUB | HELP, of this node's clients."""
-        subcommand, words = request[1].upper(), request[2:]
+        """Build the reply to a PUBSUB subcommand, counting only this node's clients."""
+        subcommand, args = request[1].upper(), request[2:]
         kind = (
             SubscriptionKind.SHARD if subcommand.startswith(b"SHARD") else SubscriptionKind.CHANNEL
         )
-        match subcommand.removeprefix(b"SHARD"), words:
+        match subcommand.removeprefix(b"SHARD"), args:
             case b"CHANNELS", () | (_,):
-                return filter_by_glob(words[0] if words else b"*", self.subscribers[kind])
+                return filter_by_glob(args[0] if args else b"*", self.subscribers[kind])
             case b"NUMSUB", _:
-                counts = [(name, len(self.subscribers[kind].get(name, ()))) for name in words]
+                counts = [(name, len(self.subscribers[kind].get(name, ()))) for name in args]
                 return tuple([part for pair in counts for part in pair])
             case b"NUMPAT", () if kind is SubscriptionKind.CHANNEL:
                 return len(self.subscribers[SubscriptionKind.PATTERN])
@@ -170,27 +184,30 @@ class PubSub:
 
 
 def _send_confirmation(
-    connection: ClientConnection, kind: SubscriptionKind, word: str, name: bytes | None
+    connection: ClientConnection, kind: SubscriptionKind, action: str, name: bytes | None
 ) -> None:
-    """Tell a client of its subscriptions, even if it wants no replies."""
-    message = Push((f"{kind.value}{word}".encode(), name, _subscription_count(connection, kind)))
+    """Confirm a "subscribe" or "unsubscribe" `action`, even under CLIENT REPLY OFF."""
+    message = Push((f"{kind.value}{action}".encode(), name, _subscription_count(connection, kind)))
     connection.reply_unfiltered(encode_reply(message, connection.protocol))
 
 
 def _subscription_count(connection: ClientConnection, kind: SubscriptionKind) -> int:
-    """The subscriptions that a client is told of: sharded ones are counted apart."""
+    """Return the count for a confirmation. Shard channels are counted separately, as in Redis."""
     kinds = (
         (SubscriptionKind.SHARD,)
         if kind is SubscriptionKind.SHARD
         else (SubscriptionKind.CHANNEL, SubscriptionKind.PATTERN)
     )
-    return sum([len(connection.subscriptions.get(one, ())) for one in kinds])
+    return sum([len(connection.subscriptions.get(counted_kind, ())) for counted_kind in kinds])
 
 
-def _push_to_subscribers(hearers: dict[ClientConnection, None], message: tuple[bytes, ...]) -> int:
-    if not hearers:
+def _push_to_subscribers(
+    subscribers: dict[ClientConnection, None], message: tuple[bytes, ...]
+) -> int:
+    """Push a message to each subscriber in its protocol version, and return their number."""
+    if not subscribers:
         return 0
     encoded = {protocol: encode_reply(Push(message), protocol) for protocol in (RESP2, RESP3)}
-    for connection in hearers:
+    for connection in subscribers:
         connection.push(encoded[connection.protocol])
-    return len(hearers)
+    return len(subscribers)

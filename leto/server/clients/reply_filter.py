@@ -1,6 +1,7 @@
-"""CLIENT REPLY: a client chooses which replies it gets.
+"""CLIENT REPLY, with which a client turns replies off or skips one.
 
-Responsible for the marks between the replies, at which a choice takes effect, and for dropping unwanted replies.
+A `ReplyMode` marker is queued between the replies, so that it takes effect at the right position.
+`ReplyFilter` interprets the markers just before the replies are sent.
 """
 
 import enum
@@ -9,7 +10,7 @@ from leto.resp import ReplyParser
 
 
 class ReplyMode(bytes, enum.Enum):
-    """A mark between two replies: from there on, the client wants all replies, none, or not the next one."""
+    """A marker in the reply queue: from here on, send all replies, none, or skip the next one."""
 
     ON = b"ON"
     OFF = b"OFF"
@@ -17,20 +18,20 @@ class ReplyMode(bytes, enum.Enum):
 
 
 class PushMessage(bytes):
-    """A message that is not a reply, such as one of a channel: it is always sent."""
+    """An encoded message that the filter never drops, such as a Pub/Sub message."""
 
     __slots__ = ()
 
 
 class ReplyFilter:
-    """Drops the unwanted replies of a connection."""
+    """The filter that drops the replies that a connection has turned off."""
 
     def __init__(self) -> None:
         self._is_off = False
         self._skip_count = 0  # how many of the next replies to drop
 
     def filter_replies(self, parts: list[bytes]) -> list[bytes]:
-        """Return the parts that the client wants."""
+        """Return the parts of the output that should be sent, applying the markers among them."""
         wanted: list[bytes] = []
         for part in parts:
             if isinstance(part, ReplyMode):
@@ -44,7 +45,7 @@ class ReplyFilter:
         return wanted
 
     def _strip_skipped(self, part: bytes) -> bytes:
-        """Remove the skipped replies from a part, which may have the replies of a whole pipeline."""
+        """Remove the skipped replies from the start of `part`, which may hold many replies."""
         parser = ReplyParser()
         parser.feed(part)
         self._skip_count -= len(parser.take(self._skip_count))
