@@ -1,14 +1,15 @@
-"""The door for clients that read and write keys and values.
+"""The key-value frontend, which serves the Redis clients that read and write keys.
 
 Reading order:
-
-- `declarations` (the commands), `frontend` (connects all of these), `key_clients` (the connections), `routing` (sends each request to the log or the state
-  machine), `transactions`, `blocked_clients` (BLPOP and similar commands), `tracking` (client-side caches), `large_writes`,
-  `leader_proxy` (serves clients while the disk of this node is full)
-- `interceptors` (CLIENT PAUSE and MONITOR), `client_command` (the subcommands of CLIENT for these), `slowlog` and
-  `latencies` with `slowlog_command` (SLOWLOG and LATENCY)
-- `acl_command` (ACL), `boot_acl` (the users of a node that does not know a leader yet), `cluster_config` (CONFIG SET for the
-  whole cluster)
-- `consistency_check` (compares the data of all nodes), `memory_limit` (the limit of the data's size), `keyspace_info` and `keyspace_stats`
-  (the fields about keys in INFO)
+- `declarations` declares the commands, `frontend` wires these modules together, and `key_clients`
+  extends the table of connections.
+- `routing` sends each request to the log or to the state machine. Special cases are in
+  `transactions`, `blocked_clients` (BLPOP and similar commands), `tracking` (client-side caching),
+  `large_writes` and `leader_proxy` (used while this node's disk is full).
+- `interceptors` implements CLIENT PAUSE and MONITOR, and `client_command` adds subcommands to
+  CLIENT. `slowlog`, `latencies` and `slowlog_command` implement SLOWLOG and LATENCY.
+- `acl_command` serves ACL, `boot_acl` provides the users until a leader is known, and
+  `cluster_config` replicates CONFIG SET.
+- `consistency_check` compares the data of all nodes, and `memory_limit` derives `maxmemory`.
+  `keyspace_info` and `keyspace_stats` provide INFO's fields about keys.
 """

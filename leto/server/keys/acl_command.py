@@ -1,7 +1,7 @@
-"""ACL: the command with which clients read and change users.
+"""The ACL command, which lists and changes users.
 
-Responsible for the subcommands. A change goes through the log. Before that, it is checked, and passwords are replaced by their
-hashes. So no password gets into the log, not even one that was typed in the place of a rule.
+A change is validated, its passwords are replaced by their hashes, and then it is replicated through
+the log. So no plaintext password enters the log, not even one that was mistyped as a rule.
 """
 
 from collections.abc import Iterable
@@ -33,9 +33,9 @@ from leto.server.keys.routing import Router
 _PASSWORD_BITS: Final = 256
 _PASSWORD_BITS_MAX: Final = 4096
 RULES_MAX: Final = 1_000
-"""Of one user: to add a rule takes time for each that is there."""
+"""The limit on rules per user. Adding a rule takes time in proportion to the existing ones."""
 _TOO_MANY_RULES: Final = ErrorReply(f"ERR a user has at most {RULES_MAX} rules")
-_PATTERN_RULE_PREFIXES: Final = (b"~", b"%", b"&")  # the first characters of rules with patterns
+_PATTERN_RULE_PREFIXES: Final = (b"~", b"%", b"&")  # rules that contain a key or channel pattern
 _RETRY_US: Final = 100_000
 _DEFAULT_LOG_COUNT: Final = 10
 _NO_ACL_FILE: Final = ErrorReply(
@@ -50,7 +50,7 @@ _INVALID_BIT_COUNT: Final = ErrorReply(
 
 
 class AclCommands:
-    """Serves the commands that concern users."""
+    """The handler of ACL, and of other changes to the default user's password."""
 
     def __init__(
         self,
@@ -67,17 +67,17 @@ class AclCommands:
         self.handlers: Final[dict[str, CommandHandler]] = {"acl": self._serve_acl}
 
     def bootstrap_default_password(self) -> None:
-        """As soon as this node leads, put its -requirepass into the log of a new cluster."""
-        password = self._access_control.bootstrap_password
-        if password and self._access_control.are_users_unchanged:
-            rules = b"resetpass", b"#" + password
+        """Write `-requirepass` into a new cluster's log, retrying until any user has changed."""
+        password_hash = self._access_control.bootstrap_password
+        if password_hash and self._access_control.are_users_unchanged:
+            rules = b"resetpass", b"#" + password_hash
             self._router.submit_internal_write(
                 control_command(CHANGE_USERS, BOOTSTRAP_USER, DEFAULT_USER, *rules)
             )
             self._timers.call_in(_RETRY_US, self.bootstrap_default_password)
 
     def warn_if_open(self) -> None:
-        """Warn once, as soon as this node knows the users, if clients need no password."""
+        """Log a warning if remote clients need no password, once this node has caught up."""
         raft, turn = self._status.raft, self._status.turn
         if raft is None or raft.leader is None or raft.last_applied < raft.commit_index:
             self._timers.call_in(_RETRY_US, self.warn_if_open)
@@ -86,12 +86,13 @@ class AclCommands:
             turn.warn("clients of other machines need no password", remedy=remedy)
 
     def _serve_acl(self, connection: ClientConnection, request: Request) -> None:
+        """Serve ACL: replicate SETUSER and DELUSER, and reply to the other subcommands locally."""
         match request[1].upper(), request[2:]:
             case b"SETUSER", (_, *rules) if _count_rules(rules) > RULES_MAX:
                 connection.reply(_TOO_MANY_RULES)
             case b"SETUSER", (name, *rules):
-                known = drop_unsupported_rules(rules, self._effective_level)
-                self._set_user(connection, name, hash_passwords_in_rules(known))
+                supported_rules = drop_unsupported_rules(rules, self._effective_level)
+                self._set_user(connection, name, hash_passwords_in_rules(supported_rules))
             case b"DELUSER", (_, *_) as names if DEFAULT_USER in names:
                 connection.reply(ErrorReply("ERR The 'default' user cannot be removed"))
             case b"DELUSER", (_, *_) as names:
@@ -101,28 +102,29 @@ class AclCommands:
 
     @property
     def _effective_level(self) -> int:
-        """The command level that the log has, or gets with the next change."""
-        machine, consensus = self._status.machine, self._status.cluster_view
+        """The log's command level, including an upgrade that the next write would trigger."""
+        machine, cluster_view = self._status.machine, self._status.cluster_view
         level = machine.command_level
-        return level if consensus is None else consensus.target_level(machine, level)
+        return level if cluster_view is None else cluster_view.target_level(machine, level)
 
     def set_password(self, connection: ClientConnection, password: bytes) -> None:
-        """CONFIG SET requirepass: set the password of the default user; empty: no password."""
+        """Serve CONFIG SET requirepass: set the default user's password, or remove it if empty."""
         rule = b">" + password if password else b"nopass"
         self._set_user(connection, DEFAULT_USER, hash_passwords_in_rules([b"resetpass", rule]))
 
     def _set_user(self, connection: ClientConnection, name: bytes, rules: Request) -> None:
+        """Validate a user's new rules against this node's copy of the user, and replicate them."""
         user = self._access_control.users.get(name, User())
-        changed = check_name(name) or user.with_rules(rules)
-        if isinstance(changed, ErrorReply):
-            connection.reply(changed)
+        updated_user = check_name(name) or user.with_rules(rules)
+        if isinstance(updated_user, ErrorReply):
+            connection.reply(updated_user)
         elif any(
-            word.lstrip(b"(")[:1] in _PATTERN_RULE_PREFIXES and len(word) > PATTERN_BYTES_MAX
+            token.lstrip(b"(")[:1] in _PATTERN_RULE_PREFIXES and len(token) > PATTERN_BYTES_MAX
             for rule in rules
-            for word in rule.split()
+            for token in rule.split()
         ):
             connection.reply(PATTERN_TOO_LONG)
-        elif _count_rules([bytes(changed)]) > max(RULES_MAX, _count_rules([bytes(user)])):
+        elif _count_rules([bytes(updated_user)]) > max(RULES_MAX, _count_rules([bytes(user)])):
             connection.reply(_TOO_MANY_RULES)
         else:
             self._submit_change(connection, (b"SETUSER", name, *rules), level_of_rules(rules))
@@ -130,53 +132,61 @@ class AclCommands:
     def _submit_change(
         self, connection: ClientConnection, change: Request, level: int = CONTROL_COMMANDS_LEVEL
     ) -> None:
-        """Change users through the log. The client's next commands wait, and are checked by the new rules."""
+        """Replicate a change of users, which needs the given command `level`.
 
-        def done(reply: Reply) -> Reply:
+        The client's later requests wait for the reply, so that the new rules apply to them.
+        """
+
+        def resume(reply: Reply) -> Reply:
             connection.resume_requests()
             return reply
 
         connection.suspend_requests()
-        asked = control_command(CHANGE_USERS, *change)
-        self._router.submit(connection, asked, done, is_write=True, level=level)
+        request = control_command(CHANGE_USERS, *change)
+        self._router.submit(connection, request, resume, is_write=True, level=level)
 
     def _read_only_reply(self, connection: ClientConnection, request: Request) -> Reply:
-        """Answer the subcommands that change nothing."""
-        access = self._access_control
+        """Build the reply to an ACL subcommand that changes no user."""
+        access_control = self._access_control
         match request[1].upper(), request[2:]:
             case b"WHOAMI", ():
                 return connection.identity.name
             case b"USERS", ():
-                return tuple(access.users)
+                return tuple(access_control.users)
             case b"LIST", ():
                 return tuple(
-                    [b"user %b %b" % (name, bytes(user)) for name, user in access.users.items()]
+                    [
+                        b"user %b %b" % (name, bytes(user))
+                        for name, user in access_control.users.items()
+                    ]
                 )
             case b"GETUSER", (name,):
-                user = access.users.get(name)
+                user = access_control.users.get(name)
                 return None if user is None else MapReply.of(user.describe())
-            case b"CAT", () | (_,) as words:
-                return _cat_reply(*words)
-            case b"GENPASS", () | (_,) as words:
-                return self._generate_password(*words)
+            case b"CAT", () | (_,) as args:
+                return _cat_reply(*args)
+            case b"GENPASS", () | (_,) as args:
+                return self._generate_password(*args)
             case b"DRYRUN", (name, _, *_):
                 return self._dry_run(name, request[3:])
-            case b"LOG", () | (_,) as words:
-                return self._log_reply(*words)
+            case b"LOG", () | (_,) as args:
+                return self._log_reply(*args)
             case b"SAVE" | b"LOAD", ():
                 return _NO_ACL_FILE
         return help_or_error(request)
 
     def _generate_password(self, bits: bytes = b"%d" % _PASSWORD_BITS) -> Reply:
-        count = parse_integer(bits)
-        if count is None:
+        """Serve ACL GENPASS: return a random hexadecimal password with the given number of bits."""
+        bit_count = parse_integer(bits)
+        if bit_count is None:
             return errors.NOT_AN_INTEGER
-        if not 0 < count <= _PASSWORD_BITS_MAX:
+        if not 0 < bit_count <= _PASSWORD_BITS_MAX:
             return _INVALID_BIT_COUNT
-        digits = (count + 3) // 4
-        return self._secure_random.random_bytes(digits).hex()[:digits].encode()
+        digit_count = (bit_count + 3) // 4
+        return self._secure_random.random_bytes(digit_count).hex()[:digit_count].encode()
 
     def _dry_run(self, name: bytes, request: Request) -> Reply:
+        """Serve ACL DRYRUN: return OK if the user may run the request, and otherwise the reason."""
         user, command = self._access_control.users.get(name), find_command(request[0])
         if user is None:
             return ErrorReply(f"ERR User '{_decode_arg(name)}' not found")
@@ -184,16 +194,17 @@ class AclCommands:
             return ErrorReply(f"ERR Command '{_decode_arg(request[0])}' not found")
         if not command.accepts_arg_count(len(request)):
             return errors.wrong_arity(command.name)
-        denied = user.check_command(command, request)
-        if denied is None or denied.reason == "option":  # which SORT itself refuses
+        denial = user.check_command(command, request)
+        if denial is None or denial.reason == "option":  # SORT itself rejects a forbidden option
             return OK
-        return str(denied).encode("utf-8", "surrogateescape")
+        return str(denial).encode("utf-8", "surrogateescape")
 
-    def _log_reply(self, word: bytes = b"%d" % _DEFAULT_LOG_COUNT) -> Reply:
-        if word.upper() == b"RESET":
+    def _log_reply(self, arg: bytes = b"%d" % _DEFAULT_LOG_COUNT) -> Reply:
+        """Serve ACL LOG: return the newest entries, or clear the log. `arg` is a count or RESET."""
+        if arg.upper() == b"RESET":
             self._access_control.acl_log = []
             return OK
-        count = parse_integer(word)
+        count = parse_integer(arg)
         if count is None:
             return errors.NOT_AN_INTEGER
         return tuple(
@@ -204,6 +215,7 @@ class AclCommands:
         )
 
     def _describe_log_entry(self, entry: AclLogEntry) -> Reply:
+        """Format an entry of ACL LOG as Redis does, converting monotonic times to Unix times."""
         turn = self._status.turn
         created_ms, updated_ms = [
             turn.unix_ms - (turn.now - at) // 1000 for at in (entry.created_at, entry.updated_at)
@@ -225,18 +237,19 @@ class AclCommands:
 
 
 def _count_rules(rules: Iterable[bytes]) -> int:
-    """How many rules there are, with those in selectors."""
+    """Count ACL rules, including each rule inside a selector."""
     return sum([len(rule.split()) for rule in rules])
 
 
 def _cat_reply(category: bytes = b"") -> Reply:
+    """Serve ACL CAT: list all categories, or the commands in the given one."""
     if not category:
-        return tuple([one.encode() for one in CATEGORIES])
+        return tuple([item.encode() for item in CATEGORIES])
     name = _decode_arg(category).lower()
     if name not in CATEGORIES:
         return ErrorReply(f"ERR Unknown category '{_decode_arg(category)}'")
-    return tuple([one.encode() for one in commands_in_category(name)])
+    return tuple([item.encode() for item in commands_in_category(name)])
 
 
-def _decode_arg(word: bytes) -> str:
-    return word.decode("utf-8", "surrogateescape")
+def _decode_arg(arg: bytes) -> str:
+    return arg.decode("utf-8", "surrogateescape")

@@ -1,18 +1,20 @@
-"""BLPOP and similar commands: clients that wait for an element.
+"""Blocking commands such as BLPOP: the clients that wait for an element, and their timeouts.
 
-Responsible for the queue of clients at each key, and for their timeouts. Elements are taken through the log, like all writes. When
-a key has an element, the first client in its queue makes an attempt: a command that does not wait. If another client's
-command was faster, the client continues to wait.
+Each key has a FIFO queue of blocked clients. When a key has an element, the first client in its
+queue makes an *attempt*: the non-blocking form of its command is proposed to the log like any
+write. If another client has taken the element first, the client keeps waiting.
 
-Each node serves its own clients, so no node knows which client of all nodes came first, and the leader's attempt is always the
-fastest. To be fair, a node counts the attempts of other nodes that came too late. It then leaves as many of the next elements to
-them, by waiting for a moment before its own attempt.
+Each node queues only its own clients, so there is no global order, and the leader's attempts would
+always win. For fairness, a node that has popped from a key counts the other nodes' attempts that
+found it empty. It then delays that many of its own next attempts, so that those nodes can win.
 
 Invariants:
-    1. Every waiting client gets one answer: an element; null when its time is up; or an error when this node stops, does not
-       take writes any more, or has given the key to another group. If an attempt stays undecided, the answer is UNKNOWN.
-    2. If a client has disconnected when its attempt takes an element, the element is put back at its end of the list, and
-       the next client gets it. The key keeps its expiry. (BLMOVE has moved the element: it stays there.)
+    1. Every blocked client gets exactly one reply: an element; null on timeout; or an error if this
+       node stops, no longer accepts writes, or the key has moved to another shard. If an attempt's
+       outcome remains undecided, the reply is UNKNOWN.
+    2. If an attempt pops an element for a client that has disconnected, the element is pushed back
+       to the same end of the list for the next client, and the key keeps its expiry. An element
+       that BLMOVE has moved stays at its destination.
 """
 
 from collections.abc import Callable
@@ -47,16 +49,19 @@ UNBLOCKED_NOT_LEADER: Final = ErrorReply(
     "UNBLOCKED force unblock from blocking operation, this node does not lead any more"
 )
 _TYPE_NONE: Final = Simple("none")
-_FAIRNESS_DELAY_US: Final = 20_000  # followers may apply a push 10 ms later
+_FAIRNESS_DELAY_US: Final = 20_000  # a follower may apply a push 10 ms after the leader
 _FAIRNESS_DELAYS_MAX: Final = 8
 _FAIRNESS_KEYS_MAX: Final = 1_000
 
 ReadBarrier: TypeAlias = Callable[[Callable[[], None]], None]
-"""Calls a function once this node has applied all writes that are acknowledged by now, or knows no leader."""
+"""A function that runs a callback once this node has applied every write acknowledged so far.
+
+It also runs the callback if no leader is known.
+"""
 
 
 class BlockedClient(PendingBlocked):
-    """The slot of a waiting client; `db_index`: its database."""
+    """The pending reply of a client that is blocked on keys, with the state of its attempts."""
 
     __slots__ = (
         "attempted_keys",
@@ -86,72 +91,77 @@ class BlockedClient(PendingBlocked):
         self.client = connection
         self.command = command
         self.db_index = connection.db_index
-        self.timeout_ms = 0  # if the timeout has not begun yet
+        self.timeout_ms = 0  # the client's timeout, until its timer starts; otherwise 0
         self.timeout_timer = Timer(
             blocked_clients.timers, lambda: self.blocked_clients.on_block_timeout(self)
         )
         self.retry_timer = Timer(
             blocked_clients.timers, lambda: self.blocked_clients.retry_attempt(self)
         )
-        self.is_attempt_pending = False  # an attempt is under way
-        self.attempted_keys: Request = ()  # the keys of the attempt
-        self.expires_at_ms: dict[bytes, int] = {}  # the expiry of these keys when the attempt began
-        self.last_ids: dict[bytes, bytes | None] = {}  # of streams, after the last attempt
-        self.changed_during_attempt: dict[
-            bytes, None
-        ] = {}  # keys that have changed since the attempt was proposed
-        # The answer if the attempt finds nothing; None: continue to wait.
+        self.is_attempt_pending = False  # an attempt is in flight
+        self.attempted_keys: Request = ()  # the keys of the latest attempt
+        self.expires_at_ms: dict[bytes, int] = {}  # their expiry when the attempt started
+        # Each stream's last id after the last attempt.
+        self.last_ids: dict[bytes, bytes | None] = {}
+        # Keys that have changed since the attempt was proposed.
+        self.changed_during_attempt: dict[bytes, None] = {}
+        # The reply if the attempt finds nothing. None means that the client keeps waiting.
         self.fallback_reply: Reply = None
 
     @property
     def may_block(self) -> bool:
-        """Whether the client waits without an attempt under way."""
+        """True if the client is only waiting, with no attempt in flight."""
         return not self.is_attempt_pending
 
     def on_head_of_queue(self) -> None:
-        """All earlier requests of the client are answered: the timeout begins."""
+        """Start the timeout, now that all earlier requests of the client have their replies."""
         if self.timeout_ms:
             self.timeout_timer.set_in(self.timeout_ms * 1000)
             self.timeout_ms = 0
 
     def drop(self) -> None:
-        """The client has disconnected."""
+        """Drop the reply and leave all queues, because the client has disconnected."""
         super().drop()
         self.blocked_clients.remove(self)
 
-    def unblock(self, verdict: Reply) -> None:
-        """Answer, but first wait for an attempt that is under way: it may have taken an element."""
+    def unblock(self, reply: Reply) -> None:
+        """Unblock the client with `reply`, unless an attempt is in flight.
+
+        That attempt may pop an element, so `reply` becomes the fallback in case it finds nothing. A
+        second call, normally from the timer, stops waiting for the attempt.
+        """
         if not self.is_attempt_pending:
-            self.blocked_clients.reply_and_unblock(self, verdict)
+            self.blocked_clients.reply_and_unblock(self, reply)
         elif self.fallback_reply is None:
-            self.fallback_reply = verdict
+            self.fallback_reply = reply
             self.timeout_timer.set_in(self.blocked_clients.attempt_timeout_us)
         else:
-            # Null would promise that nothing was taken, but this node may die before it has put the element back.
+            # Null would claim that nothing was popped, but this node may crash before it can push
+            # the element back.
             self.blocked_clients.reply_and_unblock(
                 self, self.fallback_reply if self.command.is_read_only else self.timeout_error
             )
 
 
 class PopAttempt(PendingWrite):
-    """A command that takes an element for a waiting client."""
+    """The pending write of an attempt: a non-blocking command on behalf of a blocked client."""
 
     __slots__ = ("_blocked",)
 
     def __init__(self, blocked: BlockedClient, request: Request) -> None:
-        # The command must not overtake the client's earlier reads.
-        asker = InternalRequester(blocked.client.unbatched_reads)
-        super().__init__(asker, [request], FAR_FUTURE_US)  # the client's own timeout counts
+        # Share the client's unbatched reads, so that the attempt cannot overtake them.
+        requester = InternalRequester(blocked.client.unbatched_reads)
+        super().__init__(requester, [request], FAR_FUTURE_US)  # the client's timeout applies
         self._blocked = blocked
 
     def is_abandoned(self, cutoff: Micros) -> bool:
-        """Whether the client has an answer, or has disconnected."""
+        """Return whether to stop proposing, because the client has a reply or has disconnected."""
         return self._blocked.encoded_reply is not None or super().is_abandoned(cutoff)
 
 
 @attrs.define(eq=False)
 class BlockedClients:
-    """The waiting clients of this node."""
+    """The queues of this node's blocked clients."""
 
     timers: Timers
     _machine: KeyValueMachine
@@ -159,275 +169,315 @@ class BlockedClients:
     _after_read_barrier: ReadBarrier
     attempt_timeout_us: Micros  # how long to wait for an attempt after the client's timeout
     _shard_manager: ShardManager
-    # By key, the first client first.
+    # The blocked clients in arrival order, by database index and key.
     _queues: dict[tuple[int, bytes], dict[BlockedClient, None]] = attrs.field(
         factory=dict, init=False
     )
-    # The keys that are being offered.
+    # The keys that `serve_ready_keys` is currently offering, in the order of their changes.
     _ready_keys: list[tuple[int, bytes]] = attrs.field(factory=list, init=False)
-    # Keys from which clients of this node have taken elements, with the number of other nodes' late attempts.
+    # For each key that this node's clients have popped from: how many attempts of other nodes have
+    # found it empty since. This node delays that many of its own attempts.
     _fairness_debts: dict[tuple[int, bytes], int] = attrs.field(factory=dict, init=False)
 
     def block(self, connection: ClientConnection, request: Request) -> None:
-        """Let a client wait for an element."""
-        taken_apart = self._machine.parse_blocking(connection.db_index, request)
-        if isinstance(taken_apart, ErrorReply):
-            connection.reply(taken_apart)
+        """Block a client on the keys of a blocking command; attempt at once if it may succeed."""
+        parsed = self._machine.parse_blocking(connection.db_index, request)
+        if isinstance(parsed, ErrorReply):
+            connection.reply(parsed)
             return
-        blocking, timeout_ms = taken_apart
+        command, timeout_ms = parsed
         connection.suspend_requests()
-        waiter = connection.blocked = BlockedClient(self, connection, request, blocking)
-        connection.add_pending(waiter)
+        blocked = connection.blocked = BlockedClient(self, connection, request, command)
+        connection.add_pending(blocked)
         self._batches.stop_expecting(connection)
-        for key in blocking.keys:
-            self._queues.setdefault((waiter.db_index, key), {})[waiter] = None
-            self._machine.add_blocking_key(waiter.db_index, key)
-        waiter.timeout_ms = timeout_ms
-        if connection.pending[0] is waiter:
-            waiter.on_head_of_queue()
-        if blocking.is_stream_read:
-            self._start_attempt(waiter, blocking.keys)
+        for key in command.keys:
+            self._queues.setdefault((blocked.db_index, key), {})[blocked] = None
+            self._machine.add_blocking_key(blocked.db_index, key)
+        blocked.timeout_ms = timeout_ms
+        if connection.pending[0] is blocked:
+            blocked.on_head_of_queue()
+        if command.is_stream_read:
+            self._start_attempt(blocked, command.keys)
             return
-        for key in blocking.keys:
-            type_name = self._machine.type_of(waiter.db_index, key)
-            if type_name == blocking.type_name:
+        for key in command.keys:
+            type_name = self._machine.type_of(blocked.db_index, key)
+            if type_name == command.type_name:
                 self._start_next_attempt(
-                    waiter.db_index, key
-                )  # the first client in the queue takes it
+                    blocked.db_index, key
+                )  # an earlier client in the queue goes first
                 return
             if type_name != _TYPE_NONE:
-                # The attempt returns the error about the wrong type.
-                self._start_attempt(waiter, blocking.keys)
+                # The attempt produces the WRONGTYPE error.
+                self._start_attempt(blocked, command.keys)
                 return
 
     def serve_ready_keys(self) -> None:
-        """Entries were applied: offer new elements to the clients that wait for them."""
+        """Offer the keys that newly applied entries have changed to the clients blocked on them."""
         if self._queues:
             self._ready_keys = self._machine.pop_ready_keys()
-            for number, key in self._ready_keys:
-                for waiter in self._queues.get((number, key), ()):
-                    if waiter.is_attempt_pending:
-                        waiter.changed_during_attempt[key] = None
-                self._offer_key(number, key)
+            for db_index, key in self._ready_keys:
+                for blocked in self._queues.get((db_index, key), ()):
+                    if blocked.is_attempt_pending:
+                        blocked.changed_during_attempt[key] = None
+                self._offer_key(db_index, key)
             self._ready_keys = []
 
     def on_remote_empty_pop(self, request: Request) -> None:
-        """An attempt of another node's client has found nothing."""
+        """Add a fairness debt for each key on which another node's attempt has found nothing."""
         if self._fairness_debts:
-            number = int(request[1]) if request[0] == DATABASE else 0
-            for word in request:
-                others = self._fairness_debts.get((number, word))
-                if others is not None and others < _FAIRNESS_DELAYS_MAX:
-                    self._fairness_debts[number, word] = others + 1
+            db_index = int(request[1]) if request[0] == DATABASE else 0
+            for arg in request:
+                debt = self._fairness_debts.get((db_index, arg))
+                if debt is not None and debt < _FAIRNESS_DELAYS_MAX:
+                    self._fairness_debts[db_index, arg] = debt + 1
 
-    def on_block_timeout(self, waiter: BlockedClient) -> None:
-        """A client's time is up: answer null, unless there is an element for the client.
+    def on_block_timeout(self, blocked: BlockedClient) -> None:
+        """Handle a client's timeout: reply null, unless an element is available after all.
 
-        Another node may have acknowledged a push that this node has not applied yet, so this node catches up first.
+        Another node may have acknowledged a push that this node has not applied yet, so the keys
+        are checked after a read barrier.
         """
-        if waiter.is_attempt_pending or waiter.fallback_reply is not None:
-            waiter.unblock(NULL_ARRAY)
+        if blocked.is_attempt_pending or blocked.fallback_reply is not None:
+            blocked.unblock(NULL_ARRAY)
             return
-        waiter.fallback_reply = NULL_ARRAY
-        waiter.timeout_timer.set_in(self.attempt_timeout_us)
-        self._after_read_barrier(partial(self._time_out_unless_ready, waiter))
+        blocked.fallback_reply = NULL_ARRAY
+        blocked.timeout_timer.set_in(self.attempt_timeout_us)
+        self._after_read_barrier(partial(self._time_out_unless_ready, blocked))
 
-    def _time_out_unless_ready(self, waiter: BlockedClient) -> None:
-        if waiter.is_attempt_pending or waiter.encoded_reply is not None:
+    def _time_out_unless_ready(self, blocked: BlockedClient) -> None:
+        """Finish a timeout: make a last attempt if a key may have an element, or reply null."""
+        if blocked.is_attempt_pending or blocked.encoded_reply is not None:
             return
-        ready = [key for key in waiter.command.keys if self._may_have_element(waiter, key)]
-        if ready:
-            self._start_attempt(waiter, tuple(ready))
+        ready_keys = [key for key in blocked.command.keys if self._may_have_element(blocked, key)]
+        if ready_keys:
+            self._start_attempt(blocked, tuple(ready_keys))
         else:
-            self.reply_and_unblock(waiter, NULL_ARRAY)
+            self.reply_and_unblock(blocked, NULL_ARRAY)
 
     def unblock_all(self, error: ErrorReply) -> None:
-        """Answer all waiting clients with this error."""
-        for waiter in self._all_blocked():
-            waiter.unblock(error)
+        """Unblock every blocked client with this error."""
+        for blocked in self._all_blocked():
+            blocked.unblock(error)
 
     def unblock_moved_keys(self) -> None:
-        """The slots of this group have changed: answer the clients that wait for keys of another group."""
-        for waiter in self._all_blocked():
+        """Unblock, with a redirect, the clients whose keys now belong to another shard."""
+        for blocked in self._all_blocked():
             rejection = self._shard_manager.redirector.check_slot(
-                slot_of_request(waiter.requests[0])
+                slot_of_request(blocked.requests[0])
             )
             if rejection is not None:
-                waiter.unblock(rejection)
+                blocked.unblock(rejection)
 
     def _all_blocked(self) -> list[BlockedClient]:
-        return list({waiter: None for queue in self._queues.values() for waiter in queue})
+        """Return every blocked client once, even if it waits on several keys."""
+        return list({blocked: None for queue in self._queues.values() for blocked in queue})
 
-    def reply_and_unblock(self, waiter: BlockedClient, reply: Reply) -> None:
-        """Answer a client, which then does not wait any more."""
-        self.remove(waiter)
-        waiter.resolve([reply])
-        if waiter.encoded_reply is not None:  # or the client waits at another group now
-            waiter.client.resume_requests()
+    def reply_and_unblock(self, blocked: BlockedClient, reply: Reply) -> None:
+        """Remove a client from all queues, send it the reply, and resume its requests."""
+        self.remove(blocked)
+        blocked.resolve([reply])
+        if blocked.encoded_reply is not None:  # otherwise it was proxied to another shard
+            blocked.client.resume_requests()
 
-    def remove(self, waiter: BlockedClient) -> None:
-        """Remove a client from all queues."""
-        waiter.client.blocked = None
-        waiter.timeout_timer.set(None)
-        for key in waiter.command.keys:
-            queue = self._queues.get((waiter.db_index, key), {})
-            queue.pop(waiter, None)
-            if not queue and self._queues.pop((waiter.db_index, key), None) is not None:
-                self._machine.remove_blocking_key(waiter.db_index, key)
+    def remove(self, blocked: BlockedClient) -> None:
+        """Remove a client from the queues of all its keys, and cancel its timeout."""
+        blocked.client.blocked = None
+        blocked.timeout_timer.set(None)
+        for key in blocked.command.keys:
+            queue = self._queues.get((blocked.db_index, key), {})
+            queue.pop(blocked, None)
+            if not queue and self._queues.pop((blocked.db_index, key), None) is not None:
+                self._machine.remove_blocking_key(blocked.db_index, key)
 
-    def _offer_key(self, number: int, key: bytes) -> None:
-        """Offer the elements of a key to clients of this node, perhaps after those of other nodes."""
-        if self._fairness_debts.get((number, key)):
-            self._fairness_debts[number, key] -= 1
-            self.timers.call_in(_FAIRNESS_DELAY_US, lambda: self._start_next_attempt(number, key))
+    def _offer_key(self, db_index: int, key: bytes) -> None:
+        """Start the next attempt on a key; delay it if a fairness debt favours other nodes."""
+        if self._fairness_debts.get((db_index, key)):
+            self._fairness_debts[db_index, key] -= 1
+            self.timers.call_in(_FAIRNESS_DELAY_US, lambda: self._start_next_attempt(db_index, key))
         else:
-            self._start_next_attempt(number, key)
+            self._start_next_attempt(db_index, key)
 
-    def _start_next_attempt(self, number: int, key: bytes) -> None:
-        """Start the attempt of the first client that waits for this key without one.
+    def _start_next_attempt(self, db_index: int, key: bytes) -> None:
+        """Start an attempt for the key's first client that may succeed and has none in flight.
 
-        If the attempts take nothing, start those of all clients.
+        Stream reads do not remove entries, so they do not stop the search: each of them gets an
+        attempt.
         """
-        for waiter in self._queues.get((number, key), ()):
-            if waiter.is_attempt_pending or not self._may_have_element(waiter, key):
+        for blocked in self._queues.get((db_index, key), ()):
+            if blocked.is_attempt_pending or not self._may_have_element(blocked, key):
                 continue
-            if not waiter.command.is_stream_read:
-                self._start_attempt(waiter, self._candidate_keys(waiter, key))
+            if not blocked.command.is_stream_read:
+                self._start_attempt(blocked, self._candidate_keys(blocked, key))
                 return
-            self._start_attempt(waiter, (key,))
+            self._start_attempt(blocked, (key,))
 
-    def _candidate_keys(self, waiter: BlockedClient, key: bytes) -> Request:
-        """The keys that may have an element for a client; the key that changed first comes first."""
-        awaited = waiter.command.keys
-        if len(awaited) == 1:
-            return awaited
-        changed = [one for number, one in self._ready_keys if number == waiter.db_index]
-        candidates = dict.fromkeys([*changed, key, *awaited])
-        return tuple(
-            [one for one in candidates if one in awaited and self._may_have_element(waiter, one)]
-        )
+    def _candidate_keys(self, blocked: BlockedClient, ready_key: bytes) -> Request:
+        """Return the client's keys that may have an element, with the earliest changed key first.
 
-    def _may_have_element(self, waiter: BlockedClient, key: bytes) -> bool:
-        """Whether an attempt may succeed.
-
-        For a stream, only a new last id shows that there is a new entry: the attempts of consumers change the stream, too.
+        `ready_key` is the key that has triggered the attempt.
         """
-        if waiter.command.is_stream_read:
-            last_id = self._last_id_of(waiter, key)
-            if last_id is None and waiter.command.group is None:
-                return False  # the key does not exist: it may become a stream again
-            return key not in waiter.last_ids or last_id != waiter.last_ids[key]
-        return self._machine.type_of(waiter.db_index, key) == waiter.command.type_name
-
-    def _last_id_of(self, waiter: BlockedClient, key: bytes) -> bytes | None:
-        return self._machine.last_stream_id(waiter.db_index, key, waiter.command.group)
-
-    def _start_attempt(self, waiter: BlockedClient, keys: Request) -> None:
-        waiter.is_attempt_pending, waiter.attempted_keys = True, keys
-        due_ms = [(key, self._machine.key_expires_at_ms(waiter.db_index, key)) for key in keys]
-        waiter.expires_at_ms = {key: due for key, due in due_ms if due is not None}
-        slot = PopAttempt(
-            waiter, in_database(waiter.db_index, waiter.command.nonblocking_request(keys))
+        blocked_keys = blocked.command.keys
+        if len(blocked_keys) == 1:
+            return blocked_keys
+        changed_keys = [key for db_index, key in self._ready_keys if db_index == blocked.db_index]
+        candidates = dict.fromkeys([*changed_keys, ready_key, *blocked_keys])
+        return tuple(
+            [
+                key
+                for key in candidates
+                if key in blocked_keys and self._may_have_element(blocked, key)
+            ]
         )
-        slot.transform = partial(self._on_attempt_reply, waiter, slot.requests[0])
-        self._propose(slot)
 
-    def _on_attempt_reply(self, waiter: BlockedClient, request: Request, found: Reply) -> Reply:
-        """A full disk refuses no read: such an attempt is made again, without the log."""
-        if waiter.command.is_read_only and found in (DISK_FULL, DISKS_FULL, LOCAL_DISK_FULL):
-            self._after_read_barrier(partial(self._read_locally, waiter, request))
-            return found
-        return self._on_attempt_finished(waiter, found)
+    def _may_have_element(self, blocked: BlockedClient, key: bytes) -> bool:
+        """Return whether an attempt of this client on the key may succeed.
 
-    def _read_locally(self, waiter: BlockedClient, request: Request) -> None:
+        For a stream, only a new last id indicates a new entry, because the attempts of consumer
+        groups also modify the stream.
+        """
+        if blocked.command.is_stream_read:
+            last_id = self._last_id_of(blocked, key)
+            if last_id is None and blocked.command.group is None:
+                return False  # the key is missing; keep waiting until it is a stream again
+            return key not in blocked.last_ids or last_id != blocked.last_ids[key]
+        return self._machine.type_of(blocked.db_index, key) == blocked.command.type_name
+
+    def _last_id_of(self, blocked: BlockedClient, key: bytes) -> bytes | None:
+        """Return the last id of a stream for this client's command, or None if there is none."""
+        return self._machine.last_stream_id(blocked.db_index, key, blocked.command.group)
+
+    def _start_attempt(self, blocked: BlockedClient, keys: Request) -> None:
+        """Propose the non-blocking form of the client's command on the given keys.
+
+        The keys' expiry times are saved, in case the pop has to be undone.
+        """
+        blocked.is_attempt_pending, blocked.attempted_keys = True, keys
+        expiries = [(key, self._machine.key_expires_at_ms(blocked.db_index, key)) for key in keys]
+        blocked.expires_at_ms = {
+            key: expiry_ms for key, expiry_ms in expiries if expiry_ms is not None
+        }
+        attempt = PopAttempt(
+            blocked, in_database(blocked.db_index, blocked.command.nonblocking_request(keys))
+        )
+        attempt.transform = partial(self._on_attempt_reply, blocked, attempt.requests[0])
+        self._propose(attempt)
+
+    def _on_attempt_reply(self, blocked: BlockedClient, request: Request, reply: Reply) -> Reply:
+        """Handle an attempt's reply. If a full disk rejected a mere read, run it locally."""
+        if blocked.command.is_read_only and reply in (DISK_FULL, DISKS_FULL, LOCAL_DISK_FULL):
+            self._after_read_barrier(partial(self._read_locally, blocked, request))
+            return reply
+        return self._on_attempt_finished(blocked, reply)
+
+    def _read_locally(self, blocked: BlockedClient, request: Request) -> None:
+        """Execute a read-only attempt directly on the state machine, without a log entry."""
         machine = self._machine
         self._on_attempt_finished(
-            waiter, READ_TIMED_OUT if machine.is_restoring else machine.read(request, 0)
+            blocked, READ_TIMED_OUT if machine.is_restoring else machine.read(request, 0)
         )
 
-    def _on_attempt_finished(self, waiter: BlockedClient, found: Reply) -> Reply:
-        """An attempt has taken an element, found nothing, or failed."""
-        waiter.is_attempt_pending = False
-        if isinstance(found, ErrorReply) and (
-            is_retriable(found) or (found == UNKNOWN and waiter.command.is_read_only)
+    def _on_attempt_finished(self, blocked: BlockedClient, reply: Reply) -> Reply:
+        """Act on the result of an attempt, and return `reply` unchanged.
+
+        A retriable error schedules a retry. An element or any other error goes to the client; if
+        the client is gone, the pop is undone. After an empty result, the client gets its fallback
+        reply if it has one, attempts again if a key has changed meanwhile, or keeps waiting.
+        """
+        blocked.is_attempt_pending = False
+        if isinstance(reply, ErrorReply) and (
+            is_retriable(reply) or (reply == UNKNOWN and blocked.command.is_read_only)
         ):
-            if waiter.fallback_reply not in (None, NULL_ARRAY) and waiter.encoded_reply is None:
-                self.reply_and_unblock(waiter, waiter.fallback_reply)
-            # One alarm for all refusals: `retry_attempt` may start two attempts.
-            waiter.retry_timer.set_earlier(self.timers.now + _FAIRNESS_DELAY_US)
-            return found
-        if found is None or found is NULL_ARRAY:
-            for key in waiter.attempted_keys:
-                self._fairness_debts.pop((waiter.db_index, key), None)  # another node was faster
-        if waiter.command.is_stream_read:
-            waiter.last_ids = {key: self._last_id_of(waiter, key) for key in waiter.command.keys}
-        ready = [
-            key for key in waiter.changed_during_attempt if self._may_have_element(waiter, key)
+            if blocked.fallback_reply not in (None, NULL_ARRAY) and blocked.encoded_reply is None:
+                self.reply_and_unblock(blocked, blocked.fallback_reply)
+            # Use one timer for all rejections, because `retry_attempt` may start two attempts.
+            blocked.retry_timer.set_earlier(self.timers.now + _FAIRNESS_DELAY_US)
+            return reply
+        if reply is None or reply is NULL_ARRAY:
+            for key in blocked.attempted_keys:
+                self._fairness_debts.pop((blocked.db_index, key), None)  # another node won
+        if blocked.command.is_stream_read:
+            blocked.last_ids = {key: self._last_id_of(blocked, key) for key in blocked.command.keys}
+        ready_keys = [
+            key for key in blocked.changed_during_attempt if self._may_have_element(blocked, key)
         ]
-        waiter.changed_during_attempt = {}
-        if waiter.encoded_reply is not None:  # the client has disconnected
-            self._undo_pop(waiter, found)
-        elif found is not None and found != NULL_ARRAY:
-            if not waiter.command.is_stream_read:
-                self._record_pop(waiter.db_index, waiter.attempted_keys[0])
-            self.reply_and_unblock(waiter, waiter.command.to_client_reply(found))
-            # The attempt took from one key only, so the other keys may still have elements.
-            left = waiter.command.keys if isinstance(found, ErrorReply) else waiter.attempted_keys
-            for key in left if len(left) > 1 or isinstance(found, ErrorReply) else ():
-                self._offer_key(waiter.db_index, key)
-        elif waiter.fallback_reply is not None:
-            self.reply_and_unblock(waiter, waiter.fallback_reply)
-        elif ready:
-            self._start_attempt(waiter, tuple(ready))
+        blocked.changed_during_attempt = {}
+        if blocked.encoded_reply is not None:  # the client has disconnected
+            self._undo_pop(blocked, reply)
+        elif reply is not None and reply != NULL_ARRAY:
+            if not blocked.command.is_stream_read:
+                self._record_pop(blocked.db_index, blocked.attempted_keys[0])
+            self.reply_and_unblock(blocked, blocked.command.to_client_reply(reply))
+            # The attempt popped from at most one key, so the others may still have elements.
+            remaining_keys = (
+                blocked.command.keys if isinstance(reply, ErrorReply) else blocked.attempted_keys
+            )
+            for key in (
+                remaining_keys if len(remaining_keys) > 1 or isinstance(reply, ErrorReply) else ()
+            ):
+                self._offer_key(blocked.db_index, key)
+        elif blocked.fallback_reply is not None:
+            self.reply_and_unblock(blocked, blocked.fallback_reply)
+        elif ready_keys:
+            self._start_attempt(blocked, tuple(ready_keys))
         else:
-            waiter.client.schedule_flush()  # the client may have ended its input
-        return found
+            blocked.client.schedule_flush()  # the client may have half-closed meanwhile
+        return reply
 
-    def retry_attempt(self, waiter: BlockedClient) -> None:
-        """Offer the keys of a failed attempt again, to this client or the next one."""
+    def retry_attempt(self, blocked: BlockedClient) -> None:
+        """Retry after a rejected attempt: offer its keys again, to this client or the next one."""
         if (
-            waiter.fallback_reply is NULL_ARRAY
-        ):  # the client's time is up, but the element may be there
-            self._after_read_barrier(partial(self._time_out_unless_ready, waiter))
-        for key in waiter.attempted_keys:
-            self._start_next_attempt(waiter.db_index, key)
-        if waiter.encoded_reply is None:
-            waiter.client.schedule_flush()  # the client may have ended its input
+            blocked.fallback_reply is NULL_ARRAY
+        ):  # the client has timed out, but an element may be available
+            self._after_read_barrier(partial(self._time_out_unless_ready, blocked))
+        for key in blocked.attempted_keys:
+            self._start_next_attempt(blocked.db_index, key)
+        if blocked.encoded_reply is None:
+            blocked.client.schedule_flush()  # the client may have half-closed meanwhile
 
-    def _undo_pop(self, waiter: BlockedClient, found: Reply) -> None:
-        undo = waiter.command.undo_request(found)
+    def _undo_pop(self, blocked: BlockedClient, pop_reply: Reply) -> None:
+        """Push back the element in `pop_reply`, which was popped for a client that is gone.
+
+        The pop may have deleted the key, so its expiry is restored too (invariant 2).
+        """
+        undo = blocked.command.undo_request(pop_reply)
         if undo is None:
             return
-        due_ms = waiter.expires_at_ms.get(undo[1])
-        if due_ms is None:
-            self._propose_undo(waiter.db_index, undo, undo)
+        expires_at_ms = blocked.expires_at_ms.get(undo[1])
+        if expires_at_ms is None:
+            self._propose_undo(blocked.db_index, undo, undo)
         else:
-            restore = undo_with_expiry(undo, due_ms, self._machine.command_level)
-            self._propose_undo(waiter.db_index, restore, undo)
+            undo_and_expire = undo_with_expiry(undo, expires_at_ms, self._machine.command_level)
+            self._propose_undo(blocked.db_index, undo_and_expire, undo)
 
-    def _propose_undo(self, number: int, request: Request, plain: Request) -> None:
-        """Put an element back, with the expiry of its key if that is possible; repeat this until a leader has done it."""
+    def _propose_undo(self, db_index: int, request: Request, plain_push: Request) -> None:
+        """Propose a request that pushes an element back, and retry until a leader has applied it.
 
-        def decided(reply: Reply, *, is_passed_on: bool = False) -> Reply:
-            if reply == BUSY_KEY:  # the key exists, and has its own expiry
-                self._propose_undo(number, plain, plain)
-            elif is_moved(reply) and not is_passed_on:  # the group has divided since the attempt
+        `request` may also recreate the key with its expiry. If the key exists by then, `plain_push`
+        is proposed instead.
+        """
+
+        def on_reply(reply: Reply, *, was_proxied: bool = False) -> Reply:
+            if reply == BUSY_KEY:  # the key exists again, with its own expiry
+                self._propose_undo(db_index, plain_push, plain_push)
+            elif is_moved(reply) and not was_proxied:  # the shard has split since the attempt
                 self._shard_manager.proxy.submit_internal_write(
-                    slot.requests[0], partial(decided, is_passed_on=True)
+                    write.requests[0], partial(on_reply, was_proxied=True)
                 )
             elif isinstance(reply, ErrorReply) and (is_retriable(reply) or is_moved(reply)):
-                again = partial(self._propose_undo, number, request, plain)
-                self.timers.call_in(_FAIRNESS_DELAY_US, again)
+                retry = partial(self._propose_undo, db_index, request, plain_push)
+                self.timers.call_in(_FAIRNESS_DELAY_US, retry)
             return reply
 
-        slot = PendingWrite(InternalRequester(), [in_database(number, request)], FAR_FUTURE_US)
-        slot.transform = decided
-        self._propose(slot)
+        write = PendingWrite(InternalRequester(), [in_database(db_index, request)], FAR_FUTURE_US)
+        write.transform = on_reply
+        self._propose(write)
 
-    def _record_pop(self, number: int, key: bytes) -> None:
+    def _record_pop(self, db_index: int, key: bytes) -> None:
+        """Record a local pop, and start counting other nodes' empty attempts on the key."""
         if len(self._fairness_debts) >= _FAIRNESS_KEYS_MAX:
             self._fairness_debts.clear()
-        self._fairness_debts[number, key] = 0
+        self._fairness_debts[db_index, key] = 0
 
-    def _propose(self, slot: PendingWrite) -> None:
-        self._batches.add(slot, encode_requests(slot.requests), may_grow=False)
+    def _propose(self, write: PendingWrite) -> None:
+        """Add an internal write to the next batch for the log."""
+        self._batches.add(write, encode_requests(write.requests), may_grow=False)

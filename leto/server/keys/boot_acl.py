@@ -1,12 +1,13 @@
-"""The users by which a restarted node judges its clients until it knows a leader.
+"""The provisional ACL users of a restarted node, which apply until it knows a leader.
 
-After a restart, a node does not know how much of its log is committed. Without a majority it never
-learns that. The users of its snapshot may be outdated: the log has the later changes. So the node adds
-all changes of users in its log to the users of its snapshot, committed or not. These are the users that
-`RAFT RECOVER` on this node would make true. Until the node has found them, it answers LOADING.
+After a restart, a node does not know how much of its log is committed, and without a quorum it
+never finds out. The users in its snapshot may be stale, because later changes are in the log. So
+the node applies all user changes in its log, committed or not, to a copy of the snapshot's users.
+These are the users that `RAFT RECOVER` on this node would produce. Until the log has been scanned,
+clients get LOADING.
 
-Responsible for finding these changes, and for the moment from which the state machine's own users count:
-the node knows a leader, and has applied the entries in which it found changes.
+The node switches to the state machine's users once it knows a leader and has applied the entries
+that contain those changes.
 """
 
 from collections.abc import Iterator
@@ -28,26 +29,26 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL_US: Final = 10_000
 _CHANGE_USERS_MARKER: Final = b"\r\n" + CHANGE_USERS + b"\r\n"
-_BYTES_PER_STEP: Final = 4 << 20  # to search them takes a millisecond
+_BYTES_PER_STEP: Final = 4 << 20  # scanning this much takes about a millisecond
 
 
 class BootAcl:
-    """The users of the snapshot, with the changes that the node's own log holds."""
+    """The users from the snapshot, updated with the changes in this node's own log."""
 
     def __init__(
         self,
         host: Host,
         access_control: AccessControl,
         users: Users,
-        consensus: ClusterView,
+        cluster_view: ClusterView,
         restored: Restored,
     ) -> None:
         self._access_control = access_control
-        self._raft = consensus.raft
-        self._users = users  # the state machine's
-        mark = restored.snapshot
-        self._snapshot_index: Index = 0 if mark is None else mark.last_included.index
-        self._changes: list[tuple[Index, Request]] = []  # until the node admits clients
+        self._raft = cluster_view.raft
+        self._users = users  # the state machine's users
+        snapshot = restored.snapshot
+        self._snapshot_index: Index = 0 if snapshot is None else snapshot.last_included.index
+        self._changes: list[tuple[Index, Request]] = []  # found by `scan_log`, not yet used
         self._last_change_index: Index = 0
         self._has_scanned_log = False
         self._has_admitted = False
@@ -55,7 +56,7 @@ class BootAcl:
         self._poll_timer = Timer(host.timers, self._on_poll_timer)
 
     def scan_log(self, entries: tuple[Entry, ...]) -> Steps[None]:
-        """Search the log for changes of users, a part in each step. Then admit clients."""
+        """Scan the log for user changes, yielding every few megabytes; then admit clients."""
         searched_bytes = 0
         for entry in entries:
             if isinstance(entry.payload, Command):
@@ -70,42 +71,45 @@ class BootAcl:
         self._admit_clients_if_ready()
 
     def on_restored(self) -> None:
-        """The state machine has been restored from a snapshot: it has its users in the next turn."""
+        """Try to admit clients in the next turn, when the snapshot's users are available."""
         self._timers.call_in(0, self._admit_clients_if_ready)
 
     @property
     def _is_caught_up(self) -> bool:
-        """Whether the state machine's users count from now on."""
+        """True if a leader is known and all user changes that the scan found have been applied."""
         raft = self._raft
-        # A later leader may have cut off the last changes: the node does not wait for them.
-        until = min(self._last_change_index, raft.last_log.index)
-        return raft.leader is not None and raft.last_applied >= until
+        # A later leader may have truncated the last changes, so do not wait for them.
+        required_index = min(self._last_change_index, raft.last_log.index)
+        return raft.leader is not None and raft.last_applied >= required_index
 
     def _admit_clients_if_ready(self) -> None:
-        """Admit clients, unless the log or the snapshot has yet to be read."""
-        applied = self._raft.last_applied
-        if self._has_admitted or not self._has_scanned_log or applied < self._snapshot_index:
+        """Start admitting clients once the log is scanned and the snapshot is restored.
+
+        If the log has unapplied user changes, install provisional users that include them.
+        """
+        last_applied = self._raft.last_applied
+        if self._has_admitted or not self._has_scanned_log or last_applied < self._snapshot_index:
             return
         self._has_admitted = True
-        found, self._changes = self._changes, []
-        changes = [change for index, change in found if index > applied]
-        self._last_change_index = found[-1][0] if found else 0
-        if changes and not self._is_caught_up:
+        indexed_changes, self._changes = self._changes, []
+        unapplied_changes = [change for index, change in indexed_changes if index > last_applied]
+        self._last_change_index = indexed_changes[-1][0] if indexed_changes else 0
+        if unapplied_changes and not self._is_caught_up:
             users = self._users.copy()
-            for change in changes:
+            for change in unapplied_changes:
                 users.change(change)
             self._access_control.use_users(users, is_boot_acl=True)
             self._poll_timer.set_in(_POLL_INTERVAL_US)
         self._access_control.start_admitting_clients()
 
     def switch_if_caught_up(self) -> None:
-        """Let the state machine's users count, if they do by now."""
+        """Switch from the provisional to the state machine's users if the node has caught up."""
         if self._poll_timer.deadline is not None and self._is_caught_up:
             self._poll_timer.set(None)
             self._access_control.use_users(self._users)
 
     def _on_poll_timer(self) -> None:
-        """Judge all connections again once the state machine's users count."""
+        """Try to switch to the state machine's users; after the switch, recheck all connections."""
         self._poll_timer.set_in(_POLL_INTERVAL_US)
         self.switch_if_caught_up()
         if self._poll_timer.deadline is None:
@@ -113,8 +117,8 @@ class BootAcl:
 
 
 def _user_changes_in(data: bytes) -> Iterator[Request]:
-    """The changes of users in an entry of the log, as `Users.change` takes them."""
-    for _life, _number, start, end in batch_spans(data):
+    """Yield the user changes in a log entry's data, in the form that `Users.change` accepts."""
+    for _incarnation, _batch_id, start, end in batch_spans(data):
         for request in decode_requests(data, start, end):
             command = unwrap_envelope(request)
             if request is not command and command[0] == CHANGE_USERS:

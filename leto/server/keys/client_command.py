@@ -1,6 +1,6 @@
-"""CLIENT TRACKING, CACHING, PAUSE and UNBLOCK: the subcommands that need keys.
+"""The CLIENT subcommands that involve keys: TRACKING, CACHING, PAUSE, UNBLOCK and related ones.
 
-Responsible for reading their arguments. `tracking`, `gate` and `waiting` carry them out, and
+This module parses their arguments; `tracking`, `interceptors` and `blocked_clients` do the work.
 `leto.server.clients.client_command` serves all other subcommands.
 """
 
@@ -32,7 +32,7 @@ def client(
     connection: ClientConnection,
     request: Request,
 ) -> Reply:
-    """CLIENT subcommand [argument ...]."""
+    """Execute a CLIENT subcommand, delegating those that involve no keys, and return its reply."""
     match request[1].upper(), request[2:]:
         case b"UNBLOCK", (client_id, *reason) if len(reason) <= 1:
             return _unblock(clients, client_id, *reason)
@@ -45,154 +45,169 @@ def client(
             return -1 if connection.tracking is None else connection.tracking.redirect_client_id
         case b"TRACKINGINFO", ():
             return _tracking_info(connection.tracking)
-        case b"TRACKING", (switch, *words):
-            return _set_tracking(clients, connection, switch, words)
-        case b"CACHING", (answer,):
-            return _set_caching(connection.tracking, answer)
+        case b"TRACKING", (switch, *options):
+            return _set_tracking(clients, connection, switch, options)
+        case b"CACHING", (choice,):
+            return _set_caching(connection.tracking, choice)
         case ((b"CACHING" | b"PAUSE" | b"TRACKING" | b"UNBLOCK" | b"UNPAUSE"), _):
             return help_or_error(request)
     return client_command.client(clients, access, connection, request)
 
 
 def _set_tracking(
-    clients: KeyValueClientTable, connection: ClientConnection, switch: bytes, words: list[bytes]
+    clients: KeyValueClientTable, connection: ClientConnection, switch: bytes, options: list[bytes]
 ) -> Reply:
-    """TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
-    wanted = _parse_tracking_options(clients, words)
-    if isinstance(wanted, ErrorReply):
-        return wanted
+    """Serve CLIENT TRACKING ON or OFF. Enabling it again keeps the tracked keys and prefixes."""
+    requested = _parse_tracking_options(clients, options)
+    if isinstance(requested, ErrorReply):
+        return requested
     if switch.upper() == b"OFF":
         clients.tracking.disable(connection)
         return OK
     if switch.upper() != b"ON":
         return errors.SYNTAX
-    rejection = _check_tracking_options(connection.tracking, wanted)
+    rejection = _check_tracking_options(connection.tracking, requested)
     if rejection is not None:
         return ErrorReply(f"ERR {rejection}")
-    old = connection.tracking
-    if wanted.is_broadcast:
-        wanted.prefixes = {**(old.prefixes if old else {}), **(wanted.prefixes or {b"": None})}
-    if old is not None:
-        wanted.keys = old.keys
-    clients.tracking.enable(connection, wanted)
+    current = connection.tracking
+    if requested.is_broadcast:
+        requested.prefixes = {
+            **(current.prefixes if current else {}),
+            **(requested.prefixes or {b"": None}),
+        }
+    if current is not None:
+        requested.keys = current.keys
+    clients.tracking.enable(connection, requested)
     return OK
 
 
 def _parse_tracking_options(
-    clients: KeyValueClientTable, words: list[bytes]
+    clients: KeyValueClientTable, options: list[bytes]
 ) -> TrackingState | ErrorReply:
-    wanted = TrackingState()
-    rest = iter(words)
-    for word in rest:
-        match word.upper():
-            case b"REDIRECT" if (text := next(rest, None)) is not None:
-                if wanted.redirect_client_id:
+    """Parse the options of CLIENT TRACKING into a new state, or return an error reply."""
+    requested = TrackingState()
+    remaining = iter(options)
+    for option in remaining:
+        match option.upper():
+            case b"REDIRECT" if (text := next(remaining, None)) is not None:
+                if requested.redirect_client_id:
                     return ErrorReply("ERR A client can only redirect to a single other client")
-                number = parse_integer(text)
-                if number is None:
+                client_id = parse_integer(text)
+                if client_id is None:
                     return errors.NOT_AN_INTEGER
-                if ConnectionId(number) not in clients.connected:
+                if ConnectionId(client_id) not in clients.connected:
                     return ErrorReply("ERR The client ID you want redirect to does not exist")
-                wanted.redirect_client_id = number
-            case b"PREFIX" if (prefix := next(rest, None)) is not None:
-                wanted.prefixes[prefix] = None
+                requested.redirect_client_id = client_id
+            case b"PREFIX" if (prefix := next(remaining, None)) is not None:
+                requested.prefixes[prefix] = None
             case b"BCAST":
-                wanted.is_broadcast = True
+                requested.is_broadcast = True
             case b"OPTIN":
-                wanted.is_opt_in = True
+                requested.is_opt_in = True
             case b"OPTOUT":
-                wanted.is_opt_out = True
+                requested.is_opt_out = True
             case b"NOLOOP":
-                wanted.is_noloop = True
+                requested.is_noloop = True
             case _:
                 return errors.SYNTAX
-    return wanted
+    return requested
 
 
-def _check_tracking_options(old: TrackingState | None, wanted: TrackingState) -> str | None:
-    """Why a client cannot have that, beside what it has."""
-    if wanted.prefixes and not wanted.is_broadcast:
+def _check_tracking_options(current: TrackingState | None, requested: TrackingState) -> str | None:
+    """Return the error text if the requested options conflict, or None if they are valid.
+
+    They may conflict with each other, or with the client's `current` tracking state.
+    """
+    if requested.prefixes and not requested.is_broadcast:
         return "PREFIX option requires BCAST mode to be enabled"
-    if old is not None and old.is_broadcast != wanted.is_broadcast:
+    if current is not None and current.is_broadcast != requested.is_broadcast:
         return _MODE_SWITCH_ERROR.format("BCAST mode on/off")
-    if wanted.is_broadcast and (wanted.is_opt_in or wanted.is_opt_out):
+    if requested.is_broadcast and (requested.is_opt_in or requested.is_opt_out):
         return "OPTIN and OPTOUT are not compatible with BCAST"
-    if wanted.is_opt_in and wanted.is_opt_out:
+    if requested.is_opt_in and requested.is_opt_out:
         return "You can't specify both OPTIN mode and OPTOUT mode"
-    if old is not None and (
-        (wanted.is_opt_in and old.is_opt_out) or (wanted.is_opt_out and old.is_opt_in)
+    if current is not None and (
+        (requested.is_opt_in and current.is_opt_out) or (requested.is_opt_out and current.is_opt_in)
     ):
         return _MODE_SWITCH_ERROR.format("OPTIN/OPTOUT mode")
-    given = list(wanted.prefixes)
-    for number, prefix in enumerate(given):
-        others = {"an existing": old.prefixes if old else (), "another provided": given[:number]}
-        for kind, prefixes in others.items():
+    new_prefixes = list(requested.prefixes)
+    for position, prefix in enumerate(new_prefixes):
+        prefixes_by_origin = {
+            "an existing": current.prefixes if current else (),
+            "another provided": new_prefixes[:position],
+        }
+        for origin, prefixes in prefixes_by_origin.items():
             for other in prefixes:
                 if prefix != other and (prefix.startswith(other) or other.startswith(prefix)):
-                    pair = (prefix, other) if kind == "an existing" else (other, prefix)
-                    first, second = [one.decode("utf-8", "surrogateescape") for one in pair]
+                    pair = (prefix, other) if origin == "an existing" else (other, prefix)
+                    first, second = [
+                        raw_prefix.decode("utf-8", "surrogateescape") for raw_prefix in pair
+                    ]
                     return (
-                        f"Prefix '{first}' overlaps with {kind} prefix '{second}'."
+                        f"Prefix '{first}' overlaps with {origin} prefix '{second}'."
                         " Prefixes for a single client must not overlap."
                     )
     return None
 
 
-def _set_caching(tracked: TrackingState | None, answer: bytes) -> Reply:
-    """CACHING YES | NO: the next command is not like the others."""
-    if tracked is None:
+def _set_caching(tracking: TrackingState | None, choice: bytes) -> Reply:
+    """Serve CLIENT CACHING YES or NO, which overrides OPTIN or OPTOUT for the next command."""
+    if tracking is None:
         return _CACHING_NEEDS_TRACKING
-    modes = {b"YES": (tracked.is_opt_in, "OPTIN"), b"NO": (tracked.is_opt_out, "OPTOUT")}
-    if answer.upper() not in modes:
+    modes = {b"YES": (tracking.is_opt_in, "OPTIN"), b"NO": (tracking.is_opt_out, "OPTOUT")}
+    if choice.upper() not in modes:
         return errors.SYNTAX
-    is_possible, mode = modes[answer.upper()]
-    if not is_possible:
-        word = answer.decode().upper()
+    is_mode_active, mode = modes[choice.upper()]
+    if not is_mode_active:
+        choice_text = choice.decode().upper()
         return ErrorReply(
-            f"ERR CLIENT CACHING {word} is only valid when tracking is enabled in {mode} mode."
+            f"ERR CLIENT CACHING {choice_text} is only valid when tracking is enabled in {mode} mode."
         )
-    tracked.has_caching_override = True
+    tracking.has_caching_override = True
     return OK
 
 
-def _tracking_info(tracked: TrackingState | None) -> Reply:
-    if tracked is None:
+def _tracking_info(tracking: TrackingState | None) -> Reply:
+    """Build the reply to CLIENT TRACKINGINFO."""
+    if tracking is None:
         return MapReply.of({b"flags": SetReply((b"off",)), b"redirect": -1, b"prefixes": ()})
     flags = {
         b"on": True,
-        b"bcast": tracked.is_broadcast,
-        b"optin": tracked.is_opt_in,
-        b"caching-yes": tracked.is_opt_in and tracked.has_caching_override,
-        b"optout": tracked.is_opt_out,
-        b"caching-no": tracked.is_opt_out and tracked.has_caching_override,
-        b"noloop": tracked.is_noloop,
-        b"broken_redirect": tracked.is_redirect_broken,
+        b"bcast": tracking.is_broadcast,
+        b"optin": tracking.is_opt_in,
+        b"caching-yes": tracking.is_opt_in and tracking.has_caching_override,
+        b"optout": tracking.is_opt_out,
+        b"caching-no": tracking.is_opt_out and tracking.has_caching_override,
+        b"noloop": tracking.is_noloop,
+        b"broken_redirect": tracking.is_redirect_broken,
     }
     return MapReply.of(
         {
-            b"flags": SetReply(tuple([flag for flag, is_so in flags.items() if is_so])),
-            b"redirect": tracked.redirect_client_id,
-            b"prefixes": tuple(tracked.prefixes),
+            b"flags": SetReply(tuple([flag for flag, is_set in flags.items() if is_set])),
+            b"redirect": tracking.redirect_client_id,
+            b"prefixes": tuple(tracking.prefixes),
         }
     )
 
 
 def _unblock(clients: KeyValueClientTable, client_id: bytes, reason: bytes = b"TIMEOUT") -> Reply:
-    number = parse_integer(client_id)
+    """Serve CLIENT UNBLOCK: return 1 if the client with that id was blocked, and otherwise 0."""
+    parsed_id = parse_integer(client_id)
     if reason.upper() not in {b"TIMEOUT", b"ERROR"}:
         return ErrorReply("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    if number is None:
+    if parsed_id is None:
         return errors.NOT_AN_INTEGER
-    other = clients.connected.get(ConnectionId(number))
-    if other is None or other.blocked is None:
+    target = clients.connected.get(ConnectionId(parsed_id))
+    if target is None or target.blocked is None:
         return 0
-    other.blocked.unblock(NULL_ARRAY if reason.upper() == b"TIMEOUT" else UNBLOCKED)
+    target.blocked.unblock(NULL_ARRAY if reason.upper() == b"TIMEOUT" else UNBLOCKED)
     return 1
 
 
 def _pause(
     clients: KeyValueClientTable, connection: ClientConnection, timeout: bytes, mode: bytes = b"ALL"
 ) -> Reply:
+    """Serve CLIENT PAUSE: suspend all commands, or only writes, for `timeout` milliseconds."""
     if mode.upper() not in {b"WRITE", b"ALL"}:
         return ErrorReply("ERR CLIENT PAUSE mode must be WRITE or ALL")
     timeout_ms = parse_integer(timeout)

@@ -1,10 +1,10 @@
-"""CONFIG SET for the whole cluster.
+"""CONFIG SET for settings that apply to the whole cluster.
 
-Responsible for changes that go through the log, so that all nodes use them, also those that join later.
-`leto.server.admin.config_command` changes the settings of one node.
+These changes are replicated through the log, so that all nodes use them, including nodes that join
+later. `leto.server.admin.config_command` changes the settings of a single node.
 
-Invariant: a change of `notify-keyspace-events` or `maxmemory` that was answered with OK survives a restart. If the log cannot take
-it, the change is refused.
+Invariant: an acknowledged change of `notify-keyspace-events` or `maxmemory` survives a restart. If
+the change cannot be written to the log, it is rejected.
 """
 
 from collections.abc import Sequence
@@ -27,12 +27,12 @@ from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
 
 _REQUIREPASS: Final = b"requirepass"
-_SETTINGS_LEVEL: Final = 3  # nodes with this command level know settings in the log
+_SETTINGS_LEVEL: Final = 3  # the command level that introduced replicated settings
 
 
 @attrs.define(eq=False)
 class ClusterConfig:
-    """Serves CONFIG, and uses the settings that the log has for all nodes."""
+    """The handler of CONFIG on a key-value node, which also applies the replicated settings."""
 
     _status: ServerStatus
     _machine: KeyValueMachine
@@ -42,29 +42,33 @@ class ClusterConfig:
     _acl: AclCommands
 
     def on_settings_changed(self) -> None:
-        """The settings in the state machine have changed."""
-        self._timers.call_in(0, self._apply_stored_settings)  # not in the middle of an entry
+        """Schedule applying the replicated settings, which have changed in the state machine."""
+        self._timers.call_in(0, self._apply_stored_settings)  # not while an entry is being applied
 
     def _apply_stored_settings(self) -> None:
+        """Apply every replicated setting to this node's runtime configuration."""
         for setting in self._machine.settings.items():
             changes = parse_config_changes(self._status, setting)
-            if not isinstance(changes, ErrorReply):  # a later release may have added a setting
+            if not isinstance(changes, ErrorReply):  # skip settings from a later release
                 changes.apply(self._status)
 
     def serve_config(self, connection: ClientConnection, request: Request) -> None:
-        """Serve CONFIG."""
-        words = request[2:]
-        match request[1].upper(), words:
+        """Serve CONFIG. SET may be replicated; all other subcommands are local."""
+        args = request[2:]
+        match request[1].upper(), args:
             case b"SET", (_, _, *_):
-                self._serve_config_set(connection, words)
+                self._serve_config_set(connection, args)
             case _:
                 connection.reply(config_reply(self._status, request))
 
     def control_commands_for_transaction(
         self, commands: Sequence[CheckedRequest]
     ) -> list[Request] | ErrorReply:
-        """What a transaction's entry has to hold for its CONFIG SETs, or why the log cannot take that."""
-        asked: list[Request] = []
+        """Return the control commands that replicate a transaction's CONFIG SETs.
+
+        Return an error instead if a change must be persisted but cannot be replicated now.
+        """
+        control_commands: list[Request] = []
         for command, request in commands:
             if isinstance(command, ErrorReply) or not is_config_set(command, request):
                 continue
@@ -73,17 +77,22 @@ class ClusterConfig:
                 continue
             rejection = self._check_can_replicate()
             if rejection is None:
-                asked.append(_to_control_command(changes))
+                control_commands.append(_to_control_command(changes))
             elif changes.must_persist:
                 return rejection
-        return asked
+        return control_commands
 
-    def _serve_config_set(self, connection: ClientConnection, words: Request) -> None:
-        pairs = list(zip(words[::2], words[1::2], strict=False))
+    def _serve_config_set(self, connection: ClientConnection, args: Request) -> None:
+        """Serve CONFIG SET: replicate cluster-wide settings, and apply the others locally.
+
+        `requirepass` is split off and becomes an ACL change, whose result is then the reply. Tuning
+        parameters that cannot be replicated now are applied only locally.
+        """
+        pairs = list(zip(args[::2], args[1::2], strict=False))
         passwords = [value for name, value in pairs if name.lower() == _REQUIREPASS]
-        if len(passwords) == 1 and len(words) % 2 == 0:
-            words = tuple([w for pair in pairs if pair[0].lower() != _REQUIREPASS for w in pair])
-        changes = parse_config_changes(self._status, words)
+        if len(passwords) == 1 and len(args) % 2 == 0:
+            args = tuple([arg for pair in pairs if pair[0].lower() != _REQUIREPASS for arg in pair])
+        changes = parse_config_changes(self._status, args)
         if isinstance(changes, ErrorReply):
             connection.reply(changes)
             return
@@ -91,31 +100,33 @@ class ClusterConfig:
         if rejection is not None and changes.must_persist:
             connection.reply(rejection)
             return
-        is_shared = bool(changes.cluster_wide) and rejection is None
-        asked = _to_control_command(changes)
+        should_replicate = bool(changes.cluster_wide) and rejection is None
+        control_request = _to_control_command(changes)
 
-        def adopt(reply: Reply) -> Reply:
+        def apply_on_success(reply: Reply) -> Reply:
             if not isinstance(reply, ErrorReply):
                 changes.apply(self._status)
             return reply
 
         if len(passwords) == 1:
             changes.apply(self._status)
-            if is_shared:
-                self._router.submit_internal_write(asked)
+            if should_replicate:
+                self._router.submit_internal_write(control_request)
             self._acl.set_password(connection, passwords[0])
-        elif is_shared:
-            self._router.submit(connection, asked, adopt, is_write=True, force_forward=True)
+        elif should_replicate:
+            self._router.submit(
+                connection, control_request, apply_on_success, is_write=True, force_forward=True
+            )
         else:
-            connection.reply(adopt(OK))
+            connection.reply(apply_on_success(OK))
 
     def _check_can_replicate(self) -> ErrorReply | None:
-        """Why the log cannot take a change of settings now, or None."""
-        consensus, machine = self._status.cluster_view, self._machine
+        """Return the error if a settings change cannot be written to the log now, or else None."""
+        cluster_view, machine = self._status.cluster_view, self._machine
         rejection = self._admission.check_write(force_forward=True)
-        if rejection is not None or consensus is None:
+        if rejection is not None or cluster_view is None:
             return rejection or errors.LOADING
-        if consensus.target_level(machine, machine.command_level) < _SETTINGS_LEVEL:
+        if cluster_view.target_level(machine, machine.command_level) < _SETTINGS_LEVEL:
             return (
                 errors.needs_raft_upgrade("config set")
                 if self._admission.is_level_known
@@ -125,6 +136,7 @@ class ClusterConfig:
 
 
 def _to_control_command(changes: ConfigChanges) -> Request:
+    """Build the control command that replicates the cluster-wide part of the changes."""
     return control_command(
-        CHANGE_SETTINGS, *[word for setting in changes.cluster_wide.items() for word in setting]
+        CHANGE_SETTINGS, *[arg for setting in changes.cluster_wide.items() for arg in setting]
     )

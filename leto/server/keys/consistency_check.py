@@ -1,16 +1,14 @@
-"""Compares the data of all nodes, and repairs a node whose data differs.
+"""The consistency check, which compares the data of all nodes and repairs a diverged node.
 
-An entry of the log starts a comparison. When a node applies that entry, it freezes its content, computes digests of it in
-small steps, and sends them to the leader. If a node differs from a majority, the leader names the first keys that differ, and
-starts a second comparison. If the node still differs, it stops serving clients, and hands over if it leads. At the next
-comparison it copies the content of another node before it applies later entries.
-
-Responsible for starting comparisons, for judging their results, and for the repair. `leto.kv.storage.frozen_state` computes the
-digests.
+The leader starts a check with a log entry. When a node applies that entry, it freezes its state,
+computes digests of it incrementally (`leto.kv.storage.frozen_state`), and sends them to the leader.
+If a node differs from a majority, the leader reports the first differing keys and starts a second
+check. If the node still differs, it stops serving clients, and transfers leadership if it is the
+leader. In the next check, it copies another node's state before it applies any later entry.
 
 Invariants:
-    1. A node copies the content that another node had at the entry that both have applied last.
-    2. Two nodes against one are a majority. With one against one, only the operator can decide.
+    1. A node under repair copies the state that its source had at the same log entry.
+    2. Only a majority of the voters can declare a node wrong. In a tie, the operator must decide.
 """
 
 from __future__ import annotations
@@ -43,40 +41,41 @@ if TYPE_CHECKING:
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
-_FIRST_CHECK_DELAY_US: Final = 600_000_000  # of a term: an upgrade ends with one
+_FIRST_CHECK_DELAY_US: Final = 600_000_000  # after an election; each upgrade ends with one
 _CHECK_INTERVAL_US: Final = 86_400_000_000
 _SHORT_DELAY_US: Final = 1_000_000
-_STEP_INTERVAL_US: Final = 10_000  # between two steps, of some 2 ms
+_STEP_INTERVAL_US: Final = 10_000  # between digest steps, which take about 2 ms each
 _REPLY_TIMEOUT_US: Final = 3_000_000
-_CHECK_TIMEOUT_US: Final = 600_000_000  # with nodes that hold much
+_CHECK_TIMEOUT_US: Final = 600_000_000  # long enough for a large data set
 _CHUNK_BYTES: Final = 256 * 1024
 _CHUNK_TIMEOUT_US: Final = 2_000_000
 _TRIES_MAX: Final = 30
-_REPORTED_KEYS_MAX: Final = 5  # of the keys that differ
-_DIVERGENCE_THRESHOLD: Final = 2  # times that a node may differ, and go on
+_REPORTED_KEYS_MAX: Final = 5  # differing keys in a result
+_DIVERGENCE_THRESHOLD: Final = 2  # consecutive failed checks after which a node stops serving
 
 _STILL_RUNNING: Final = Simple("Comparing: `leto status` and INFO will tell the result")
 
 
-def _parse_key_digest(said: Reply) -> Iterator[KeyDigest]:
-    match said:
-        case (int(number), bytes(key), bytes(digest)):
-            yield number, key, digest
+def _parse_key_digest(fields: Reply) -> Iterator[KeyDigest]:
+    """Yield the `(db_index, key, digest)` that `fields` encodes, or nothing if it is malformed."""
+    match fields:
+        case (int(db_index), bytes(key), bytes(digest)):
+            yield db_index, key, digest
 
 
 @attrs.define
 class _CheckRound:
-    """A comparison, at the leader."""
+    """The leader's state for one running check."""
 
     check_id: int
-    awaited_nodes: set[NodeId]  # only compared, never iterated
+    awaited_nodes: set[NodeId]  # only compared, never iterated, so it is deterministic
     digests: dict[NodeId, bytes] = attrs.field(factory=dict)
-    # The node, and the part whose keys the leader has asked for.
+    # The node and the part of the keyspace whose key digests the leader has requested.
     keys_request: tuple[NodeId, int] | None = None
 
 
 class ConsistencyCheck:
-    """What this node does in comparisons: as the leader, and as a node that is compared."""
+    """This node's role in consistency checks: as the leader, and as a node that is checked."""
 
     def __init__(
         self,
@@ -100,102 +99,118 @@ class ConsistencyCheck:
         self._start_timer = Timer(timers, lambda: self.start(lambda _: None))
         self._reply_timer = Timer(timers, lambda: self._reply_to_all(_STILL_RUNNING))
         self._evaluation_timer = Timer(timers, self._evaluate_digests)
-        # The frozen content of this node, and the pieces that another node copies.
+        # The id of the latest check, with the state that this node froze for it.
         self._frozen_state: tuple[int, FrozenState] | None = None
-        self._outgoing_chunks: tuple[int, Iterator[bytes]] | None = None  # the next one's number
+        # For a peer's repair: the index of the next chunk, and the remaining chunks.
+        self._outgoing_chunks: tuple[int, Iterator[bytes]] | None = None
         self._release_timer = Timer(timers, self._release_frozen_state)
         self._digest_steps: Steps[None] | None = None
         self._step_timer = Timer(timers, self._run_digest_step)
-        # The pieces that this node copies.
+        # The state of this node's own repair.
         self._received_chunk: bytes | None = None
-        self._awaited_chunk = (0, 0)  # the comparison, and the number
+        self._awaited_chunk = (0, 0)  # the check id and the chunk index
         self._chunk_timer = Timer(timers, self._on_chunk_timeout)
         self._tries = 0
         machine.set_consistency_check_hook(self._on_check_applied)
 
     def _has_diverged(self, result: CheckResult) -> bool:
-        """Whether this node certainly differs from a majority, and must not serve clients."""
-        difference = result.find_diverged_node(self._identity.node_id)
-        has_differed = (
-            difference is not None and difference.consecutive_count >= _DIVERGENCE_THRESHOLD
+        """Return whether this node has repeatedly differed from a majority, and must not serve."""
+        own_record = result.find_diverged_node(self._identity.node_id)
+        has_reached_threshold = (
+            own_record is not None and own_record.consecutive_count >= _DIVERGENCE_THRESHOLD
         )
-        return result.has_majority and has_differed
+        return result.has_majority and has_reached_threshold
 
-    # --- when --------------------------------------------------------------------------
+    # --- starting a check ---
 
     def on_role_change(self) -> None:
-        """The leader has changed: start comparisons here if this node leads now."""
+        """Abort any running check after a role change; on a leader, schedule the next one.
+
+        The next check comes soon if the last one found a difference.
+        """
         self._round = None
         self._evaluation_timer.set(None)
         self._reply_to_all(errors.NO_LEADER)
         has_differences = self._status.last_check_result is not None and bool(
             self._status.last_check_result.diverged_nodes
         )
-        after_us = _SHORT_DELAY_US if has_differences else _FIRST_CHECK_DELAY_US
+        delay_us = _SHORT_DELAY_US if has_differences else _FIRST_CHECK_DELAY_US
         self._start_timer.set(None)
         if self._raft_driver.is_leading:
-            self._start_timer.set_in(after_us)
+            self._start_timer.set_in(delay_us)
 
-    def start(self, answer: ReplyCallback) -> None:
-        """Start a comparison; answer with its result, or after a while that it takes longer."""
+    def start(self, on_reply: ReplyCallback) -> None:
+        """Start a check, or join the running one, and pass its result to `on_reply`.
+
+        If the check takes more than a few seconds, `on_reply` gets a "still running" status
+        instead. The check's log entry names the nodes that must repair themselves.
+        """
         if not self._log.log_clock.is_leading:
             self._start_timer.set_in(_SHORT_DELAY_US)
-            answer(errors.LOADING)
+            on_reply(errors.LOADING)
             return
         if self._machine.command_level < SCRIPT_EFFECTS_LEVEL:
             self._start_timer.set_in(_FIRST_CHECK_DELAY_US)
-            answer(
+            on_reply(
                 ErrorReply(
                     "ERR nodes compare after RAFT UPGRADE, which needs every node to run this release"
                 )
             )
             return
-        self._reply_callbacks.append(answer)
+        self._reply_callbacks.append(on_reply)
         self._reply_timer.set_in(_REPLY_TIMEOUT_US)
         if self._round is not None:
             return
-        members = [member.node_id for member in self._raft_driver.status.configuration.members]
-        us = self._identity.node_id
-        awaited = {node_id for node_id in members if node_id == us or self._links.is_up(node_id)}
-        self._round = _CheckRound(self._host.rng.getrandbits(48), awaited)
-        healed = [
-            b"%d" % one.node_id
-            for one in (
+        member_ids = [member.node_id for member in self._raft_driver.status.configuration.members]
+        own_id = self._identity.node_id
+        awaited_ids = {
+            node_id for node_id in member_ids if node_id == own_id or self._links.is_up(node_id)
+        }
+        self._round = _CheckRound(self._host.rng.getrandbits(48), awaited_ids)
+        repair_ids = [
+            b"%d" % node.node_id
+            for node in (
                 self._status.last_check_result.diverged_nodes
                 if self._status.last_check_result is not None
                 else ()
             )
-            if one.consecutive_count >= _DIVERGENCE_THRESHOLD and one.node_id != us
+            if node.consecutive_count >= _DIVERGENCE_THRESHOLD and node.node_id != own_id
         ]
-        request = control_command(COMPARE, b"%d" % self._round.check_id, *healed)
-        slot = PendingWrite(InternalRequester(), [request], self._host.turn.now)
-        self._log.batches.add(slot, encode_requests([request]), may_grow=False)
+        request = control_command(COMPARE, b"%d" % self._round.check_id, *repair_ids)
+        write = PendingWrite(InternalRequester(), [request], self._host.turn.now)
+        self._log.batches.add(write, encode_requests([request]), may_grow=False)
         self._evaluation_timer.set_in(_CHECK_TIMEOUT_US)
         self._start_timer.set_in(_CHECK_INTERVAL_US)
 
-    # --- what each node does -------------------------------------------------------------
+    # --- on every node ---
 
     def _on_check_applied(
-        self, number: int, healed: Sequence[int], content: FrozenState
+        self, check_id: int, repair_ids: Sequence[int], frozen_state: FrozenState
     ) -> Steps[None]:
-        """The log has started a comparison: this is the content after its entry."""
+        """Handle a check's log entry: repair this node if it is named, then compute digests.
+
+        `frozen_state` is the state after that entry. `repair_ids` are the nodes that must copy a
+        peer's state first.
+        """
         if self._raft_driver.applied_index < self._boot_last_index:
-            return  # an old comparison: this node has restarted, and applies its log again
-        if self._identity.node_id in healed and not self._raft_driver.is_leading:
-            yield from self._repair_from_peer(number)
-            content = self._machine.freeze()
-            # Without a snapshot, the next start would restore the wrong content.
+            return  # an old check, which is being replayed after a restart
+        if self._identity.node_id in repair_ids and not self._raft_driver.is_leading:
+            yield from self._repair_from_peer(check_id)
+            frozen_state = self._machine.freeze()
+            # Take a snapshot, or the next restart would restore the diverged state.
             self._host.timers.call_in(0, lambda: self._raft_driver.request_snapshot(lambda _: None))
-        self._frozen_state, self._outgoing_chunks = (number, content), None
+        self._frozen_state, self._outgoing_chunks = (check_id, frozen_state), None
         self._release_timer.set_in(_CHECK_TIMEOUT_US)
-        self._digest_steps = self._compute_and_send_digests(number, content)
+        self._digest_steps = self._compute_and_send_digests(check_id, frozen_state)
         self._step_timer.set_in(0)
 
-    def _compute_and_send_digests(self, number: int, content: FrozenState) -> Steps[None]:
-        digests = yield from content.digests()
-        self._send_to_leader(CheckMessage(Subject.DIGESTS, number, 0, digests))
+    def _compute_and_send_digests(self, check_id: int, frozen_state: FrozenState) -> Steps[None]:
+        """Compute the digests of the frozen state incrementally, and send them to the leader."""
+        digests = yield from frozen_state.digests()
+        self._send_to_leader(CheckMessage(Subject.DIGESTS, check_id, 0, digests))
 
     def _run_digest_step(self) -> None:
+        """Run one step of the digest computation, and schedule the next unless it has finished."""
         if self._digest_steps is not None:
             for _ in self._digest_steps:
                 self._step_timer.set_in(_STEP_INTERVAL_US)
@@ -203,219 +218,270 @@ class ConsistencyCheck:
         self._digest_steps = None
 
     def _release_frozen_state(self) -> None:
-        content, self._frozen_state = self._frozen_state, None
+        """Release the frozen state, and stop any digest computation or transfer that uses it."""
+        frozen, self._frozen_state = self._frozen_state, None
         self._outgoing_chunks = self._digest_steps = None
-        if content is not None:
-            content[1].release()
+        if frozen is not None:
+            frozen[1].release()
         self._release_timer.set(None)
 
-    def _send_to_leader(self, word: CheckMessage) -> None:
+    def _send_to_leader(self, message: CheckMessage) -> None:
+        """Send a message to the leader, or handle it directly if this node is the leader."""
         leader = self._raft_driver.status.leader
         if leader == self._identity.node_id:
-            self.on_message(leader, word)
+            self.on_message(leader, message)
         elif leader is not None:
-            self._links.send(leader, word)
+            self._links.send(leader, message)
 
-    def on_message(self, sender: NodeId, word: CheckMessage) -> None:
-        """Take in another node's message about a comparison."""
-        match word.subject:
+    def on_message(self, sender: NodeId, message: CheckMessage) -> None:
+        """Dispatch a consistency check message by its subject."""
+        match message.subject:
             case Subject.DIGESTS:
-                self._on_digests(sender, word)
+                self._on_digests(sender, message)
             case Subject.KEYS_REQUEST:
-                self._send_key_digests(sender, word)
+                self._send_key_digests(sender, message)
             case Subject.KEYS:
-                self._on_key_digests(sender, word)
+                self._on_key_digests(sender, message)
             case Subject.CONTENT_REQUEST:
-                self._send_state_chunk(sender, word)
+                self._send_state_chunk(sender, message)
             case Subject.CONTENT:
-                is_awaited = (word.check_id, word.index) == self._awaited_chunk
+                is_awaited = (message.check_id, message.index) == self._awaited_chunk
                 if is_awaited and self._log.applier.is_paused:
-                    self._received_chunk = word.data
+                    self._received_chunk = message.data
                     self._log.applier.resume()
             case Subject.RESULT:
-                self._on_result(CheckResult.decode(word.data))
+                self._on_result(CheckResult.decode(message.data))
 
-    def _send_key_digests(self, sender: NodeId, word: CheckMessage) -> None:
-        if self._frozen_state is not None and self._frozen_state[0] == word.check_id:
-            keys = encode_reply(tuple(self._frozen_state[1].key_digests(word.index)), RESP3)
-            self._links.send(sender, CheckMessage(Subject.KEYS, word.check_id, word.index, keys))
+    def _send_key_digests(self, sender: NodeId, request: CheckMessage) -> None:
+        """Send the leader the digest of each key in the requested part of the keyspace."""
+        if self._frozen_state is not None and self._frozen_state[0] == request.check_id:
+            encoded_digests = encode_reply(
+                tuple(self._frozen_state[1].key_digests(request.index)), RESP3
+            )
+            self._links.send(
+                sender, CheckMessage(Subject.KEYS, request.check_id, request.index, encoded_digests)
+            )
 
-    def _send_state_chunk(self, sender: NodeId, word: CheckMessage) -> None:
-        """Send the next piece. Earlier pieces are not kept: a node that has missed one begins again."""
-        if self._frozen_state is None or self._frozen_state[0] != word.check_id:
+    def _send_state_chunk(self, sender: NodeId, request: CheckMessage) -> None:
+        """Send the requested chunk of the frozen state to a node that is repairing itself.
+
+        Chunks must be requested in order; a node that misses one restarts at index 0. An empty
+        chunk marks the end.
+        """
+        if self._frozen_state is None or self._frozen_state[0] != request.check_id:
             return
-        if word.index == 0:
+        if request.index == 0:
             self._outgoing_chunks = 0, self._frozen_state[1].snapshot(_CHUNK_BYTES)
-        if self._outgoing_chunks is None or self._outgoing_chunks[0] != word.index:
+        if self._outgoing_chunks is None or self._outgoing_chunks[0] != request.index:
             return
-        piece = next(self._outgoing_chunks[1], b"")
-        self._outgoing_chunks = word.index + 1, self._outgoing_chunks[1]
+        chunk = next(self._outgoing_chunks[1], b"")
+        self._outgoing_chunks = request.index + 1, self._outgoing_chunks[1]
         self._release_timer.set_in(_CHECK_TIMEOUT_US)
-        self._links.send(sender, attrs.evolve(word, subject=Subject.CONTENT, data=piece))
+        self._links.send(sender, attrs.evolve(request, subject=Subject.CONTENT, data=chunk))
 
-    # --- repair ----------------------------------------------------------------------------
+    # --- repair ---
 
-    def _repair_from_peer(self, number: int) -> Steps[None]:
-        """Replace the content by that of another node after this entry."""
+    def _repair_from_peer(self, check_id: int) -> Steps[None]:
+        """Replace this node's state with the state that a peer froze for the same check.
+
+        After a timeout, the transfer restarts with the next peer.
+        """
         machine, status = self._machine, self._raft_driver.status
         self._host.turn.warn("taking over the content of another node, since ours differs")
-        others = [one.node_id for one in status.configuration.members]
-        others.remove(self._identity.node_id)
-        # The leader may differ too: two such nodes would copy from each other, and lead in turns.
-        compared = self._status.last_check_result
-        wrong = [one.node_id for one in compared.diverged_nodes] if compared is not None else []
-        others.sort(key=lambda node_id: (node_id in wrong, node_id != status.leader))
+        peer_ids = [node.node_id for node in status.configuration.members]
+        peer_ids.remove(self._identity.node_id)
+        # Prefer peers that have not diverged, and only then the leader. Otherwise two diverged
+        # nodes could keep copying from each other as they alternate as leader.
+        last_result = self._status.last_check_result
+        diverged_ids = (
+            [node.node_id for node in last_result.diverged_nodes] if last_result is not None else []
+        )
+        peer_ids.sort(key=lambda node_id: (node_id in diverged_ids, node_id != status.leader))
         self._tries = 0
         while True:
-            source, place = others[self._tries % len(others)], 0
+            source, chunk_index = peer_ids[self._tries % len(peer_ids)], 0
             machine.begin_restore()
-            while (piece := (yield from self._fetch_chunk(source, number, place))) is not None:
-                if not piece:
+            while (
+                chunk := (yield from self._fetch_chunk(source, check_id, chunk_index))
+            ) is not None:
+                if not chunk:
                     machine.finish_restore()
                     return
-                machine.restore_chunk(piece)
-                place += 1
+                machine.restore_chunk(chunk)
+                chunk_index += 1
 
-    def _fetch_chunk(self, source: NodeId, number: int, place: int) -> Steps[bytes | None]:
-        """Return the piece of that number; None if the other node does not send it."""
-        self._request_chunk(source, number, place)
+    def _fetch_chunk(self, source: NodeId, check_id: int, chunk_index: int) -> Steps[bytes | None]:
+        """Request a chunk from `source` and wait for it; return it, or None on timeout."""
+        self._request_chunk(source, check_id, chunk_index)
         yield
         self._chunk_timer.set(None)
         return self._received_chunk
 
-    # A function of its own: mypyc would take `_received_chunk` for unchanged in a generator that sets and returns it.
-    def _request_chunk(self, source: NodeId, number: int, place: int) -> None:
-        self._awaited_chunk, self._received_chunk = (number, place), None
+    # This is separate from `_fetch_chunk` because mypyc would assume that `_received_chunk` is
+    # unchanged in a generator that both sets and returns it.
+    def _request_chunk(self, source: NodeId, check_id: int, chunk_index: int) -> None:
+        """Request a chunk of a peer's frozen state, and pause applying until it arrives."""
+        self._awaited_chunk, self._received_chunk = (check_id, chunk_index), None
         self._log.applier.pause()
-        self._links.send(source, CheckMessage(Subject.CONTENT_REQUEST, number, place))
+        self._links.send(source, CheckMessage(Subject.CONTENT_REQUEST, check_id, chunk_index))
         self._chunk_timer.set_in(_CHUNK_TIMEOUT_US)
 
     def _on_chunk_timeout(self) -> None:
+        """Resume the repair after a chunk has timed out; stop the node after too many tries."""
         self._tries += 1
         self._log.applier.resume()
         if self._tries > _TRIES_MAX:
             reason = "its content differs from the others', and none of them has sent theirs"
             self._host.stop(EXIT_FAILED, f"{reason}: start it again")
 
-    # --- the leader ------------------------------------------------------------------------
+    # --- on the leader ---
 
-    def _on_digests(self, sender: NodeId, word: CheckMessage) -> None:
-        if self._round is None or word.check_id != self._round.check_id:
+    def _on_digests(self, sender: NodeId, message: CheckMessage) -> None:
+        """Record a node's digests, and evaluate the check once all awaited nodes have reported."""
+        if self._round is None or message.check_id != self._round.check_id:
             return
-        self._round.digests[sender] = word.data
+        self._round.digests[sender] = message.data
         if self._round.awaited_nodes <= self._round.digests.keys():
             self._evaluate_digests()
 
     def _evaluate_digests(self) -> None:
-        """All digests are there, or the time for them is up."""
-        found = self._round
-        if found is None or found.keys_request is not None:
+        """Compare the nodes' digests, once all have arrived or the check has timed out.
+
+        If they differ, request the key digests of the first differing part from a node that
+        disagrees with this one. If that request times out, this method runs again and finishes the
+        check.
+        """
+        check = self._round
+        if check is None or check.keys_request is not None:
             self._finish_round(())
             return
-        self._evaluation_timer.set_in(_SHORT_DELAY_US)  # for the keys
-        right, wrong, _ = self._partition_by_digest(found)
-        if not wrong:
+        self._evaluation_timer.set_in(_SHORT_DELAY_US)  # the timeout for the key digests
+        agreeing, diverged, _ = self._partition_by_digest(check)
+        if not diverged:
             self._finish_round(())
             return
-        us = self._identity.node_id
-        other = wrong[0] if us in right else right[0]
-        ours, theirs = found.digests.get(us, b""), found.digests[other]
+        own_id = self._identity.node_id
+        peer_id = diverged[0] if own_id in agreeing else agreeing[0]
+        own_digests, peer_digests = check.digests.get(own_id, b""), check.digests[peer_id]
         part = next(
             (
-                n
-                for n in range(PART_COUNT)
-                if _digest_of_part(ours, n) != _digest_of_part(theirs, n)
+                index
+                for index in range(PART_COUNT)
+                if _digest_of_part(own_digests, index) != _digest_of_part(peer_digests, index)
             ),
             None,
         )
-        found.keys_request = other, PART_COUNT if part is None else part
+        check.keys_request = peer_id, PART_COUNT if part is None else part
         if part is None:
             self._finish_round(())
         else:
-            self._links.send(other, CheckMessage(Subject.KEYS_REQUEST, found.check_id, part))
+            self._links.send(peer_id, CheckMessage(Subject.KEYS_REQUEST, check.check_id, part))
 
-    def _on_key_digests(self, sender: NodeId, word: CheckMessage) -> None:
-        found, content = self._round, self._frozen_state
-        if found is None or found.keys_request != (sender, word.index) or content is None:
+    def _on_key_digests(self, sender: NodeId, message: CheckMessage) -> None:
+        """Finish the check with the keys whose digests differ between a peer and this node."""
+        check, frozen = self._round, self._frozen_state
+        if check is None or check.keys_request != (sender, message.index) or frozen is None:
             return
-        said = decode_payload(word.data)
-        listed = said if isinstance(said, tuple) else ()
-        theirs = {digest: None for one in listed for digest in _parse_key_digest(one)}
-        ours = dict.fromkeys(content[1].key_digests(word.index))
-        odd = [one for one in ours if one not in theirs] + [
-            one for one in theirs if one not in ours
+        payload = decode_payload(message.data)
+        items = payload if isinstance(payload, tuple) else ()
+        peer_digests = {digest: None for item in items for digest in _parse_key_digest(item)}
+        own_digests = dict.fromkeys(frozen[1].key_digests(message.index))
+        differing = [item for item in own_digests if item not in peer_digests] + [
+            item for item in peer_digests if item not in own_digests
         ]
-        keys = dict.fromkeys([b"%d:%b" % (number, key) for number, key, _ in odd])
+        keys = dict.fromkeys([b"%d:%b" % (db_index, key) for db_index, key, _ in differing])
         self._finish_round(tuple(keys)[:_REPORTED_KEYS_MAX])
 
-    def _partition_by_digest(self, found: _CheckRound) -> tuple[list[NodeId], list[NodeId], bool]:
-        """The largest group of voters with equal data, the nodes outside of it, and whether the group is a majority."""
-        nodes = [one.node_id for one in self._raft_driver.status.configuration.members]
+    def _partition_by_digest(self, check: _CheckRound) -> tuple[list[NodeId], list[NodeId], bool]:
+        """Partition the nodes that have reported by their digests.
+
+        Return the set of agreeing nodes that has the most voters, all other nodes that have
+        reported, and whether the former are a majority of the voters.
+        """
+        member_ids = [member.node_id for member in self._raft_driver.status.configuration.members]
         voters = {
-            one.node_id for one in self._raft_driver.status.configuration.members if one.is_voter
+            member.node_id
+            for member in self._raft_driver.status.configuration.members
+            if member.is_voter
         }
-        groups: dict[bytes, list[NodeId]] = {}
-        for node_id in nodes:
-            if node_id in found.digests:
-                groups.setdefault(found.digests[node_id], []).append(node_id)
-        right = max(groups.values(), key=lambda group: len(voters & set(group)), default=[])
-        wrong = [node_id for node_id in nodes if node_id in found.digests and node_id not in right]
-        return right, wrong, len(voters & set(right)) * 2 > len(voters)
+        nodes_by_digest: dict[bytes, list[NodeId]] = {}
+        for node_id in member_ids:
+            if node_id in check.digests:
+                nodes_by_digest.setdefault(check.digests[node_id], []).append(node_id)
+        agreeing = max(
+            nodes_by_digest.values(), key=lambda node_ids: len(voters & set(node_ids)), default=[]
+        )
+        diverged = [
+            node_id
+            for node_id in member_ids
+            if node_id in check.digests and node_id not in agreeing
+        ]
+        return agreeing, diverged, len(voters & set(agreeing)) * 2 > len(voters)
 
     def _finish_round(self, keys: tuple[bytes, ...]) -> None:
-        """Send the result to all nodes; start the next comparison soon if a node differs."""
-        found, self._round = self._round, None
+        """Finish the check: send the result, with the differing `keys`, to all nodes and callers.
+
+        If a node differs from a majority, the next check starts soon.
+        """
+        check, self._round = self._round, None
         self._evaluation_timer.set(None)
-        if found is None:
+        if check is None:
             return
-        _, wrong, has_majority = self._partition_by_digest(found)
-        configuration, before = (
+        _, diverged_ids, has_majority = self._partition_by_digest(check)
+        configuration, previous_result = (
             self._raft_driver.status.configuration,
             self._status.last_check_result,
         )
-        differences: list[DivergedNode] = []
-        for node_id in wrong:
+        diverged_nodes: list[DivergedNode] = []
+        for node_id in diverged_ids:
             member = configuration.member(node_id)
-            earlier = before.find_diverged_node(node_id) if before is not None else None
-            count = int(has_majority) + (earlier.consecutive_count if earlier is not None else 0)
+            previous_record = (
+                previous_result.find_diverged_node(node_id) if previous_result is not None else None
+            )
+            count = int(has_majority) + (
+                previous_record.consecutive_count if previous_record is not None else 0
+            )
             name = member.name if member is not None else ""
-            differences.append(DivergedNode(node_id=node_id, name=name, consecutive_count=count))
+            diverged_nodes.append(DivergedNode(node_id=node_id, name=name, consecutive_count=count))
         result = CheckResult(
             unix_ms=self._log.log_clock.unix_time_ms(),
-            diverged_nodes=tuple(differences),
+            diverged_nodes=tuple(diverged_nodes),
             has_majority=has_majority,
             keys=keys,
         )
         for member in configuration.members:
             if member.node_id != self._identity.node_id:
-                word = CheckMessage(Subject.RESULT, found.check_id, 0, result.encode())
-                self._links.send(member.node_id, word)
+                message = CheckMessage(Subject.RESULT, check.check_id, 0, result.encode())
+                self._links.send(member.node_id, message)
         self._on_result(result)
         self._reply_to_all(
             ErrorReply(f"ERR {result}")
-            if wrong
-            else Simple(f"Equal: {len(found.digests)} of {len(configuration.members)} nodes")
+            if diverged_ids
+            else Simple(f"Equal: {len(check.digests)} of {len(configuration.members)} nodes")
         )
-        if has_majority and wrong and self._raft_driver.is_leading:
+        if has_majority and diverged_ids and self._raft_driver.is_leading:
             self._start_timer.set_in(_SHORT_DELAY_US)
 
     def _on_result(self, result: CheckResult | None) -> None:
+        """Store a check's result. If this node has diverged, stop serving and leading."""
         if result is None:
             return
         self._status.last_check_result = result
         if result.diverged_nodes:
             self._host.turn.error("nodes do not hold the same", result=str(result))
-        is_wrong = self._has_diverged(result)
-        self._log.admission.set_diverged(has_diverged=is_wrong)
-        if is_wrong and self._raft_driver.is_leading:
+        has_diverged = self._has_diverged(result)
+        self._log.admission.set_diverged(has_diverged=has_diverged)
+        if has_diverged and self._raft_driver.is_leading:
             self._raft_driver.request_transfer(None, lambda _: None)
 
     def _reply_to_all(self, reply: Reply) -> None:
-        answers, self._reply_callbacks = self._reply_callbacks, []
+        """Send a reply to every caller that is waiting for the running check."""
+        callbacks, self._reply_callbacks = self._reply_callbacks, []
         self._reply_timer.set(None)
-        for answer in answers:
-            answer(reply)
+        for on_reply in callbacks:
+            on_reply(reply)
 
 
-def _digest_of_part(digests: bytes, number: int) -> bytes:
-    return digests[number * DIGEST_BYTES : (number + 1) * DIGEST_BYTES]
+def _digest_of_part(digests: bytes, part_index: int) -> bytes:
+    """Extract the digest of one part of the keyspace from a node's concatenated digests."""
+    return digests[part_index * DIGEST_BYTES : (part_index + 1) * DIGEST_BYTES]

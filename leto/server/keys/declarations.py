@@ -1,7 +1,7 @@
-"""Declares the commands that only this door serves.
+"""Declarations of the commands that only the key-value frontend serves.
 
-Every node imports this module, although the node of a program does not import the rest of the door. So the table of commands
-is complete in every process, and the rules of a user have one meaning everywhere.
+Every node imports this module, even an embedded node, which imports nothing else from this package.
+So the command table is complete in every process, and ACL rules mean the same everywhere.
 """
 
 from leto.kv import CommandGroup, Kind

@@ -1,6 +1,7 @@
-"""The door for clients that read and write keys and values.
+"""The frontend of a key-value node.
 
-Responsible for connecting the parts in this folder with those of every node (`leto.server.admin.frontend`).
+It creates the parts in this package, and wires them to the base frontend
+(`leto.server.admin.frontend`), the replicated log and the state machine.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
 
 
 class KeyValueFrontend(AdminFrontend):
-    """Serves clients of keys and values."""
+    """The client-facing part of a key-value node: the admin commands, and all commands on keys."""
 
     def __init__(
         self,
@@ -60,66 +61,72 @@ class KeyValueFrontend(AdminFrontend):
         process_use: Callable[[], ProcessUsage] | None,
         clock: Callable[[], Micros] | None,
     ) -> None:
+        """Create the frontend's parts, and register their command handlers and hooks."""
         turn, timers, limits = host.turn, host.timers, host.settings.limits
         self._host = host
         self._log = log
         self._machine = machine
-        self._consistency_check: ConsistencyCheck | None = (
-            None  # once the node has booted, as is the next line
-        )
+        # The next two are created in `on_boot`.
+        self._consistency_check: ConsistencyCheck | None = None
         self._boot_acl: BootAcl | None = None
-        self._is_freeing = False  # memory, in the background
+        self._is_freeing = False  # a background job is freeing deleted values
         self._keyspace_events = ""  # the classes of keyspace events that this node publishes
-        self._shard_manager = groups = ShardManager(host, log, machine)
+        self._shard_manager = shard_manager = ShardManager(host, log, machine)
         self._blocked_clients = BlockedClients(
             timers,
             machine,
             log.batches,
             log.reads.after_read_barrier,
             limits.reply_within_us,
-            groups,
+            shard_manager,
         )
         runtime_config = RuntimeConfig.from_limits(limits)
         connected: dict[ConnectionId, ClientConnection] = {}
-        channels = PubSub()
+        pubsub = PubSub()
         statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
-        router = Router(host, log, machine, self._blocked_clients, channels, statistics, groups)
-        self._slowlog = slow = SlowLog(turn, runtime_config, clock)
-        self._interceptors = Interceptors(host, router, slow, machine, log.deadlines)
+        router = Router(
+            host, log, machine, self._blocked_clients, pubsub, statistics, shard_manager
+        )
+        self._slowlog = slowlog = SlowLog(turn, runtime_config, clock)
+        self._interceptors = Interceptors(host, router, slowlog, machine, log.deadlines)
         self._tracking = ClientTracking(runtime_config, connected, machine)
-        access = AccessControl(host, connected, machine.users)
+        access_control = AccessControl(host, connected, machine.users)
         clients = KeyValueClientTable(
             host,
             runtime_config,
             connected,
             router,
-            channels,
-            access.assign_default_user,
+            pubsub,
+            access_control.assign_default_user,
             self._interceptors,
             self._tracking,
-            groups.proxy,
+            shard_manager.proxy,
         )
-        super().__init__(host, log, runtime_config, clients, access, process_use)
+        super().__init__(host, log, runtime_config, clients, access_control, process_use)
         self._register_status_hooks(machine)
         self._memory_limit = MemoryLimit(turn, self.status)
         self._acl = AclCommands(self.status, timers, router, host.secure_random)
-        settings = ClusterConfig(self.status, machine, timers, log.admission, router, self._acl)
+        cluster_config = ClusterConfig(
+            self.status, machine, timers, log.admission, router, self._acl
+        )
         router.handlers.update(
-            Transactions(router, log.admission, host.background, groups, settings).handlers
+            Transactions(
+                router, log.admission, host.background, shard_manager, cluster_config
+            ).handlers
         )
         router.handlers.update(self._acl.handlers)
-        router.handlers["config"] = settings.serve_config
-        router.handlers["join"] = groups.wrap_join_handler(router.handlers["join"])
-        router.handlers["raft"] = groups.wrap_raft_handler(router.handlers["raft"])
-        groups.set_clients_paused = self._interceptors.set_split_pause
-        groups.on_slots_changed = self._on_slots_changed
+        router.handlers["config"] = cluster_config.serve_config
+        router.handlers["join"] = shard_manager.wrap_join_handler(router.handlers["join"])
+        router.handlers["raft"] = shard_manager.wrap_raft_handler(router.handlers["raft"])
+        shard_manager.set_clients_paused = self._interceptors.set_split_pause
+        shard_manager.on_slots_changed = self._on_slots_changed
         router.handlers["monitor"] = self._interceptors.start_monitor
-        router.immediate_handlers["client"] = lambda one, request: client(
-            clients, access, one, request
+        router.immediate_handlers["client"] = lambda connection, request: client(
+            clients, access_control, connection, request
         )
         for name in ("slowlog", "latency", "module"):
-            router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slow)
+            router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slowlog)
         router.leader_proxy.send_to_leader = self.leader_commands.send_to_leader
         self.leader_commands.extra_handlers[PROXIED_REQUEST] = router.leader_proxy.serve
         log.admission.users_fingerprint = lambda: machine.users.fingerprint
@@ -128,33 +135,33 @@ class KeyValueFrontend(AdminFrontend):
         log.applier.set_empty_pop_hook(self._blocked_clients.on_remote_empty_pop)
         machine.set_flush_hook(self._on_flush)
         machine.set_client_hooks(
-            channels.publish, self._on_users_changed, settings.on_settings_changed
+            pubsub.publish, self._on_users_changed, cluster_config.on_settings_changed
         )
 
     def _register_status_hooks(self, machine: KeyValueMachine) -> None:
-        """Add the keys to the node's status and to INFO."""
-        status, info = self.status, KeyspaceInfo(machine, self._tracking)
-        groups = self._shard_manager.create_info(status)
+        """Connect the keyspace and the shards to the node's status, INFO and topology."""
+        status, keyspace_info = self.status, KeyspaceInfo(machine, self._tracking)
+        shard_info = self._shard_manager.create_info(status)
         status.store, status.shard_fields, status.extra_warnings = (
             machine,
-            groups.shard_fields,
-            groups.warnings,
+            shard_info.shard_fields,
+            shard_info.warnings,
         )
         status.extra_info_fields = lambda section: chain(
-            info.info_fields(section), groups.info_fields(section)
+            keyspace_info.info_fields(section), shard_info.info_fields(section)
         )
-        self.topology.own_slots = lambda: groups.own_slots
-        self.topology.other_shards = groups.other_shards
+        self.topology.own_slots = lambda: shard_info.own_slots
+        self.topology.other_shards = shard_info.other_shards
         status.on_config_change = self._on_config_change
 
-        def reset() -> None:
-            info.reset()
+        def reset_stats() -> None:
+            keyspace_info.reset()
             self._slowlog.latencies.reset_histograms()
 
-        status.on_stats_reset = reset
+        status.on_stats_reset = reset_stats
 
     def _on_config_change(self) -> None:
-        """Use the values that CONFIG SET has changed."""
+        """Propagate the runtime configuration to the parts that depend on it, after CONFIG SET."""
         events = self.status.runtime_config.keyspace_events
         if events != self._keyspace_events:
             self._keyspace_events = events
@@ -162,9 +169,10 @@ class KeyValueFrontend(AdminFrontend):
         self._tracking.enforce_key_limit()
         self._interceptors.refresh_hooks()
 
-    # --- the node ----------------------------------------------------------------------------
+    # --- node lifecycle ---
 
     def on_boot(self, member: LocalMember, opened: Opened) -> None:
+        """Create the parts that need a booted member, and start loading the ACL users."""
         host, log, restored = self._host, self._log, opened.restored
         self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
         member.start_consistency_check = self._consistency_check.start
@@ -176,46 +184,57 @@ class KeyValueFrontend(AdminFrontend):
         self._acl.warn_if_open()
 
     def on_stall(self) -> None:
+        """Notify admission control that the process has stalled for seconds."""
         self._log.admission.on_stall()
 
     def on_disk_measured(self) -> None:
+        """Update the memory limit, along with the other periodic checks."""
         self._memory_limit.update()
         super().on_disk_measured()
 
     def wants_snapshot(self) -> bool:
+        """Return whether memory is so scarce that a snapshot should free the log's share."""
         raft = self.status.raft
         return raft is not None and self._memory_limit.wants_snapshot(raft.log_memory_bytes)
 
     def reject_all(self, error: ErrorReply) -> None:
+        """End any pause, and fail all blocked commands with this error."""
         self._interceptors.end_pause()
         self._blocked_clients.unblock_all(error)
         self._shard_manager.proxy.unblock_all(error)
 
     def end_turn(self) -> None:
+        """Record the commands that completed in this turn in SLOWLOG and in the statistics."""
         if self._slowlog.pending:
             self._slowlog.record_completed()
         self._command_stats.end_turn(self._turn.now)
 
-    # --- the log -------------------------------------------------------------------------------
+    # --- events of the replicated log ---
 
     def on_applied(self) -> None:
+        """Serve blocked clients after entries were applied, and start freeing deleted values."""
         self._blocked_clients.serve_ready_keys()
         if self._machine.has_unfreed_values and not self._is_freeing:
             self._is_freeing = True
             self._host.background.add(self._lazy_free())
 
     def _lazy_free(self) -> Steps[None]:
-        """Free the memory of large deleted values."""
+        """Free large deleted values incrementally, as a background job."""
         yield from self._machine.free_in_steps()
         self._is_freeing = False
 
     def on_restored(self) -> None:
+        """Update blocked clients, client-side caches and the boot ACL after a snapshot restore."""
         self._blocked_clients.serve_ready_keys()
         self._tracking.send_invalidations(None)
         if self._boot_acl is not None:
             self._boot_acl.on_restored()
 
     def on_role_change(self) -> None:
+        """Propagate a change of the Raft role, term or leader to the parts of the frontend.
+
+        A follower that does not forward writes cannot pop elements, so it unblocks its clients.
+        """
         raft = self.status.raft
         if not self._log.admission.forwards_writes and raft and raft.role is not RoleName.LEADER:
             self._blocked_clients.unblock_all(UNBLOCKED_NOT_LEADER)
@@ -224,20 +243,28 @@ class KeyValueFrontend(AdminFrontend):
         self._shard_manager.on_role_change()
         super().on_role_change()
 
-    def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
-        if not isinstance(word, CheckMessage):
-            super().on_peer_message(sender, word)
+    def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
+        """Route a peer's message to the consistency check or to the base frontend."""
+        if not isinstance(message, CheckMessage):
+            super().on_peer_message(sender, message)
         elif self._consistency_check is not None:
-            self._consistency_check.on_message(sender, word)
+            self._consistency_check.on_message(sender, message)
 
     def _on_slots_changed(self) -> None:
-        """No change of another group's key will be seen here: clients must not wait for one, or keep its value."""
+        """Unblock clients of moved keys, and invalidate all client-side caches.
+
+        This node will not see further changes to keys that now belong to another shard.
+        """
         self._blocked_clients.unblock_moved_keys()
         self._tracking.dirty_keys[None] = None
         self._tracking.send_invalidations(None)
 
     def _on_users_changed(self, stamp_ms: int | None) -> None:
-        """The log has changed users at that time; None: the users come from a snapshot."""
+        """Recheck connections and pending writes after the ACL users have changed.
+
+        `stamp_ms` is the log time of the change, or None after a snapshot restore. A restore may
+        have skipped published messages, so it also closes all subscribers.
+        """
         if self._boot_acl is not None:
             self._boot_acl.switch_if_caught_up()
         self.access_control.on_users_changed(stamp_ms)
@@ -246,13 +273,13 @@ class KeyValueFrontend(AdminFrontend):
             self.clients.pubsub.close_all_subscribers()
 
     def _on_flush(self, command: str, key_count: int) -> None:
-        """A command has deleted all keys: log which client has sent it."""
-        author = self._log.applier.current_requester
-        if isinstance(author, ClientConnection):
-            user = author.identity.name.decode("utf-8", "backslashreplace")
+        """Log a command that has deleted all keys, if a client of this node has sent it."""
+        requester = self._log.applier.current_requester
+        if isinstance(requester, ClientConnection):
+            user = requester.identity.name.decode("utf-8", "backslashreplace")
             self._host.turn.info(
                 f"{command} has deleted all keys",
                 keys=key_count,
                 user=user,
-                client=author.remote_address,
+                client=requester.remote_address,
             )

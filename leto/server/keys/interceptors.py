@@ -1,10 +1,11 @@
-"""CLIENT PAUSE, MONITOR and SLOWLOG: these look at each request before the router does.
+"""CLIENT PAUSE, MONITOR and SLOWLOG: the features that see each request before the router does.
 
-Responsible for the requests that wait until a pause or a division ends, and for showing requests to clients that use MONITOR and to
-`slowlog`. While none of these is in use, requests go to the router at once.
+This module delays requests during a CLIENT PAUSE or a shard split, and reports requests to MONITOR
+clients and to `slowlog`. While none of these features is active, requests go straight to the
+router.
 
 Invariants:
-    1. Requests of a connection keep their order: if one waits, all later ones do.
+    1. A connection's requests keep their order: if one is delayed, all later ones are too.
 """
 
 from typing import Final
@@ -24,15 +25,14 @@ _ESCAPE_TABLE: Final = {
     **{ord(character): f"\\{character}" for character in '\\"'},
     **{ord(character): f"\\{name}" for character, name in zip("\n\r\t\a\b", "nrtab", strict=True)},
 }
-# Commands with a password, and where it may begin.
+# Commands that may contain a password, and the index of the first argument to redact.
 _FIRST_SECRET_ARG: Final = {"acl": 2, "auth": 1, "hello": 2}
-_SHARD_DEPENDENT_COMMANDS: Final = frozenset(
-    {"cluster", "exec", "watch"}
-)  # their answers depend on the group, too
+# Commands that do not run in the state machine, but whose replies depend on the shard.
+_SHARD_DEPENDENT_COMMANDS: Final = frozenset({"cluster", "exec", "watch"})
 
 
 class Interceptors:
-    """Passes requests to the router, now or later."""
+    """The stage between the connections and the router, which pauses and observes requests."""
 
     def __init__(
         self,
@@ -52,23 +52,31 @@ class Interceptors:
         self._pauses_reads = False
         self._is_splitting = False
         self._split_paused_until = 0  # see `set_split_pause`
-        # The clients that wait for the end of a pause.
+        # The paused clients, each with the placeholder in its reply queue.
         self.paused_clients: dict[ClientConnection, PendingReply] = {}
         self._monitors: dict[ClientConnection, None] = {}
-        self._is_bypassed = True  # there is no pause, no monitor and no SLOWLOG
-        self._timer = Timer(host.timers, self._retry_paused_clients)  # the end of the pause
+        self._is_bypassed = True  # no pause, MONITOR or SLOWLOG is active
+        self._timer = Timer(host.timers, self._retry_paused_clients)  # fires when a pause ends
 
     def pause(self, connection: ClientConnection, timeout_ms: int, *, with_reads: bool) -> None:
-        """Begin a pause. Two pauses at a time become one, which has the later end and includes reads if either does."""
+        """Start a CLIENT PAUSE that `connection` has requested.
+
+        Overlapping pauses merge: the later end wins, and reads are paused if either pause includes
+        them.
+        """
         self._paused_until = max(self._paused_until, self._turn.now + timeout_ms * 1000)
         self._pauses_reads = self._pauses_reads or with_reads
         self.refresh_hooks()
-        # The router already has the requests that this client has sent after the command.
+        # The router already has this client's next requests. Suspend it briefly, so that they come
+        # through here again.
         self._pause_client(connection)
         self._timer.set_in(0)
 
     def set_split_pause(self, is_splitting: bool) -> None:  # noqa: FBT001 - see `ShardManager.set_clients_paused`
-        """Hold requests for keys back while this node moves to a new group, but not for longer than clients wait."""
+        """Start or end the pause of key commands while this node moves to a new shard.
+
+        The pause ends by itself before the clients' reply deadline.
+        """
         if is_splitting != self._is_splitting:
             self._is_splitting = is_splitting
             self._split_paused_until = (
@@ -78,13 +86,16 @@ class Interceptors:
             self._timer.set_in(0)
 
     def end_pause(self) -> None:
-        """Let every request through again."""
+        """End all pauses, and resume the paused clients."""
         self._paused_until = self._split_paused_until = 0
         self._retry_paused_clients()
 
     def _retry_paused_clients(self) -> None:
-        """Let the clients that wait try again."""
-        was_paused = bool(self._paused_until)
+        """Clear the pauses that have expired, and let every paused client retry its requests.
+
+        A client to which a pause still applies is paused again by `serve`.
+        """
+        had_client_pause = bool(self._paused_until)
         if self._turn.now >= self._paused_until:
             self._paused_until, self._pauses_reads = 0, False
         if self._turn.now >= self._split_paused_until:
@@ -93,74 +104,83 @@ class Interceptors:
             min(filter(None, (self._paused_until, self._split_paused_until)), default=None)
         )
         self.refresh_hooks()
-        waiting, self.paused_clients = self.paused_clients, {}
-        for connection, slot in waiting.items():
-            if slot.encoded_reply is None:  # or the client is gone
-                slot.resolve(())
+        paused, self.paused_clients = self.paused_clients, {}
+        for connection, placeholder in paused.items():
+            if placeholder.encoded_reply is None:  # otherwise the client has disconnected
+                placeholder.resolve(())
                 connection.resume_requests()
-                if not was_paused:  # a division is no reason for a late answer
-                    self._deadlines.backdate_deadline(slot.received_at, connection)
+                if not had_client_pause:  # a split pause counts against the reply deadline
+                    self._deadlines.backdate_deadline(placeholder.received_at, connection)
 
     def start_monitor(self, connection: ClientConnection, _request: Request) -> None:
-        """MONITOR: show the client the requests of all clients from now on."""
+        """Serve MONITOR: stream the requests of all this node's clients to this connection."""
         connection.reply(OK)
         self._monitors[connection] = None
         connection.is_monitoring = True
         self.refresh_hooks()
 
     def stop_monitor(self, connection: ClientConnection) -> None:
-        """End MONITOR for a client."""
+        """Stop streaming requests to a connection, if it has used MONITOR."""
         if connection.is_monitoring:
             connection.is_monitoring = False
             del self._monitors[connection]
             self.refresh_hooks()
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
+        """Pass requests to the router, applying pauses and feeding MONITOR and SLOWLOG.
+
+        While any of these is active, the requests are passed one at a time.
+        """
         self.router.statistics.request_count += len(requests)
         if self._is_bypassed:
             self.router.serve(connection, requests)
             return
-        for number, request in enumerate(requests):
+        for position, request in enumerate(requests):
             if self._is_paused_for(connection, request):
                 self._pause_client(connection)
-                connection.defer(requests[number:])
+                connection.defer(requests[position:])
                 return
-            command, refused = find_command(request[0]), self.router.statistics.rejected_calls
-            refused_before = refused.get(command.name, 0) if command is not None else 0
+            command, rejected_calls = (
+                find_command(request[0]),
+                self.router.statistics.rejected_calls,
+            )
+            rejected_before = rejected_calls.get(command.name, 0) if command is not None else 0
             self.router.serve(connection, [request])
-            if connection.barrier_request is not None:  # the router will serve this request again
-                connection.defer(requests[number + 1 :])
+            if connection.barrier_request is not None:  # it is retried after a read barrier
+                connection.defer(requests[position + 1 :])
                 return
-            if self._monitors:  # RESET may have ended the last one
+            if self._monitors:  # RESET may have just removed the last monitor
                 self._monitor_request(connection, request)
-            was_refused = command is None or refused.get(command.name, 0) > refused_before
-            if self.slowlog.is_enabled and not was_refused:
+            was_rejected = command is None or rejected_calls.get(command.name, 0) > rejected_before
+            if self.slowlog.is_enabled and not was_rejected:
                 self.slowlog.start_timing(connection, _redact_passwords(request))
             if connection.close_after_reply:
                 return
             if not connection.is_serving:
-                connection.defer(requests[number + 1 :])
+                connection.defer(requests[position + 1 :])
                 return
 
     def refresh_hooks(self) -> None:
-        """Decide whether each request has to be looked at."""
+        """Update the bypass flag and the state machine's hooks to match the active features."""
         self._machine.set_script_call_hook(self._monitor_script_call if self._monitors else None)
         is_paused = self._paused_until or self._split_paused_until
         self._is_bypassed = not (is_paused or self._monitors or self.slowlog.is_enabled)
-        slow = self.slowlog
+        slowlog = self.slowlog
         self._machine.on_transaction_progress = (
-            slow.on_transaction_progress if slow.is_enabled else None
+            slowlog.on_transaction_progress if slowlog.is_enabled else None
         )
 
     def _pause_client(self, connection: ClientConnection) -> None:
+        """Suspend a client's requests until `_retry_paused_clients` runs."""
         if connection in self.paused_clients:
-            return  # a transaction has begun two pauses
-        # The empty slot limits how much is read from the client during the pause.
-        self.paused_clients[connection] = slot = PendingReply(connection, [], self._turn.now)
-        connection.add_pending(slot)
+            return  # a transaction contained two CLIENT PAUSE commands
+        # With a placeholder in the queue, backpressure limits the input during the pause.
+        self.paused_clients[connection] = placeholder = PendingReply(connection, [], self._turn.now)
+        connection.add_pending(placeholder)
         connection.suspend_requests()
 
     def _is_paused_for(self, connection: ClientConnection, request: Request) -> bool:
+        """Return whether a split pause or a CLIENT PAUSE applies to this request."""
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return False
@@ -177,36 +197,41 @@ class Interceptors:
         return self._pauses_reads or self._may_write(command, request)
 
     def _may_write(self, command: Command, request: Request) -> bool:
-        """Whether CLIENT PAUSE WRITE concerns this command. PFCOUNT is one of them, because Redis writes a cache for it."""
+        """Return whether CLIENT PAUSE WRITE applies to a request.
+
+        It applies to PFCOUNT, because in Redis that command writes a cache.
+        """
         if command.group == "scripting":
             return not self._machine.is_read_only(request)
         return command.kind is Kind.WRITE or command.name == "pfcount"
 
     def _monitor_request(self, connection: ClientConnection, request: Request) -> None:
+        """Report a request to the MONITOR clients, unless it is invalid or an admin command."""
         command = command_for(request)
         if isinstance(command, ErrorReply) or "admin" in command.flags or command.name == "acl":
-            return  # as in Redis, where ACL has passwords
+            return  # as in Redis; ACL may contain passwords
         self._feed_monitors(f"{connection.db_index} {connection.remote_address}", request)
 
-    def _monitor_script_call(self, database: int, request: Request) -> None:
-        """A script has called a command."""
-        self._feed_monitors(f"{database} lua", request)
+    def _monitor_script_call(self, db_index: int, request: Request) -> None:
+        """Report a command that a script has called to the MONITOR clients."""
+        self._feed_monitors(f"{db_index} lua", request)
 
     def _feed_monitors(self, origin: str, request: Request) -> None:
-        words = [
-            f'"{word.decode("latin-1").translate(_ESCAPE_TABLE)}"'
-            for word in _redact_passwords(request)
+        """Format a request as a line of MONITOR, and push it to every monitoring client."""
+        quoted_args = [
+            f'"{arg.decode("latin-1").translate(_ESCAPE_TABLE)}"'
+            for arg in _redact_passwords(request)
         ]
         seconds, milliseconds = divmod(self._turn.unix_ms, 1000)
-        line = f"+{seconds}.{milliseconds:03}000 [{origin}] {' '.join(words)}\r\n".encode()
+        line = f"+{seconds}.{milliseconds:03}000 [{origin}] {' '.join(quoted_args)}\r\n".encode()
         for monitor in self._monitors:
             monitor.push(line)
 
 
 def _redact_passwords(request: Request) -> list[bytes]:
-    """The words of a request, with passwords replaced."""
+    """Return the request's arguments, with any that may be a password replaced by `(redacted)`."""
     name = request[0].decode("latin-1").lower()
-    public = _FIRST_SECRET_ARG.get(name, len(request))
-    if name == "config" and any(word.lower() == b"requirepass" for word in request):
-        public = 2
-    return [*request[:public], *[b"(redacted)"] * (len(request) - public)]
+    visible_count = _FIRST_SECRET_ARG.get(name, len(request))
+    if name == "config" and any(arg.lower() == b"requirepass" for arg in request):
+        visible_count = 2
+    return [*request[:visible_count], *[b"(redacted)"] * (len(request) - visible_count)]

@@ -1,4 +1,4 @@
-"""The connections of clients at a node that has keys and values: with client-side caches, MONITOR and CLIENT PAUSE."""
+"""The client table of a key-value node, which adds reads, tracking, MONITOR and shard proxying."""
 
 from collections.abc import Callable, Sequence
 
@@ -17,7 +17,7 @@ from leto.server.world import ConnectionId
 
 
 class KeyValueClientTable(ClientTable):
-    """The clients' connections, with `tracking` and the `interceptors` before the `router`."""
+    """A `ClientTable` that passes requests through the `interceptors` to the router."""
 
     def __init__(
         self,
@@ -42,18 +42,19 @@ class KeyValueClientTable(ClientTable):
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         self.interceptors.serve(connection, requests)
 
-    def execute_read(self, slot: PendingRead, bytes_max: int) -> bool:
-        return self._router.execute_read(slot, bytes_max)
+    def execute_read(self, read: PendingRead, bytes_max: int) -> bool:
+        return self._router.execute_read(read, bytes_max)
 
     def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
         self.tracking.track_reads(connection, requests)
 
     def try_proxy(
-        self, connection: ClientConnection, slot: PendingReply, replies: Sequence[Reply]
+        self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
-        return self._proxy.proxy_rejected(connection, slot, replies)
+        return self._proxy.proxy_rejected(connection, pending, replies)
 
     def unsubscribe(self, connection: ClientConnection) -> None:
+        """Cancel the client's MONITOR, tracking, proxy connections and subscriptions."""
         self.interceptors.stop_monitor(connection)
         self.tracking.disable(connection)
         self._proxy.close_session(connection)

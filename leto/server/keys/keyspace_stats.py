@@ -1,4 +1,4 @@
-"""Counts how often clients have read existing and missing keys: `keyspace_hits` and `keyspace_misses` in INFO."""
+"""INFO's `keyspace_hits` and `keyspace_misses`: counts of reads of existing and missing keys."""
 
 from collections.abc import Callable, Sequence
 
@@ -12,12 +12,12 @@ from leto.steps import ELEMENTS_AT_ONCE, Steps, iter_chunks, run_steps
 
 
 class KeyspaceStats(CommandStats):
-    """The figures of a node that has keys.
+    """The command statistics of a key-value node, which also count keyspace hits and misses.
 
     Args:
-        machine: tells which keys exist.
-        background: counts the keys of very long reads.
-        clock: see `CommandStats`.
+        machine: The state machine in which keys are looked up.
+        background: Runs the counting for reads with very many keys.
+        clock: See `CommandStats`.
     """
 
     def __init__(
@@ -31,22 +31,24 @@ class KeyspaceStats(CommandStats):
         self._background = background
 
     def count_keyspace_hits(self, requests: list[Request]) -> None:
+        """Count a hit or a miss for each key of these read requests."""
         for request in requests:
-            number = int(request[1]) if request[0] == DATABASE else 0
-            inner = unwrap_envelope(request)
-            command = find_command(inner[0])
+            db_index = int(request[1]) if request[0] == DATABASE else 0
+            inner_request = unwrap_envelope(request)
+            command = find_command(inner_request[0])
             if command is None or command.kind is not Kind.READ or request[0] == AS_USER:
                 continue
-            keys = command.keys_of(inner)
+            keys = command.keys_of(inner_request)
             if len(keys) > ELEMENTS_AT_ONCE:
-                self._background.add(self._count_hits(number, keys))
+                self._background.add(self._count_hits(db_index, keys))
             else:
-                run_steps(self._count_hits(number, keys))
+                run_steps(self._count_hits(db_index, keys))
 
-    def _count_hits(self, number: int, keys: Sequence[bytes]) -> Steps[None]:
-        keyspace = self._machine.keyspace(number)
-        for piece in iter_chunks(keys):
-            found = sum([keyspace.get(key) is not None for key in piece])
-            self.hits += found
-            self.misses += len(piece) - found
+    def _count_hits(self, db_index: int, keys: Sequence[bytes]) -> Steps[None]:
+        """Look up the keys in a database, one chunk per step, and count the hits and misses."""
+        keyspace = self._machine.keyspace(db_index)
+        for chunk in iter_chunks(keys):
+            hit_count = sum([keyspace.get(key) is not None for key in chunk])
+            self.hits += hit_count
+            self.misses += len(chunk) - hit_count
             yield

@@ -1,8 +1,9 @@
-"""Writes that take several turns to prepare, so that other clients are served in between.
+"""Writes that are prepared over several turns, so that other clients are served in between.
 
-Responsible for requests with very many arguments, and for RESTORE, whose value must fit into memory. Redis compresses strings,
-so a dump of 1 MB can hold 46 million elements. Once it is in the log, all nodes would create that value, also at each start. So
-this node first unpacks a dump that may be too large.
+There are two kinds. A request with very many arguments is encoded incrementally. A RESTORE is
+checked against the memory limit first: RDB compresses strings, so a 1 MB dump can hold 46 million
+elements. Once such a dump was in the log, every node would have to build the value, again at each
+restart. So this node measures the unpacked size of any dump that may be too large.
 """
 
 from collections.abc import Sequence
@@ -20,13 +21,13 @@ from leto.server.log.pending import PendingWrite
 from leto.steps import Steps
 
 _EXPANSION_FACTOR_MAX: Final = 2_300
-"""The most bytes of memory that a byte of a dump can need: three bytes can become 132 elements of a list."""
+"""The most bytes of memory that one byte of a dump can need: 3 bytes can hold 132 list elements."""
 
-_SIZE_CHECK_TIMEOUT_US: Final = 3_000_000  # before the deadline answers that the result is unknown
+_SIZE_CHECK_TIMEOUT_US: Final = 3_000_000  # shorter than the reply deadline, which gives UNKNOWN
 
 
 class LargeWrites:
-    """Prepares long writes in the background, and adds them to the waiting batch."""
+    """Background jobs that prepare large writes, and then add them to the next batch."""
 
     def __init__(self, host: Host, log: ReplicatedLog) -> None:
         self._write_bytes_max = host.settings.limits.write_bytes_max
@@ -36,30 +37,36 @@ class LargeWrites:
         self._admission = log.admission
         self._deadlines = log.deadlines
 
-    def add(self, connection: ClientConnection, slot: PendingWrite, *, may_grow: bool) -> None:
-        """Add a request with very many arguments."""
-        self._register_and_suspend(connection, slot)
-        self._background.add(self._submit_and_resume(connection, slot, may_grow=may_grow))
+    def add(self, connection: ClientConnection, write: PendingWrite, *, may_grow: bool) -> None:
+        """Encode a write with very many arguments in the background, and then submit it."""
+        self._register_and_suspend(connection, write)
+        self._background.add(self._submit_and_resume(connection, write, may_grow=may_grow))
 
     def add_restore(
-        self, connection: ClientConnection, slot: PendingWrite, requests: Sequence[Request]
+        self, connection: ClientConnection, write: PendingWrite, requests: Sequence[Request]
     ) -> None:
-        """Add a write with dumps that may be too large; `requests`: those of a transaction, or the write itself.
+        """Check the unpacked size of a write's RESTORE dumps in the background, and then submit it.
 
-        The client's next requests wait for the answer, so the next dump is compared with the memory that is left then.
+        `requests` are the commands of a transaction, or the write's only request. The client's
+        later requests wait for the reply, so that its next dump is compared with the memory left by
+        then.
         """
-        then = slot.transform
+        inner_transform = write.transform
 
-        def answered(reply: Reply) -> Reply:
+        def resume_and_transform(reply: Reply) -> Reply:
             connection.resume_requests()
-            return reply if then is None else then(reply)
+            return reply if inner_transform is None else inner_transform(reply)
 
-        slot.transform = answered
-        self._register_and_suspend(connection, slot)
-        self._background.add(self._check_size_and_submit(slot, requests), slot.is_unresolved)
+        write.transform = resume_and_transform
+        self._register_and_suspend(connection, write)
+        self._background.add(self._check_size_and_submit(write, requests), write.is_unresolved)
 
     def may_exceed_memory(self, requests: Sequence[Request]) -> bool:
-        """Whether the dumps of these requests, with all that are under way, may be too large."""
+        """Return whether the RESTORE dumps in these requests need a size check.
+
+        They do if their worst-case size, plus that of all dumps in flight, exceeds the limit.
+        Otherwise their worst-case size is charged to the open batch.
+        """
         dumps = [dump for request in requests if (dump := restore_payload_of(request)) is not None]
         if not dumps:
             return False
@@ -68,50 +75,57 @@ class LargeWrites:
             map(self._unpacked_limit_bytes, dumps)
         ):
             return True
-        self._batches.open_batch.unpacked_bytes_max += growth_bytes  # these join that batch
+        self._batches.open_batch.unpacked_bytes_max += growth_bytes  # they join this batch
         return False
 
-    def _register_and_suspend(self, connection: ClientConnection, slot: PendingWrite) -> None:
-        connection.add_pending(slot)
-        self._deadlines.add_pending(slot)
+    def _register_and_suspend(self, connection: ClientConnection, write: PendingWrite) -> None:
+        """Queue the write's pending reply, start its deadline, and suspend the client."""
+        connection.add_pending(write)
+        self._deadlines.add_pending(write)
         connection.suspend_requests()
 
     def _submit_and_resume(
-        self, connection: ClientConnection, slot: PendingWrite, *, may_grow: bool
+        self, connection: ClientConnection, write: PendingWrite, *, may_grow: bool
     ) -> Steps[None]:
-        yield from self._encode_and_submit(slot, may_grow=may_grow)
+        """Encode and submit a write incrementally, and then resume the client's requests."""
+        yield from self._encode_and_submit(write, may_grow=may_grow)
         connection.resume_requests()
 
     def _check_size_and_submit(
-        self, slot: PendingWrite, requests: Sequence[Request]
+        self, write: PendingWrite, requests: Sequence[Request]
     ) -> Steps[None]:
-        weighing = self._check_unpacked_size(requests)
+        """Measure a write's dumps incrementally; submit it if they fit, and otherwise reject it.
+
+        The write is also rejected if measuring takes longer than `_SIZE_CHECK_TIMEOUT_US`.
+        """
+        size_check = self._check_unpacked_size(requests)
         rejection: ErrorReply | None = errors.NOT_PROPOSED
-        while self._turn.now < slot.received_at + _SIZE_CHECK_TIMEOUT_US:
+        while self._turn.now < write.received_at + _SIZE_CHECK_TIMEOUT_US:
             try:
-                next(weighing)
-            except StopIteration as end:
-                rejection = end.value
+                next(size_check)
+            except StopIteration as stop:
+                rejection = stop.value
                 break
             yield
         if rejection is None:
-            yield from self._encode_and_submit(slot, may_grow=True)
+            yield from self._encode_and_submit(write, may_grow=True)
         else:
-            slot.reject(rejection)
+            write.reject(rejection)
 
-    def _encode_and_submit(self, slot: PendingWrite, *, may_grow: bool) -> Steps[None]:
-        (request,) = slot.requests
+    def _encode_and_submit(self, write: PendingWrite, *, may_grow: bool) -> Steps[None]:
+        """Encode a write incrementally, and add it to the next batch if it is still admissible."""
+        (request,) = write.requests
         body = yield from encode_request_in_steps(request)
-        rejection = self._admission.check_write()  # which may be new
+        rejection = self._admission.check_write()  # the node's state may have changed
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
         if rejection is not None:
-            slot.reject(rejection)
-        elif slot.encoded_reply is None:
-            self._batches.add(slot, body, may_grow=may_grow)
+            write.reject(rejection)
+        elif write.encoded_reply is None:
+            self._batches.add(write, body, may_grow=may_grow)
 
     def _check_unpacked_size(self, requests: Sequence[Request]) -> Steps[ErrorReply | None]:
-        """Unpack the dumps; return why the requests are refused if the values are too large together."""
+        """Measure the unpacked dumps; return an error if their sum is too large, or else None."""
         size_bytes = 0
         for request in requests:
             dump = restore_payload_of(request)
@@ -126,6 +140,7 @@ class LargeWrites:
         return None
 
     def _unpacked_limit_bytes(self, dump: bytes) -> int:
-        bytes_left = self._admission.available_memory_bytes()
-        most_bytes = value_bytes_max(dump)
-        return most_bytes if bytes_left is None else min(bytes_left, most_bytes)
+        """Return the largest unpacked size allowed for a dump: its own cap, or the free memory."""
+        available_bytes = self._admission.available_memory_bytes()
+        cap_bytes = value_bytes_max(dump)
+        return cap_bytes if available_bytes is None else min(available_bytes, cap_bytes)

@@ -1,7 +1,7 @@
-"""The data of LATENCY: how long clients have waited for the answers to each command.
+"""The data behind the LATENCY command: a histogram per command, and recent latency spikes.
 
-Responsible for the histogram of each command, and for the moments in which an answer took longer than the setting
-latency-monitor-threshold. While that is 0, nothing is counted. `slow_commands` measures the times.
+A spike is a reply that took at least `latency-monitor-threshold` milliseconds. While that setting
+is 0, nothing is recorded. `slowlog` measures the durations.
 """
 
 from collections import deque
@@ -11,37 +11,37 @@ from leto.raft.types import Micros
 from leto.resp import MapReply, Reply
 from leto.server.runtime_config import RuntimeConfig
 
-_EVENT: Final = b"command"  # the only one of Redis's events that Leto has
-_SPIKES_MAX: Final = 160  # Redis's
+_EVENT: Final = b"command"  # the only one of Redis's latency events that Leto has
+_SPIKES_MAX: Final = 160  # as in Redis
 
 
 class LatencyMonitor:
-    """The latencies of this node's clients."""
+    """The latency histograms and spikes of this node's clients."""
 
     def __init__(self, runtime_config: RuntimeConfig) -> None:
         self._runtime_config = runtime_config
-        self._histograms: dict[
-            str, dict[int, int]
-        ] = {}  # by command, and by the log of microseconds
-        self._spikes: deque[tuple[int, int]] = deque(maxlen=_SPIKES_MAX)  # seconds, milliseconds
+        # For each command, the number of calls by the bit length of their duration in microseconds.
+        self._histograms: dict[str, dict[int, int]] = {}
+        # (Unix time in seconds, duration in milliseconds).
+        self._spikes: deque[tuple[int, int]] = deque(maxlen=_SPIKES_MAX)
         self._longest_ms = 0
 
     @property
     def is_enabled(self) -> bool:
-        """Whether latencies are counted."""
+        """True if latencies are being recorded."""
         return self._runtime_config.latency_ms > 0
 
-    def record(self, command: str, took_us: Micros, unix_s: int) -> None:
-        """Count an answer."""
+    def record(self, command: str, duration_us: Micros, unix_s: int) -> None:
+        """Add a duration to the command's histogram; record a spike if it is long enough."""
         counts = self._histograms.setdefault(command, {})
-        counts[took_us.bit_length()] = counts.get(took_us.bit_length(), 0) + 1
-        took_ms = took_us // 1000
-        if took_ms >= self._runtime_config.latency_ms:
-            self._spikes.append((unix_s, took_ms))
-            self._longest_ms = max(self._longest_ms, took_ms)
+        counts[duration_us.bit_length()] = counts.get(duration_us.bit_length(), 0) + 1
+        duration_ms = duration_us // 1000
+        if duration_ms >= self._runtime_config.latency_ms:
+            self._spikes.append((unix_s, duration_ms))
+            self._longest_ms = max(self._longest_ms, duration_ms)
 
     def histogram(self, commands: list[str]) -> Reply:
-        """The histograms of these commands, or of all."""
+        """Build the reply to LATENCY HISTOGRAM for these commands, or for all if none is given."""
         wanted = [
             name
             for name in self._histograms
@@ -50,23 +50,26 @@ class LatencyMonitor:
         return MapReply(tuple([(name.encode(), self._describe_histogram(name)) for name in wanted]))
 
     def _describe_histogram(self, command: str) -> Reply:
-        up_to: dict[int, Reply] = {}
+        """Format a command's histogram as cumulative counts at power-of-two bounds."""
+        cumulative_counts: dict[int, Reply] = {}
         total = 0
         for bits, count in sorted(self._histograms[command].items()):
             total += count
-            up_to[1 << bits] = total
-        return MapReply(((b"calls", total), (b"histogram_usec", MapReply(tuple(up_to.items())))))
+            cumulative_counts[1 << bits] = total
+        return MapReply(
+            ((b"calls", total), (b"histogram_usec", MapReply(tuple(cumulative_counts.items()))))
+        )
 
     def latest(self) -> Reply:
-        """The latest slow moment, and the longest time."""
+        """Build the reply to LATENCY LATEST: the latest spike, and the longest duration."""
         return tuple([(_EVENT, *self._spikes[-1], self._longest_ms)] if self._spikes else [])
 
     def history(self, event: bytes) -> Reply:
-        """All slow moments."""
+        """Build the reply to LATENCY HISTORY: all recorded spikes of the event."""
         return tuple(self._spikes) if event.lower() == _EVENT else ()
 
     def reset(self, events: tuple[bytes, ...]) -> int:
-        """Forget the slow moments; return the number of events that had some."""
+        """Serve LATENCY RESET: clear the spikes, and return the number of events that had any."""
         if not self._spikes or (events and _EVENT not in [event.lower() for event in events]):
             return 0
         self._spikes.clear()
@@ -74,5 +77,5 @@ class LatencyMonitor:
         return 1
 
     def reset_histograms(self) -> None:
-        """Forget the histograms."""
+        """Clear the histograms, for CONFIG RESETSTAT."""
         self._histograms.clear()

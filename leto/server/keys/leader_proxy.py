@@ -1,15 +1,14 @@
-"""Requests that the leader serves for this node's clients, while the disk of this node is full.
+"""Proxying of client requests to the leader while this follower's disk is full.
 
-Such a node gets no entries, so its data becomes old. It passes reads on to the leader, and also writes that do not add data.
-It refuses all other writes.
-
-Responsible for both sides: the node with the full disk, and the leader.
+Such a follower cannot append entries, so its data becomes stale. It proxies reads, and writes that
+add no data, to the leader, and rejects all other writes. This module implements both sides.
 
 Invariants:
-    1. The requests of one connection take effect in their order. A request is sent when all earlier
-       ones are answered, and later ones wait for its answer, because by then the disk may have
-       space again, and this node would serve them itself.
-    2. The leader serves a request only if the other node has checked it by the users that the leader has.
+    1. A connection's requests take effect in order. A request is sent only after all earlier ones
+       have their replies. Later ones wait for its reply, because the disk may have space again by
+       then, and this node would serve them itself.
+    2. The leader serves a request only if the follower has checked it against the same ACL users
+       that the leader has.
 """
 
 from collections.abc import Callable
@@ -27,7 +26,7 @@ from leto.server.log.reads import ReadBatcher
 from leto.server.sharding.proxy import ShardProxy
 
 PROXIED_REQUEST: Final = b"ASKED FOR"
-"""The first word of such a request. Clients cannot send it, because there is no such command."""
+"""The name of a proxied request between nodes. It is not a command, so clients cannot send it."""
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
@@ -38,7 +37,7 @@ _SHARD_UNKNOWN: Final = ErrorReply("CLUSTERDOWN the key has moved to a new group
 
 
 class LeaderProxy:
-    """Passes clients' requests on to the leader, one at a time for each connection."""
+    """Both ends of the proxy from a follower with a full disk to the leader."""
 
     def __init__(self, host: Host, log: ReplicatedLog, proxy: ShardProxy) -> None:
         self._proxy = proxy
@@ -47,92 +46,100 @@ class LeaderProxy:
         self._reads = log.reads
         self._admission = log.admission
         self._deadlines = log.deadlines
-        self.send_to_leader: Callable[
-            [Request, ReplyCallback], None
-        ]  # given by `KeyValueFrontend`; always answered
+        # Set by `KeyValueFrontend`; it always calls the callback.
+        self.send_to_leader: Callable[[Request, ReplyCallback], None]
 
-    # --- at the node whose disk is full ------------------------------------------------------
+    # --- on the follower with the full disk ---
 
     def can_proxy(self, connection: ClientConnection) -> bool:
-        """Whether the leader can serve this client now."""
-        consensus = self._admission.cluster_view
-        if consensus is None or connection.tracking is not None:
+        """Return whether this client's requests can be proxied to the leader now."""
+        cluster_view = self._admission.cluster_view
+        if cluster_view is None or connection.tracking is not None:
             return False
-        leader = consensus.raft.leader
-        is_able = leader is not None and consensus.links.peer_versions.supports_withdrawal(leader)
-        # Earlier writes of the connection, from before the disk was full, have to be answered first.
-        return is_able and not any(
-            isinstance(slot, PendingWrite) and slot.encoded_reply is None
-            for slot in connection.pending
+        leader = cluster_view.raft.leader
+        leader_supports_proxy = (
+            leader is not None and cluster_view.links.peer_versions.supports_withdrawal(leader)
+        )
+        # Writes that the client sent before the disk became full must get their replies first.
+        return leader_supports_proxy and not any(
+            isinstance(pending, PendingWrite) and pending.encoded_reply is None
+            for pending in connection.pending
         )
 
     def submit(self, connection: ClientConnection, request: Request, *, is_write: bool) -> None:
-        """Send a request to the leader once the earlier ones of this connection are answered."""
+        """Proxy a request to the leader once the client's earlier requests have their replies."""
         kind = _WRITE if is_write else _READ
-        asked = (PROXIED_REQUEST, kind, b"%d" % self._admission.users_fingerprint(), *request)
+        proxied_request = (
+            PROXIED_REQUEST,
+            kind,
+            b"%d" % self._admission.users_fingerprint(),
+            *request,
+        )
 
         def send() -> None:
-            slot.timeout_error = errors.UNKNOWN if is_write else errors.READ_TIMED_OUT
-            self.send_to_leader(asked, answered)
+            pending.timeout_error = errors.UNKNOWN if is_write else errors.READ_TIMED_OUT
+            self.send_to_leader(proxied_request, on_response)
 
-        def answered(reply: Reply) -> None:
-            # This node has not heard of the division, so it cannot pass the request on.
-            slot.reply(_SHARD_UNKNOWN if self._proxy.should_proxy(connection, reply) else reply)
+        def on_response(reply: Reply) -> None:
+            # This node has not applied the split, so it cannot proxy to the new shard.
+            pending.reply(_SHARD_UNKNOWN if self._proxy.should_proxy(connection, reply) else reply)
 
-        unsent = errors.NOT_PROPOSED if is_write else errors.READ_TIMED_OUT
-        slot = DeferredSlot(connection, request, self._turn.now, unsent, send)
-        slot.transform = partial(self._resume, connection, slot)
+        unsent_error = errors.NOT_PROPOSED if is_write else errors.READ_TIMED_OUT
+        pending = DeferredSlot(connection, request, self._turn.now, unsent_error, send)
+        pending.transform = partial(self._resume, connection, pending)
         connection.is_ahead_of_node = True
         connection.suspend_requests()
-        connection.add_pending(slot)
+        connection.add_pending(pending)
         connection.schedule_flush()
-        self._deadlines.add_pending(slot)
+        self._deadlines.add_pending(pending)
 
-    def _resume(self, connection: ClientConnection, slot: DeferredSlot, reply: Reply) -> Reply:
-        """Serve the connection's next requests if this is its last one for the leader."""
+    def _resume(self, connection: ClientConnection, pending: DeferredSlot, reply: Reply) -> Reply:
+        """Resume the connection if `pending` was its last proxied request; return `reply`."""
         if not any(
-            isinstance(other, DeferredSlot) and other is not slot and other.is_unresolved()
+            isinstance(other, DeferredSlot) and other is not pending and other.is_unresolved()
             for other in reversed(connection.pending)
         ):
             connection.resume_requests()
-            if reply == slot.timeout_error:  # the next requests have waited as long
-                self._deadlines.backdate_deadline(slot.received_at, connection)
+            if reply == pending.timeout_error:  # later requests have already waited as long
+                self._deadlines.backdate_deadline(pending.received_at, connection)
         return reply
 
-    # --- at the leader -----------------------------------------------------------------------
+    # --- on the leader ---
 
-    def serve(self, request: Request, answer: ReplyCallback) -> None:
-        """Serve a request of another node's client."""
-        kind, users, *rest = request[1:]
-        admission, asked = self._admission, tuple(rest)
+    def serve(self, request: Request, on_reply: ReplyCallback) -> None:
+        """Execute a read or write that a follower has proxied, and pass the reply to `on_reply`."""
+        kind, users_fingerprint, *args = request[1:]
+        admission, client_request = self._admission, tuple(args)
 
-        def answered(reply: Reply) -> Reply:
-            answer(reply)
+        def forward_reply(reply: Reply) -> Reply:
+            on_reply(reply)
             return reply
 
         is_write = kind == _WRITE
         rejection = admission.check_write() if is_write else admission.check_read()
-        if rejection is None and int(users) != admission.users_fingerprint():
+        if rejection is None and int(users_fingerprint) != admission.users_fingerprint():
             rejection = errors.USERS_CHANGED
         if rejection is not None:
-            answer(rejection)
+            on_reply(rejection)
             return
-        slot: PendingWrite | PendingRead
+        pending: PendingWrite | PendingRead
         if is_write:
-            slot = PendingWrite(InternalRequester(), [asked], self._turn.now)
-            slot.has_scripts = has_script(asked)
-            slot.transform = answered
-            self._batches.add(slot, encode_requests([asked]), may_grow=False)
+            pending = PendingWrite(InternalRequester(), [client_request], self._turn.now)
+            pending.has_scripts = has_script(client_request)
+            pending.transform = forward_reply
+            self._batches.add(pending, encode_requests([client_request]), may_grow=False)
         else:
             reader = _ProxiedReader(self._reads)
-            slot = reader.pending = PendingRead(reader, [asked], self._turn.now, is_local=False)
-            slot.transform = answered
-            self._reads.add(slot)
-        self._deadlines.add_pending(slot)
+            pending = reader.pending = PendingRead(
+                reader, [client_request], self._turn.now, is_local=False
+            )
+            pending.transform = forward_reply
+            self._reads.add(pending)
+        self._deadlines.add_pending(pending)
 
 
 class _ProxiedReader(InternalRequester):
-    """Takes the place of the client's connection at the leader: does the read as soon as possible."""
+    """The leader's stand-in for the client connection of a proxied read."""
 
     pending: PendingRead
 
@@ -141,6 +148,6 @@ class _ProxiedReader(InternalRequester):
         self._reads = reads
 
     def schedule_flush(self) -> None:
-        """Do the read, if the state machine is recent enough."""
+        """Execute the read as soon as it is ready; there is no reply queue to wait for."""
         if self.pending.is_ready and self.pending.encoded_reply is None:
             self._reads.execute(self.pending, _UNLIMITED_BYTES)

@@ -1,15 +1,20 @@
-"""Sends each request of a client to the log, to the state machine, or to a command for the node itself.
+"""The router, which sends each client request to the log, the state machine or a command handler.
 
-Responsible for cutting the requests of a connection into runs of one kind, for refusing requests at once where that is
-possible, and for the order between the reads and the writes of one connection.
+The router splits a pipeline into *runs*: consecutive requests of one kind (read or write), which
+share one pending reply. It rejects requests early where it can, and keeps a connection's reads and
+writes in order.
 
-A read waits for its connection's earlier writes, because replies leave in order, and a read is done when its reply is due. A
-*later* write must not overtake the read. So until a read is done, it is in its connection's `unbatched_reads`, and the next write
-takes it along into its batch (see `leto.server.log.batches`). If that write is refused, the next one takes the read.
+Ordering: a read executes when it reaches the head of its connection's reply queue, so it follows
+all earlier writes. A *later* write must not overtake it. So a read stays in the connection's
+`unbatched_reads` until it executes, and the next write takes it into its own batch (see
+`leto.server.log.batches`). If that write is rejected, the next one takes the read.
 
-This node may not know the newest users and settings yet. So before it refuses a request by users' rules, or shows these
-rules, it waits until it has applied all acknowledged writes, as for a read, and then serves the request again. Without a
-leader it answers by the rules that it has.
+Stale ACL: this node may lack the latest users and settings. Before it denies a request, or shows
+users or settings, it waits for a read barrier and then serves the request again. Without a leader,
+it uses the rules that it has.
+
+A *ticket* accompanies a write that another node has forwarded as a client. It names the only term
+in which the write may be accepted.
 """
 
 from collections.abc import Sequence
@@ -80,7 +85,7 @@ from leto.server.sharding.manager import ShardManager
 from leto.steps import ELEMENTS_AT_ONCE
 
 _COMMAND_NAME_OF: Final = itemgetter(0)
-_BASIC_SET_ARGS: Final = 3  # of SET: no option makes a request so short a newer one
+_BASIC_SET_ARGS: Final = 3  # the length of `SET key value`, too short for any newer option
 _TERM_DIGITS_MAX: Final = 20
 _PUBLISH_COMMANDS: Final = frozenset({"publish", "spublish"})
 _SCRIPT_WRITE_ERRORS: Final = ("not allowed from read-only scripts", "with write flag using *_ro")
@@ -91,13 +96,14 @@ _DUMP_COMMANDS: Final = frozenset({"restore", "session"})
 _SERVED_SINGLY: Final = frozenset({"forwarded", "restore"})
 _NEEDS_BARRIER: Final = ErrorReply("CLUSTERDOWN users may have changed meanwhile, not applied")
 _NEEDS_PROXY: Final = ErrorReply("MOVED: this node passes the request on to another group")
-_REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)  # if another node leads
+_REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)  # get redirects, not forwarding
 _AUTH_COMMANDS: Final = frozenset({"auth", "hello"})
-_BARRIER_SUBCOMMANDS: Final = {  # subcommands that show users and settings, or depend on them
+_BARRIER_SUBCOMMANDS: Final = {  # these show users or settings, or depend on them
     "acl": frozenset({b"DRYRUN", b"GETUSER", b"LIST", b"SETUSER", b"USERS"}),
     "config": frozenset({b"GET"}),
 }
-# Of commands that the node answers itself, at once. Clients name all their channels when they connect again.
+# Argument limits for commands that the node executes in one step, outside the state machine. The
+# Pub/Sub limits are higher because clients name all their channels when they reconnect.
 _ARGUMENTS_MAX: Final = 1_000
 _ARGUMENTS_MAX_BY_COMMAND: Final = {
     **dict.fromkeys(["psubscribe", "punsubscribe"], 10_000),
@@ -109,7 +115,7 @@ _NOT_ALLOWED_IN_MULTI: Final = ErrorReply("ERR Command not allowed inside a tran
 
 
 class _BarrierWait(PendingReply):
-    """Takes the place of a request that will be served again: a slot without a reply."""
+    """An empty placeholder in the reply queue while a request waits for a read barrier."""
 
     __slots__ = ("_client", "_deadlines")
 
@@ -121,19 +127,22 @@ class _BarrierWait(PendingReply):
         self._deadlines = deadlines
 
     def retry(self) -> None:
-        """Serve the request again, unless the client has disconnected."""
+        """Resume the connection so that it serves the request again, unless it has disconnected.
+
+        The time spent waiting counts against the request's reply deadline.
+        """
         if self.encoded_reply is None:
             self.resolve(())
             self._client.resume_requests()
             self._deadlines.backdate_deadline(self.received_at, self._client)
 
     def reject(self, _error: ErrorReply) -> None:
-        """The wait took too long: serve the request by the rules that this node has."""
+        """Retry the request with this node's own ACL, because the barrier has timed out."""
         self.retry()
 
 
 class Router(CommandDispatcher):
-    """Serves the requests of clients."""
+    """The dispatcher of a key-value node, which adds reads and writes to the command handlers."""
 
     def __init__(
         self,
@@ -143,7 +152,7 @@ class Router(CommandDispatcher):
         blocked_clients: BlockedClients,
         pubsub: PubSub,
         statistics: Statistics,
-        groups: ShardManager,
+        shard_manager: ShardManager,
     ) -> None:
         super().__init__(log, pubsub, statistics)
         self._turn = host.turn
@@ -155,29 +164,33 @@ class Router(CommandDispatcher):
         self._deadlines = log.deadlines
         self._blocked_clients = blocked_clients
         self._pubsub = pubsub
-        self._redirector = groups.redirector
-        self._proxy = groups.proxy
+        self._redirector = shard_manager.redirector
+        self._proxy = shard_manager.proxy
         self._large_writes = LargeWrites(host, log)
-        self.leader_proxy = LeaderProxy(host, log, groups.proxy)
+        self.leader_proxy = LeaderProxy(host, log, shard_manager.proxy)
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
-        """Serve requests that have come together, in order."""
-        is_early = self._machine.command_level < COMMAND_LEVEL
+        """Serve pipelined requests in order.
+
+        On the fast path, all requests have the same command and need no individual checks, so they
+        are submitted as one run. Otherwise `_serve_each` checks them one by one.
+        """
+        is_level_outdated = self._machine.command_level < COMMAND_LEVEL
         command = _common_command(requests) if connection.can_use_fast_path else None
         if (
             command is None
             or self._script_needs_user(connection, command)
-            or (is_early and _may_need_higher_level(command, requests[0]))
+            or (is_level_outdated and _may_need_higher_level(command, requests[0]))
             or (
                 command.name in self._redirector.checked_commands
                 and not self._redirector.are_served_here(command.name, requests)
             )
         ):
-            self._serve_each(connection, requests, is_level_outdated=is_early)
+            self._serve_each(connection, requests, is_level_outdated=is_level_outdated)
             connection.has_passed_barrier = True
         else:
-            called = command.subcommand_of(requests[0]) if command.subcommands else command
-            self.statistics.calls[called.name] += len(requests)
+            subcommand = command.subcommand_of(requests[0]) if command.subcommands else command
+            self.statistics.calls[subcommand.name] += len(requests)
             kind = command.kind
             if command.group == "scripting" and kind is Kind.WRITE:
                 kinds = {self.kind_of(connection, command, request) for request in requests}
@@ -187,34 +200,44 @@ class Router(CommandDispatcher):
     def _serve_each(
         self, connection: ClientConnection, requests: list[Request], *, is_level_outdated: bool
     ) -> None:
+        # Check requests one by one, collecting consecutive reads or writes into runs.
+        #
+        # A request that cannot join a run (an error, a blocking or very large command, or one with
+        # a handler of its own) first submits the current run, to keep the order. If a request
+        # suspends the connection, the remaining ones are deferred.
+        #
+        # `is_level_outdated` means that the log's command level is below this release's, so newer
+        # commands need a level check.
         run: list[Request] = []
-        kind: Kind | None = None
-        # Only a run that may make the data larger is refused when a disk is full. The leader runs scripts before it
-        # proposes them.
-        grows = is_scripted = False
-        rest, is_cut_off = iter(requests), self._admission.is_disk_full_follower
-        for asked in rest:
+        run_kind: Kind | None = None
+        # Runs are also split by these two properties: a full disk rejects only runs that may add
+        # data, and the leader executes scripts before it proposes them.
+        run_may_grow = run_has_scripts = False
+        remaining, is_disk_full_follower = iter(requests), self._admission.is_disk_full_follower
+        for original in remaining:
             connection.has_passed_barrier, connection.barrier_request = (
-                connection.barrier_request is asked,
+                connection.barrier_request is original,
                 None,
             )
-            command, request = self._admit(connection, asked, is_level_outdated=is_level_outdated)
+            command, request = self._admit(
+                connection, original, is_level_outdated=is_level_outdated
+            )
             if command is _NEEDS_BARRIER:
-                self._submit_run(connection, kind, run)
-                self._retry_after_barrier(connection, [asked, *rest])
+                self._submit_run(connection, run_kind, run)
+                self._retry_after_barrier(connection, [original, *remaining])
                 return
             if command is _NEEDS_PROXY:
-                self._submit_run(connection, kind, run)
+                self._submit_run(connection, run_kind, run)
                 self._proxy.submit(connection, in_database(connection.db_index, request))
-                connection.defer(list(rest))
+                connection.defer(list(remaining))
                 return
             if isinstance(command, Command):
-                called = (
+                subcommand = (
                     command.subcommand_of(unwrap_envelope(request))
                     if command.subcommands
                     else command
                 )
-                self.statistics.calls[called.name] += 1
+                self.statistics.calls[subcommand.name] += 1
             else:
                 command = self._record_rejection(connection, command, request)
             if connection.transaction is not None and not (
@@ -222,7 +245,7 @@ class Router(CommandDispatcher):
             ):
                 self._queue_in_transaction(connection, connection.transaction, command, request)
                 continue
-            has_dump = (
+            needs_size_check = (
                 isinstance(command, Command)
                 and command.name in _DUMP_COMMANDS
                 and self._large_writes.may_exceed_memory([request])
@@ -231,49 +254,55 @@ class Router(CommandDispatcher):
                 isinstance(command, Command)
                 and command.runs_in_machine
                 and not command.is_blocking
-                and not has_dump
+                and not needs_size_check
                 and len(request) <= ELEMENTS_AT_ONCE
-                and not is_cut_off  # a request that goes through the leader holds up later ones
+                and not is_disk_full_follower  # a request proxied to the leader suspends the later ones
             ):
-                asked_kind = self.kind_of(connection, command, request)
-                does_grow = asked_kind is Kind.WRITE and may_grow(request)
+                request_kind = self.kind_of(connection, command, request)
+                request_may_grow = request_kind is Kind.WRITE and may_grow(request)
                 may_run_script = _may_run_script(command)
-                if asked_kind is not kind or (does_grow, may_run_script) != (grows, is_scripted):
-                    self._submit_run(connection, kind, run)
-                    run, kind = [], asked_kind
-                    grows, is_scripted = does_grow, may_run_script
+                if request_kind is not run_kind or (request_may_grow, may_run_script) != (
+                    run_may_grow,
+                    run_has_scripts,
+                ):
+                    self._submit_run(connection, run_kind, run)
+                    run, run_kind = [], request_kind
+                    run_may_grow, run_has_scripts = request_may_grow, may_run_script
                 run.append(request)
                 continue
-            self._submit_run(connection, kind, run)
-            run, kind = [], None
+            self._submit_run(connection, run_kind, run)
+            run, run_kind = [], None
             if isinstance(command, ErrorReply):
                 connection.reply(command)
             elif command.is_blocking and may_block(unwrap_envelope(request)):
                 self._block_client(connection, request)
-            elif has_dump:
+            elif needs_size_check:
                 self._submit_restore(connection, request)
             elif command.runs_in_machine:
                 self._submit_run(connection, self.kind_of(connection, command, request), [request])
             elif command.name in self.handlers:
                 self.handlers[command.name](connection, request)
             elif not self._reply_unless_stale(connection, command, request):
-                self._retry_after_barrier(connection, [asked, *rest])
+                self._retry_after_barrier(connection, [original, *remaining])
                 return
             if connection.close_after_reply:
                 return
             if not connection.is_serving:
-                connection.defer(list(rest))
+                connection.defer(list(remaining))
                 return
-        self._submit_run(connection, kind, run)
+        self._submit_run(connection, run_kind, run)
 
     def _record_rejection(
         self, connection: ClientConnection, error: ErrorReply, request: Request
     ) -> ErrorReply:
-        """Count a request that was not admitted; return its answer. A refused EXEC ends its transaction."""
-        known = find_command(request[0])
-        if known is not None:
-            self.statistics.rejected_calls[known.name] += 1
-        if known is None or known.name != "exec":
+        """Count a rejected request, and return its error reply.
+
+        A rejected EXEC also discards its transaction, and gets EXECABORT.
+        """
+        command = find_command(request[0])
+        if command is not None:
+            self.statistics.rejected_calls[command.name] += 1
+        if command is None or command.name != "exec":
             return error
         connection.reset_transaction()
         return errors.exec_aborted(error)
@@ -281,47 +310,58 @@ class Router(CommandDispatcher):
     def _reply_unless_stale(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> bool:
-        """Answer a command; False if the answer is a refusal by users that may have changed."""
+        """Execute an immediate command, queue its reply, and return True.
+
+        Return False without replying if AUTH or HELLO has failed against a possibly stale ACL. The
+        caller then retries after a read barrier.
+        """
         reply = self.execute_immediate(connection, command, request)
-        is_refusal = isinstance(reply, ErrorReply) and command.name in _AUTH_COMMANDS
-        if is_refusal and self._needs_barrier(connection):
+        is_auth_failure = isinstance(reply, ErrorReply) and command.name in _AUTH_COMMANDS
+        if is_auth_failure and self._needs_barrier(connection):
             self.statistics.calls[command.name] -= 1
             return False
         connection.reply(reply)
         return True
 
     def _needs_barrier(self, connection: ClientConnection) -> bool:
-        """Whether the leader may know newer rules than this node."""
-        consensus = self._admission.cluster_view
-        is_led = consensus is not None and consensus.raft.leader is not None
+        """Return whether this request needs, and can get, a read barrier to refresh the ACL."""
+        cluster_view = self._admission.cluster_view
+        has_leader = cluster_view is not None and cluster_view.raft.leader is not None
         return (
-            is_led
+            has_leader
             and not connection.has_passed_barrier
             and not self._admission.is_disk_full_follower
         )
 
     def _retry_after_barrier(self, connection: ClientConnection, requests: list[Request]) -> None:
-        """Serve these requests once this node knows the newest users and settings."""
+        """Defer these requests until after a read barrier, because this node's ACL may be stale."""
         connection.barrier_request = requests[0]
-        doubt = _BarrierWait(connection, self._turn.now, self._deadlines)
-        connection.add_pending(doubt)
-        self._deadlines.add_pending(doubt)
+        wait = _BarrierWait(connection, self._turn.now, self._deadlines)
+        connection.add_pending(wait)
+        self._deadlines.add_pending(wait)
         connection.suspend_requests()
         connection.defer(requests)
-        # In a turn of its own, as `ConfigCommand` adopts what the log has changed.
-        self._reads.after_read_barrier(partial(self._timers.call_in, 0, doubt.retry))
+        # Retry from a timer, because `ClusterConfig` also applies changed settings from a timer.
+        self._reads.after_read_barrier(partial(self._timers.call_in, 0, wait.retry))
 
-    def execute_read(self, slot: PendingRead, bytes_max: int) -> bool:
-        is_done = self._reads.execute(slot, bytes_max)
-        if slot.remainder is not None:
-            self._deadlines.add_pending(slot.remainder)
+    def execute_read(self, read: PendingRead, bytes_max: int) -> bool:
+        """Execute a pending read; return False if it must still wait for the state machine.
+
+        If the replies exceed `bytes_max`, the remaining requests are split off with their own
+        deadline.
+        """
+        is_done = self._reads.execute(read, bytes_max)
+        if read.remainder is not None:
+            self._deadlines.add_pending(read.remainder)
         return is_done
 
     def check_ticket(self, ticket: bytes) -> ErrorReply | None:
-        """Why a write that another node has forwarded with this ticket is refused, or None."""
-        consensus = self._admission.cluster_view
-        is_of_now = consensus is not None and _ticket_term(ticket) == consensus.raft.current_term
-        return None if is_of_now else errors.TERM_CHANGED
+        """Return an error unless a forwarded write's ticket was issued for the current term."""
+        cluster_view = self._admission.cluster_view
+        is_current = (
+            cluster_view is not None and _ticket_term(ticket) == cluster_view.raft.current_term
+        )
+        return None if is_current else errors.TERM_CHANGED
 
     def submit(
         self,
@@ -335,11 +375,18 @@ class Router(CommandDispatcher):
         level: int = CONTROL_COMMANDS_LEVEL,
         inner_requests: Sequence[Request] = (),
     ) -> None:
-        """Serve a request that the server has made from the client's.
+        """Submit a request that the server has built from a client's command, such as EXEC.
 
-        `transform`: turns the answer, or an error, into the client's reply. `is_passed_on`: see `AdmissionControl.check_write`.
-        `level`: the command level that all nodes need for this write. `inner`: the commands of a transaction.
-        `is_tracked`: the client caches what the request reads.
+        Args:
+            connection: The client that gets the reply.
+            request: The request for the log or the state machine.
+            transform: Converts the result, or a rejection, into the client's reply.
+            is_write: Whether the request goes through the log.
+            force_forward: Forward the write to the leader regardless of `-writes`; see
+                `AdmissionControl.check_write`.
+            is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
+            level: The command level that all nodes need for this write.
+            inner_requests: The commands of a transaction.
         """
         admission, now = self._admission, self._turn.now
         if force_forward:
@@ -362,9 +409,9 @@ class Router(CommandDispatcher):
             if self._large_writes.may_exceed_memory(inner_requests):
                 self._large_writes.add_restore(connection, write, inner_requests)
                 return
-            # `Transactions` has already refused commands that may grow, if there is no room.
-            grows = admission.check_space() is None and any(map(may_grow, inner_requests))
-            self._submit_write(connection, write, body, may_grow=grows)
+            # If there is no space, `Transactions` has already rejected commands that may add data.
+            adds_data = admission.check_space() is None and any(map(may_grow, inner_requests))
+            self._submit_write(connection, write, body, may_grow=adds_data)
         else:
             read = PendingRead(
                 connection, [request], now, is_local=self._reads_locally_for(connection)
@@ -373,47 +420,55 @@ class Router(CommandDispatcher):
             self._submit_read(connection, read)
 
     def kind_of(self, connection: ClientConnection, command: Command, request: Request) -> Kind:
-        """Whether a request is a read or a write. A script with the flag `no-writes` is a read.
+        """Classify a request, usually as a read or a write.
 
-        But if the cluster may soon forget the script, it is a write, which renews the script, unless this node takes no
-        writes.
+        A script with the `no-writes` flag is a read. But if the cluster may soon evict the script,
+        it is treated as a write, which renews it, provided that this node accepts writes.
         """
         kind, machine = command.kind_of(request), self._machine
         if kind is Kind.WRITE and command.name in _SCRIPT_COMMANDS:
-            inner = unwrap_envelope(request)
-            if machine.is_read_only(inner) and (
-                machine.is_script_cached(inner) or self._check_write(connection) is not None
+            inner_request = unwrap_envelope(request)
+            if machine.is_read_only(inner_request) and (
+                machine.is_script_cached(inner_request) or self._check_write(connection) is not None
             ):
                 return Kind.READ
         return kind
 
     def submit_internal_write(self, request: Request) -> None:
-        """Write a request of the node itself, if that is possible now."""
+        """Propose a write on the node's own behalf, or drop it if writes are not accepted now."""
         if self._admission.check_write() is None and self._ensure_level("acl") is None:
-            slot = PendingWrite(InternalRequester(), [request], self._turn.now)
-            self._batches.add(slot, encode_requests([request]))
+            write = PendingWrite(InternalRequester(), [request], self._turn.now)
+            self._batches.add(write, encode_requests([request]))
 
     def _admit(
         self, connection: ClientConnection, request: Request, *, is_level_outdated: bool
     ) -> tuple[Command | ErrorReply, Request]:
-        """Return a request's command, or why it is refused; and the request, perhaps changed."""
+        """Look up a request's command, and run the admission checks on it.
+
+        The checks cover the ACL, the command level, the argument count, subscriptions, the shard,
+        and the ticket of a forwarded write.
+
+        Return the command or an error, with the request, which may have been wrapped in an
+        envelope. The errors `_NEEDS_BARRIER` and `_NEEDS_PROXY` are instructions to the caller, not
+        replies.
+        """
         command, ticket = command_for(request), None
         if isinstance(command, Command) and command.name == "forwarded":
             ticket, request = request[1], request[2:]
             command = command_for(request)
             if request[0].upper() == FORWARDED:
-                command = unknown_command(request)  # nodes forward a request only once
+                command = unknown_command(request)  # a request is forwarded at most once
         if connection.guard is not None:
             if isinstance(command, Command) and command.subcommands and len(request) > 1:
-                # Clients try subcommands of newer servers, and continue if these are unknown.
+                # Clients probe for newer subcommands, and tolerate "unknown" but not a denial.
                 is_known = command.subcommand_of(request) is not command or is_inter_node_command(
                     request
                 )
                 command = command if is_known else unknown_subcommand(command.name, request[1])
-            judged, request = connection.guard(command, request)
-            if judged is not command and self._needs_barrier(connection):
+            checked, request = connection.guard(command, request)
+            if checked is not command and self._needs_barrier(connection):
                 return _NEEDS_BARRIER, request
-            command = judged
+            command = checked
         if (
             isinstance(command, Command)
             and command.name in _BARRIER_SUBCOMMANDS
@@ -424,19 +479,23 @@ class Router(CommandDispatcher):
         ):
             return _NEEDS_BARRIER, request
         if isinstance(command, Command) and command.subcommands:
-            asked = command.subcommand_of(request)
-            if command.runs_in_machine and not asked.runs_in_machine:
-                command = asked  # MEMORY STATS is about the node, MEMORY USAGE about a key
+            subcommand = command.subcommand_of(request)
+            if command.runs_in_machine and not subcommand.runs_in_machine:
+                command = subcommand  # MEMORY STATS is local, while MEMORY USAGE reads a key
         if is_level_outdated and isinstance(command, Command):
-            is_newer = _may_need_higher_level(command, request)
+            may_need_level = _may_need_higher_level(command, request)
             rejection = (
                 self._ensure_level(command.name, required_command_level(request))
-                if is_newer
+                if may_need_level
                 else None
             )
-            # The leader's log may have a higher level already. CONFIG SET checks the level itself.
-            is_doubtful = rejection is not None or is_config_set(command, request)
-            if is_doubtful and self._admission.is_level_known and self._needs_barrier(connection):
+            # The leader's log may already have a higher level. CONFIG SET checks the level itself.
+            level_may_be_stale = rejection is not None or is_config_set(command, request)
+            if (
+                level_may_be_stale
+                and self._admission.is_level_known
+                and self._needs_barrier(connection)
+            ):
                 return _NEEDS_BARRIER, request
             command = rejection or command
         if len(request) > _ARGUMENTS_MAX and isinstance(command, Command):
@@ -454,7 +513,7 @@ class Router(CommandDispatcher):
             connection.ticket = ticket
         elif (
             command.kind_of(request) is Kind.WRITE
-            and connection.transaction is None  # in a transaction, EXEC has the ticket
+            and connection.transaction is None  # in a transaction, only EXEC carries the ticket
             and not (command.is_blocking and may_block(request))
         ):
             rejection = self.check_ticket(ticket) or self._ensure_level("forwarded")
@@ -464,16 +523,16 @@ class Router(CommandDispatcher):
     def _with_user(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Request:
-        """Name the client's user in a request that may use a session."""
+        """Wrap a request with its user's name if it may use a SESSION, which has an owner."""
         user = connection.identity.name
         if self._script_needs_user(connection, command):
             return (AS_USER, user, *request)
         return with_user(user, request) if command.name == "session" else request
 
     def _script_needs_user(self, connection: ClientConnection, command: Command) -> bool:
-        """Return whether the command is a script that needs `AS`, because it may call SESSION.
+        """Return whether a script must carry its user's name, because it may call SESSION.
 
-        A connection with a guard has already named its user in every script.
+        A connection's guard, if it has one, has already wrapped every script.
         """
         return (
             command.name in _SCRIPT_COMMANDS
@@ -485,7 +544,12 @@ class Router(CommandDispatcher):
     def _route_to_shard(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Command | ErrorReply:
-        """The command if this group executes the request, or queues it for a transaction that is passed on."""
+        """Check which shard owns a request's keys.
+
+        Return the command if this shard serves it, `_NEEDS_PROXY` if it must be proxied, and
+        otherwise the redirect or error. Inside MULTI a command to be proxied is queued, because
+        EXEC proxies the whole transaction.
+        """
         rejection = self._redirector.check_request(command.name, request)
         if rejection is None or not self._proxy.should_proxy(connection, rejection):
             return rejection or command
@@ -498,7 +562,7 @@ class Router(CommandDispatcher):
         command: Command | ErrorReply,
         request: Request,
     ) -> None:
-        """Keep a command for EXEC, or refuse it, and all that is queued with it."""
+        """Queue a command for EXEC and reply QUEUED, or reject it and abort the transaction."""
         queue.size_bytes += sum(map(len, request))
         rejection = (
             command
@@ -519,7 +583,7 @@ class Router(CommandDispatcher):
     def _check_in_transaction(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> ErrorReply | None:
-        """Why a command cannot be part of a transaction, or None."""
+        """Return the error if a command cannot be queued in a transaction now, or else None."""
         if "no_multi" in command.flags or command.name in self._pubsub.handlers:
             return _NOT_ALLOWED_IN_MULTI
         kind = self.kind_of(connection, command, request)
@@ -533,8 +597,9 @@ class Router(CommandDispatcher):
     def _submit_run(
         self, connection: ClientConnection, kind: Kind | None, run: list[Request]
     ) -> None:
+        """Submit a run of reads or writes in the client's database; None submits nothing."""
         if connection.tracking is not None and len(run) > 1 and any(map(has_script, run)):
-            for request in run:  # see `ClientTracking.track_reads`
+            for request in run:  # one at a time: see `ClientTracking.track_reads`
                 self._submit_run(connection, kind, [request])
             return
         if connection.db_index:
@@ -549,32 +614,45 @@ class Router(CommandDispatcher):
             self._route_reads(connection, run)
 
     def _ensure_level(
-        self, command: str, needed: int = CONTROL_COMMANDS_LEVEL, *, force_forward: bool = False
+        self,
+        command_name: str,
+        required_level: int = CONTROL_COMMANDS_LEVEL,
+        *,
+        force_forward: bool = False,
     ) -> ErrorReply | None:
-        """Raise the log's command level if every member knows the new one; otherwise name those that do not."""
-        consensus, machine = self._admission.cluster_view, self._machine
-        if consensus is None or machine.command_level >= needed:
+        """Ensure that the log has the required command level, proposing it if necessary.
+
+        Return None if the write can go ahead. Return an error that names `command_name` if a member
+        does not support the level, or if the operator must run RAFT UPGRADE first.
+        """
+        cluster_view, machine = self._admission.cluster_view, self._machine
+        if cluster_view is None or machine.command_level >= required_level:
             return None
         if self._admission.check_write(force_forward=force_forward) is not None:
-            return None  # the write is refused for another reason
-        level = consensus.target_level(machine, needed)
-        lagging = consensus.members_below(needed) if level == needed else []
-        if lagging and not consensus.has_replayed_log:
-            return errors.LOADING  # the log may already have the level
+            return None  # the caller will reject the write for that other reason
+        target_level = cluster_view.target_level(machine, required_level)
+        lagging = (
+            cluster_view.members_below(required_level) if target_level == required_level else []
+        )
+        if lagging and not cluster_view.has_replayed_log:
+            return errors.LOADING  # the unreplayed part of the log may raise the level
         if lagging:
-            old = consensus.members_below(needed, unknown_level=needed)
+            outdated = cluster_view.members_below(required_level, unknown_level=required_level)
             return (
-                errors.needs_upgrade(command, needed, old)
-                if old
+                errors.needs_upgrade(command_name, required_level, outdated)
+                if outdated
                 else errors.peer_versions_unknown(lagging)
             )
-        if needed > CONTROL_COMMANDS_LEVEL and not consensus.can_start_at_newest_level(machine):
+        if required_level > CONTROL_COMMANDS_LEVEL and not cluster_view.can_start_at_newest_level(
+            machine
+        ):
             is_known = self._admission.is_level_known
-            return errors.needs_raft_upgrade(command) if is_known else errors.LOADING
-        self._propose_level(level)
+            return errors.needs_raft_upgrade(command_name) if is_known else errors.LOADING
+        self._propose_level(target_level)
         return None
 
     def _propose_level(self, level: int) -> None:
+        """Propose a control command that raises the log's command level."""
         request = control_command(LEVEL, b"%d" % level)
         self._batches.add(
             PendingWrite(InternalRequester(), [request], self._turn.now),
@@ -583,24 +661,30 @@ class Router(CommandDispatcher):
         )
 
     def _check_write(self, connection: ClientConnection) -> ErrorReply | None:
-        """Why this node takes no writes of this client now, or None."""
+        """Return the error or redirect if this client cannot write here now, or else None."""
         client_mode = connection.client_mode
         if client_mode in _REDIRECTABLE_MODES and self._admission.is_not_leader:
-            leader = self._admission.redirect_to_leader()
-            # Clients that follow MOVED should go to the leader themselves, if it is known.
-            if client_mode is ClientMode.NODE or leader != errors.NO_LEADER:
-                return leader
+            redirect = self._admission.redirect_to_leader()
+            # Cluster clients follow MOVED, so redirect them instead of forwarding, if a leader is
+            # known.
+            if client_mode is ClientMode.NODE or redirect != errors.NO_LEADER:
+                return redirect
         return self._admission.check_write()
 
     def _route_writes(self, connection: ClientConnection, run: list[Request]) -> None:
+        """Submit a run of writes to the log, or proxy or reject them.
+
+        If this follower's disk is full, writes that add no data are proxied to the leader. If
+        memory or disk space is short, only such writes are submitted.
+        """
         rejection = self._check_write(connection)
         if rejection is errors.LOCAL_DISK_FULL and self.leader_proxy.can_proxy(connection):
             for request in run:
                 if may_grow(request):
                     connection.reject(request, rejection)
                 else:
-                    asked = deny_growth(request, rejection)
-                    self.leader_proxy.submit(connection, asked, is_write=True)
+                    restricted = deny_growth(request, rejection)
+                    self.leader_proxy.submit(connection, restricted, is_write=True)
             return
         if rejection is not None:
             for request in run:
@@ -620,24 +704,24 @@ class Router(CommandDispatcher):
                 )
 
     def _submit_restore(self, connection: ClientConnection, request: Request) -> None:
-        """Write a request with a dump that may be too large, which is unpacked first."""
+        """Submit a RESTORE whose dump may be too large; its unpacked size is checked first."""
         rejection = self._check_write(connection) or self._admission.check_space()
         if rejection is None and connection.db_index:
             rejection = self._ensure_level("select")
             request = in_database(connection.db_index, request)
         if rejection is None:
-            slot = self._new_pending_write(connection, [request])
-            self._large_writes.add_restore(connection, slot, [request])
+            write = self._new_pending_write(connection, [request])
+            self._large_writes.add_restore(connection, write, [request])
         else:
             connection.reject(request, rejection)
 
     def _try_serve_as_replica(self, connection: ClientConnection, request: Request) -> bool:
-        """Serve the writes that a replica of Redis accepts; False if it would refuse this one.
+        """Serve a Sentinel client's write if a Redis replica would; return whether it did.
 
-        These are messages to subscribers, and scripts that only read.
+        PUBLISH is forwarded to the leader, and a script runs in its read-only form.
         """
-        inner = unwrap_envelope(request)
-        command = find_command(inner[0])
+        inner_request = unwrap_envelope(request)
+        command = find_command(inner_request[0])
         if connection.client_mode is not ClientMode.SENTINEL or command is None:
             return False
         if (
@@ -645,7 +729,7 @@ class Router(CommandDispatcher):
             and self._admission.check_write(force_forward=True) is None
         ):
             rejection = self._ensure_level(
-                command.name, required_command_level(inner), force_forward=True
+                command.name, required_command_level(inner_request), force_forward=True
             )
             if rejection is None:
                 self._encode_and_submit_writes(connection, [request], may_grow=False)
@@ -654,29 +738,40 @@ class Router(CommandDispatcher):
             return True
         if command.name not in _SCRIPT_COMMANDS:
             return False
-        before = request[: len(request) - len(inner)]
-        reading = (*before, f"{command.name}_ro".encode(), *inner[1:])
+        envelope = request[: len(request) - len(inner_request)]
+        read_only_request = (*envelope, f"{command.name}_ro".encode(), *inner_request[1:])
         is_tracked = (
             connection.tracking is not None and connection.tracking.consume_tracking_decision()
         )
         self.submit(
-            connection, reading, _translate_to_readonly, is_write=False, is_tracked=is_tracked
+            connection,
+            read_only_request,
+            _translate_to_readonly,
+            is_write=False,
+            is_tracked=is_tracked,
         )
         return True
 
     def _new_pending_write(self, connection: ClientConnection, run: list[Request]) -> PendingWrite:
-        slot = PendingWrite(connection, run, self._turn.now)
-        command = command_for(unwrap_envelope(run[0]))  # a run has only scripts, or none
+        """Create the pending reply for a run of writes, marking scripts and tracked reads."""
+        write = PendingWrite(connection, run, self._turn.now)
+        command = command_for(unwrap_envelope(run[0]))  # a run is all scripts, or has none
         if isinstance(command, Command) and _may_run_script(command):
-            slot.has_scripts = any(map(has_script, run))
+            write.has_scripts = any(map(has_script, run))
         if connection.tracking is not None:
-            slot.is_tracked = connection.tracking.consume_tracking_decision()  # scripts may read
-        return slot
+            # A script may read keys.
+            write.is_tracked = connection.tracking.consume_tracking_decision()
+        return write
 
     def _encode_and_submit_writes(
         self, connection: ClientConnection, run: list[Request], *, may_grow: bool
     ) -> None:
-        # Runs were cut by the length of the bare command, so only that tells a long write.
+        """Encode a run of writes and submit it; split it up if it exceeds the size limit.
+
+        A request with very many arguments is encoded in the background.
+        """
+        # Runs were split by the length of the command without its envelope, so test the same
+        # length.
         if len(run[0]) > ELEMENTS_AT_ONCE and len(unwrap_envelope(run[0])) > ELEMENTS_AT_ONCE:
             self._large_writes.add(
                 connection, self._new_pending_write(connection, run), may_grow=may_grow
@@ -684,8 +779,8 @@ class Router(CommandDispatcher):
             return
         body = connection.encode_for_log(run)
         if len(body) <= self._write_bytes_max:
-            slot = self._new_pending_write(connection, run)
-            self._submit_write(connection, slot, body, may_grow=may_grow)
+            write = self._new_pending_write(connection, run)
+            self._submit_write(connection, write, body, may_grow=may_grow)
         elif len(run) == 1:
             connection.reply(errors.too_large(len(body), self._write_bytes_max))
         else:
@@ -693,11 +788,12 @@ class Router(CommandDispatcher):
                 self._encode_and_submit_writes(connection, [request], may_grow=may_grow)
 
     def _route_reads(self, connection: ClientConnection, run: list[Request]) -> None:
+        """Submit or reject a run of reads; proxy it to the leader if the local disk is full."""
         rejection = self._admission.check_read()
         if rejection is not None:
             _reject_all(connection, run, rejection)
             return
-        tracked, is_local = connection.tracking, self._reads_locally_for(connection)
+        tracking, is_local = connection.tracking, self._reads_locally_for(connection)
         if (
             self._admission.is_disk_full_follower
             and not is_local
@@ -706,20 +802,21 @@ class Router(CommandDispatcher):
             for request in run:
                 self.leader_proxy.submit(connection, request, is_write=False)
             return
-        if tracked is not None and tracked.has_caching_override and len(run) > 1:
-            self._route_reads(connection, run[:1])  # CLIENT CACHING concerns only the first
+        if tracking is not None and tracking.has_caching_override and len(run) > 1:
+            self._route_reads(connection, run[:1])  # CLIENT CACHING applies only to the first
             run = run[1:]
-        slot = PendingRead(connection, run, self._turn.now, is_local=is_local)
-        slot.is_tracked = tracked is not None and tracked.consume_tracking_decision()
-        self._submit_read(connection, slot)
+        read = PendingRead(connection, run, self._turn.now, is_local=is_local)
+        read.is_tracked = tracking is not None and tracking.consume_tracking_decision()
+        self._submit_read(connection, read)
 
     def _block_client(self, connection: ClientConnection, request: Request) -> None:
+        """Start a blocking command, or reject it if the client cannot write here."""
         rejection = self._check_write(connection)
         if (
             connection.client_mode is ClientMode.SENTINEL
             and unwrap_envelope(request)[0].upper() == b"XREAD"
         ):
-            # A replica of Redis accepts XREAD.
+            # A Redis replica accepts XREAD.
             rejection = self._admission.check_write(force_forward=True)
         if rejection is None and may_grow(request):
             rejection = self._admission.check_space()
@@ -729,59 +826,66 @@ class Router(CommandDispatcher):
             self._blocked_clients.block(connection, request)
 
     def _reads_locally_for(self, connection: ClientConnection) -> bool:
+        """Return whether this client's reads skip the read barrier, and so may be stale."""
         return self._reads_locally or (connection.reads_locally and not connection.is_ahead_of_node)
 
     def _submit_write(
-        self, connection: ClientConnection, slot: PendingWrite, body: Body, *, may_grow: bool
+        self, connection: ClientConnection, write: PendingWrite, body: Body, *, may_grow: bool
     ) -> None:
-        connection.add_pending(slot)
-        self._batches.add(slot, body, may_grow=may_grow)
-        self._deadlines.add_pending(slot)
+        """Queue a write's pending reply, add its `body` to a batch, and start its deadline."""
+        connection.add_pending(write)
+        self._batches.add(write, body, may_grow=may_grow)
+        self._deadlines.add_pending(write)
 
-    def _submit_read(self, connection: ClientConnection, slot: PendingRead) -> None:
-        connection.add_pending(slot)
-        connection.unbatched_reads.append(slot)
-        if slot.is_local:
+    def _submit_read(self, connection: ClientConnection, read: PendingRead) -> None:
+        """Queue a read, request a read barrier unless it is local, and start its deadline."""
+        connection.add_pending(read)
+        connection.unbatched_reads.append(read)
+        if read.is_local:
             self._reads.expect_stale_reads()
         else:
-            self._reads.add(slot)
-        self._deadlines.add_pending(slot)
+            self._reads.add(read)
+        self._deadlines.add_pending(read)
 
 
 def _check_argument_count(command: Command, request: Request) -> ErrorReply | None:
-    """Why the node would take too long for a command of its own."""
-    most = _ARGUMENTS_MAX_BY_COMMAND.get(command.name, _ARGUMENTS_MAX)
-    if command.runs_in_machine or len(request) <= most:
+    """Return an error if a command that runs outside the state machine has too many arguments."""
+    limit = _ARGUMENTS_MAX_BY_COMMAND.get(command.name, _ARGUMENTS_MAX)
+    if command.runs_in_machine or len(request) <= limit:
         return None
-    return too_many_arguments(command.name, most)
+    return too_many_arguments(command.name, limit)
 
 
 def _translate_to_readonly(reply: Reply) -> Reply:
-    """Translate the reply to a script that may only read here; also errors that it has caught."""
+    """Replace a read-only script's "write not allowed" errors with READONLY, also inside arrays."""
     if isinstance(reply, tuple):
-        return tuple([_translate_to_readonly(one) for one in reply])
-    is_refused = isinstance(reply, ErrorReply) and any(
+        return tuple([_translate_to_readonly(element) for element in reply])
+    is_write_error = isinstance(reply, ErrorReply) and any(
         reason in reply.message for reason in _SCRIPT_WRITE_ERRORS
     )
-    return READ_ONLY if is_refused else reply
+    return READ_ONLY if is_write_error else reply
 
 
 def _may_run_script(command: Command) -> bool:
+    """Return whether the command is a script, or a SESSION command that may wrap one."""
     return command.group == "scripting" or command.name == "session"
 
 
 def _may_need_higher_level(command: Command, request: Request) -> bool:
-    """Whether nodes of the first release may not know the command or an option."""
+    """Return whether the command, or one of its options, may be newer than command level 1."""
     return command.level > 1 or len(request) > _BASIC_SET_ARGS
 
 
 def is_config_set(command: Command, request: Request) -> bool:
-    """Whether the request is CONFIG SET."""
+    """Return whether the request is CONFIG SET."""
     return command.name == "config" and len(request) > 1 and request[1].upper() == b"SET"
 
 
 def _common_command(requests: list[Request]) -> Command | None:
-    """The command of all these requests, if they can be one run: usually they can."""
+    """Return the command shared by all requests if they can take the fast path, or else None.
+
+    The requests must have the same name and length, and be simple state machine commands.
+    """
     first = requests[0]
     if len(requests) > 1 and (
         list(map(_COMMAND_NAME_OF, requests)).count(first[0]) < len(requests)
@@ -803,7 +907,7 @@ def _common_command(requests: list[Request]) -> Command | None:
 
 
 def _ticket_term(ticket: bytes) -> Term:
-    """The term in which a leader may take a write with this ticket; 0 if the bytes are not a ticket."""
+    """Return the term in which a ticket is valid, or 0 if the ticket is malformed."""
     term = ticket.partition(b".")[0]
     return int(term) if term.isdigit() and len(term) < _TERM_DIGITS_MAX else 0
 

@@ -1,9 +1,9 @@
-"""The data of SLOWLOG: commands whose clients have waited long for the answer.
+"""The data behind SLOWLOG: the commands whose replies took long.
 
-Responsible for the list, and for measuring each answer: from the arrival of the request until this node knows the reply. So the
-time includes the replication, but not the network to the client. The commands of a transaction are listed one by one, each with
-its own time, as in Redis. Refused commands are not listed. Nothing is measured until CONFIG SET slowlog-log-slower-than turns
-the list on.
+A duration runs from the arrival of the request until this node knows the reply, so it includes
+replication but not the network to the client. As in Redis, each command of a transaction is listed
+with its own duration, and rejected commands are not listed. Nothing is measured until CONFIG SET
+enables `slowlog-log-slower-than` or the latency monitor.
 """
 
 from collections import defaultdict, deque
@@ -22,13 +22,13 @@ from leto.server.keys.latencies import LatencyMonitor
 from leto.server.log.pending import PendingReply
 from leto.server.runtime_config import RuntimeConfig
 
-_ARGS_MAX: Final = 32  # of a command; Redis's
+_ARGS_MAX: Final = 32  # arguments kept per command, as in Redis
 _ARG_BYTES_MAX: Final = 128
 
 
 @attrs.frozen
 class _TimedRequest:
-    """A request that waits for its reply, or is in the list."""
+    """The description of a request that is being timed, or that is in the slow log."""
 
     command: str
     args: tuple[bytes, ...]
@@ -38,139 +38,152 @@ class _TimedRequest:
 
 
 class _TransactionTimer:
-    """The time of each command of a transaction so far."""
+    """A stopwatch that accumulates the execution time of each command in a transaction."""
 
     def __init__(self) -> None:
         self.durations_us: dict[int, Micros] = defaultdict(int)
-        self._command_index = -1  # of the command that is being done
+        self._command_index = -1  # the running command, or -1 if there is none
         self._started_at: Micros = 0
 
-    def start_command(self, number: int, now: Micros) -> None:
-        """The transaction continues with the command of that number."""
+    def start_command(self, command_index: int, now: Micros) -> None:
+        """Charge the elapsed time to the running command, and start timing the given one."""
         if self._command_index >= 0:
             self.durations_us[self._command_index] += now - self._started_at
-        self._command_index, self._started_at = number, now
+        self._command_index, self._started_at = command_index, now
 
 
 class SlowLog:
-    """The slow commands of this node's clients, the latest first."""
+    """The slow commands of this node's clients, newest first."""
 
     def __init__(
         self, turn: Turn, runtime_config: RuntimeConfig, clock: Callable[[], Micros] | None = None
     ) -> None:
         self._turn = turn
-        self._clock = clock  # the time within a turn
-        # The transactions under way, by their encoded commands.
+        self._clock = clock  # returns the current time within a turn
+        # The timers of pending transactions, by their encoded commands.
         self._transactions: dict[bytes, _TransactionTimer] = {}
         self._runtime_config = runtime_config
         self.latencies = LatencyMonitor(runtime_config)
-        self._entries: deque[tuple[int, Micros, _TimedRequest]] = (
-            deque()
-        )  # number, duration, request
-        self._next_entry_id = 0  # of all slow commands so far
-        self.pending: list[tuple[PendingReply, _TimedRequest]] = []  # requests without a reply
+        # Each entry is (id, duration, request).
+        self._entries: deque[tuple[int, Micros, _TimedRequest]] = deque()
+        self._next_entry_id = 0
+        self.pending: list[tuple[PendingReply, _TimedRequest]] = []  # awaiting their replies
 
     def __len__(self) -> int:
         return len(self._entries)
 
     @property
     def is_enabled(self) -> bool:
-        """Whether SLOWLOG or LATENCY needs the time of each answer."""
+        """True if SLOWLOG or LATENCY needs requests to be timed."""
         return self._is_logging or self.latencies.is_enabled
 
     @property
     def _is_logging(self) -> bool:
+        """True if the configuration enables the slow log."""
         return self._runtime_config.slow_us >= 0 and self._runtime_config.slow_commands_max > 0
 
-    def start_timing(self, connection: ClientConnection, words: list[bytes]) -> None:
-        """Measure a request that the router has just taken."""
-        asked = _TimedRequest(
-            full_command_name(tuple(words[:2])),
-            _truncate_args(words),
+    def start_timing(self, connection: ClientConnection, args: list[bytes]) -> None:
+        """Start timing the request that the router has just served on this connection.
+
+        A request that already has its reply is recorded with a duration of zero.
+        """
+        timed = _TimedRequest(
+            full_command_name(tuple(args[:2])),
+            _truncate_args(args),
             self._turn.unix_ms // 1000,
             connection.remote_address.encode(),
             connection.client_name,
         )
-        last = connection.pending[-1] if connection.pending else None
-        if isinstance(last, PendingReply) and last.encoded_reply is None:
-            self.pending.append((last, asked))
-            transaction = _transaction_in(last)
+        last_reply = connection.pending[-1] if connection.pending else None
+        if isinstance(last_reply, PendingReply) and last_reply.encoded_reply is None:
+            self.pending.append((last_reply, timed))
+            transaction = _transaction_in(last_reply)
             if transaction:
                 self._transactions[transaction] = _TransactionTimer()
-        elif not _was_rejected_or_queued(words, last):
-            self._record(asked, 0)
+        elif not _was_rejected_or_queued(args, last_reply):
+            self._record(timed, 0)
 
-    def on_transaction_progress(self, transaction: bytes, number: int) -> None:
-        """See `KeyValueMachine.on_transaction_progress`."""
-        progress = self._transactions.get(transaction) if self._transactions else None
-        if progress is not None:
-            progress.start_command(number, self._turn.now if self._clock is None else self._clock())
+    def on_transaction_progress(self, transaction: bytes, command_index: int) -> None:
+        """Time the commands of a transaction; see `KeyValueMachine.on_transaction_progress`."""
+        timer = self._transactions.get(transaction) if self._transactions else None
+        if timer is not None:
+            timer.start_command(
+                command_index, self._turn.now if self._clock is None else self._clock()
+            )
 
     def record_completed(self) -> None:
-        """Look for answers in this turn, and list the slow ones."""
-        waiting, self.pending = self.pending, []
-        for slot, asked in waiting:
-            if slot.encoded_reply is None:
-                self.pending.append((slot, asked))
+        """Record the timed requests that have replies, with a transaction's commands singly."""
+        candidates, self.pending = self.pending, []
+        for pending, timed in candidates:
+            if pending.encoded_reply is None:
+                self.pending.append((pending, timed))
                 continue
-            transaction = _transaction_in(slot)
-            progress = self._transactions.pop(transaction, None) if transaction else None
-            if progress is None or not progress.durations_us:
-                self._record(asked, self._turn.now - slot.received_at)
+            transaction = _transaction_in(pending)
+            timer = self._transactions.pop(transaction, None) if transaction else None
+            if timer is None or not timer.durations_us:
+                self._record(timed, self._turn.now - pending.received_at)
                 continue
-            for number, request in enumerate(decode_requests(transaction)):
-                words = unwrap_envelope(request)
-                one = attrs.evolve(
-                    asked, command=full_command_name(words), args=_truncate_args(list(words))
+            for command_index, request in enumerate(decode_requests(transaction)):
+                args = unwrap_envelope(request)
+                timed_command = attrs.evolve(
+                    timed, command=full_command_name(args), args=_truncate_args(list(args))
                 )
-                self._record(one, progress.durations_us[number])
+                self._record(timed_command, timer.durations_us[command_index])
 
-    def _record(self, asked: _TimedRequest, took_us: Micros) -> None:
-        if self.latencies.is_enabled and asked.command != UNKNOWN_COMMAND_NAME:
-            self.latencies.record(asked.command, took_us, asked.unix_s)
-        if self._is_logging and took_us >= self._runtime_config.slow_us:
-            self._entries.appendleft((self._next_entry_id, took_us, asked))
+    def _record(self, timed: _TimedRequest, duration_us: Micros) -> None:
+        """Pass a duration to the latency monitor, and add a slow log entry if it is long enough."""
+        if self.latencies.is_enabled and timed.command != UNKNOWN_COMMAND_NAME:
+            self.latencies.record(timed.command, duration_us, timed.unix_s)
+        if self._is_logging and duration_us >= self._runtime_config.slow_us:
+            self._entries.appendleft((self._next_entry_id, duration_us, timed))
             self._next_entry_id += 1
             while len(self._entries) > self._runtime_config.slow_commands_max:
                 self._entries.pop()
 
     def latest_entries(self, count: int) -> Reply:
-        """The latest slow commands, as SLOWLOG GET returns them; -1: all."""
-        shown = list(self._entries)[: count if count >= 0 else None]
+        """Build the reply to SLOWLOG GET: the newest `count` entries, or all if `count` is -1."""
+        entries = list(self._entries)[: count if count >= 0 else None]
         return tuple(
-            (number, asked.unix_s, took_us, asked.args, asked.client_address, asked.client_name)
-            for number, took_us, asked in shown
+            (
+                entry_id,
+                timed.unix_s,
+                duration_us,
+                timed.args,
+                timed.client_address,
+                timed.client_name,
+            )
+            for entry_id, duration_us, timed in entries
         )
 
     def reset(self) -> None:
-        """Empty the list."""
+        """Delete all entries."""
         self._entries.clear()
 
 
-def _was_rejected_or_queued(words: list[bytes], answer: PendingReply | bytes | None) -> bool:
-    """Whether a command for the state machine was refused or queued."""
-    command = find_command(words[0])
-    is_at_once = isinstance(answer, bytes) and answer.startswith((b"-", b"+QUEUED"))
-    return is_at_once and command is not None and command.runs_in_machine
+def _was_rejected_or_queued(args: list[bytes], reply: PendingReply | bytes | None) -> bool:
+    """Return whether a state machine command got an immediate error or QUEUED reply."""
+    command = find_command(args[0])
+    is_error_or_queued = isinstance(reply, bytes) and reply.startswith((b"-", b"+QUEUED"))
+    return is_error_or_queued and command is not None and command.runs_in_machine
 
 
-def _transaction_in(slot: PendingReply) -> bytes:
-    """The encoded commands of the transaction in a slot; empty if there is none."""
-    for request in slot.requests:
+def _transaction_in(pending: PendingReply) -> bytes:
+    """Return the encoded commands of the transaction in a pending reply, or empty bytes."""
+    for request in pending.requests:
         if TRANSACTION in request[:3]:
             return request[request.index(TRANSACTION) + 2]
     return b""
 
 
-def _truncate_args(words: list[bytes]) -> tuple[bytes, ...]:
-    """The words of a request, as SLOWLOG shows them: only the first ones, and only the beginning of long ones."""
-    shown = words if len(words) <= _ARGS_MAX else words[: _ARGS_MAX - 1]
-    cut = [
-        word
-        if len(word) <= _ARG_BYTES_MAX
-        else b"%b... (%d more bytes)" % (word[:_ARG_BYTES_MAX], len(word) - _ARG_BYTES_MAX)
-        for word in shown
+def _truncate_args(args: list[bytes]) -> tuple[bytes, ...]:
+    """Limit the number and the length of a request's arguments for SLOWLOG, as Redis does."""
+    kept = args if len(args) <= _ARGS_MAX else args[: _ARGS_MAX - 1]
+    truncated = [
+        arg
+        if len(arg) <= _ARG_BYTES_MAX
+        else b"%b... (%d more bytes)" % (arg[:_ARG_BYTES_MAX], len(arg) - _ARG_BYTES_MAX)
+        for arg in kept
     ]
-    if len(shown) < len(words):
-        cut.append(b"... (%d more arguments)" % (len(words) - len(shown)))
-    return tuple(cut)
+    if len(kept) < len(args):
+        truncated.append(b"... (%d more arguments)" % (len(args) - len(kept)))
+    return tuple(truncated)

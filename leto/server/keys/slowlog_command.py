@@ -1,7 +1,7 @@
-"""SLOWLOG, LATENCY and MODULE.
+"""The SLOWLOG, LATENCY and MODULE commands.
 
-Responsible for the replies. `slow_commands` has the slow commands, and `latencies` the times of all answers, both only after
-CONFIG SET has turned them on.
+This module builds the replies. The data comes from `slowlog` and `latencies`, which record nothing
+until CONFIG SET enables them.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,28 +19,31 @@ _DOCTOR_ADVICE: Final = (
     b"LATENCY HISTOGRAM tells how long clients have waited for the answers to each command, once"
     b" CONFIG SET latency-monitor-threshold <milliseconds> has asked for it.\n"
 )
-_DEFAULT_ENTRY_COUNT: Final = 10  # slow commands, if no count is given; Redis's
+_DEFAULT_ENTRY_COUNT: Final = 10  # for SLOWLOG GET without a count, as in Redis
 
 
-def _slowlog_get(slow: SlowLog, words: Request) -> Reply:
-    if len(words) > 1:
+def _slowlog_get(slowlog: SlowLog, args: Request) -> Reply:
+    """Serve SLOWLOG GET [count]."""
+    if len(args) > 1:
         return wrong_arity("slowlog|get")
-    count = parse_integer(words[0]) if words else _DEFAULT_ENTRY_COUNT
-    return _INVALID_COUNT if count is None or count < -1 else slow.latest_entries(count)
+    count = parse_integer(args[0]) if args else _DEFAULT_ENTRY_COUNT
+    return _INVALID_COUNT if count is None or count < -1 else slowlog.latest_entries(count)
 
 
-def _slowlog_reset(slow: SlowLog, _words: Request) -> Reply:
-    slow.reset()
+def _slowlog_reset(slowlog: SlowLog, _args: Request) -> Reply:
+    slowlog.reset()
     return OK
 
 
-def _latency_histogram(slow: SlowLog, words: Request) -> Reply:
-    return slow.latencies.histogram([word.decode("utf-8", "replace").lower() for word in words])
+def _latency_histogram(slowlog: SlowLog, args: Request) -> Reply:
+    """Serve LATENCY HISTOGRAM [command ...]."""
+    return slowlog.latencies.histogram([arg.decode("utf-8", "replace").lower() for arg in args])
 
 
-def _latency_graph(_slow: SlowLog, words: Request) -> Reply:
-    shown = words[0].decode("utf-8", "surrogateescape")
-    return ErrorReply(f"ERR No samples available for event '{shown}'")
+def _latency_graph(_slowlog: SlowLog, args: Request) -> Reply:
+    """Serve LATENCY GRAPH. Leto draws no graphs, so the reply is always a "no samples" error."""
+    event = args[0].decode("utf-8", "surrogateescape")
+    return ErrorReply(f"ERR No samples available for event '{event}'")
 
 
 _HANDLERS: Final[Mapping[str, SubcommandHandler]] = {
@@ -57,7 +60,11 @@ _HANDLERS: Final[Mapping[str, SubcommandHandler]] = {
 }
 
 
-def diagnostics_reply(request: Request, slow: SlowLog) -> Reply:
-    """Answer SLOWLOG, LATENCY or MODULE."""
-    asked = subcommand_for(request)
-    return _HANDLERS[asked.name](slow, request[2:]) if isinstance(asked, Command) else asked
+def diagnostics_reply(request: Request, slowlog: SlowLog) -> Reply:
+    """Execute a subcommand of SLOWLOG, LATENCY or MODULE, and return its reply."""
+    subcommand = subcommand_for(request)
+    return (
+        _HANDLERS[subcommand.name](slowlog, request[2:])
+        if isinstance(subcommand, Command)
+        else subcommand
+    )

@@ -1,12 +1,12 @@
-"""CLIENT TRACKING: tells clients with a cache when a key that they have read changes.
+"""CLIENT TRACKING: invalidation messages for client-side caches.
 
-Responsible for the keys that each client of this node has read, for the prefixes in which clients are interested, and for the
-messages. The state machine notes changed keys only while a client of this node uses tracking. The databases of keys do
-not matter, as in Redis.
+This module records which keys each of this node's clients has read, and which prefixes it follows
+in BCAST mode. The state machine collects changed keys only while a client of this node uses
+tracking. As in Redis, keys are tracked by name, regardless of their database.
 
 Invariants:
-    1. A key is remembered at the moment in which it is read, so no later change is missed.
-    2. When this node forgets a key, it tells the client that the key has changed.
+    1. A key is recorded at the moment when it is read, so no later change is missed.
+    2. When this node evicts a key from its tracking table, it sends an invalidation for that key.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -36,53 +36,53 @@ _INVALIDATION_CHANNEL: Final = b"__redis__:invalidate"
 
 @attrs.define(eq=False)
 class ClientTracking:
-    """The clients of this node that use tracking."""
+    """The tracking table of this node: which clients have cached which keys."""
 
     _runtime_config: RuntimeConfig
     _connected: Mapping[ConnectionId, ClientConnection]
     _machine: KeyValueMachine
-    # Written by the state machine. The key None means that all keys were deleted.
+    # The changed keys, which the state machine adds. The key None means that all keys are invalid.
     dirty_keys: DirtyKeys = attrs.field(factory=dict)
     clients: dict[ClientConnection, TrackingState] = attrs.field(factory=dict)
     _clients_by_key: dict[bytes, dict[ClientConnection, None]] = attrs.field(factory=dict)
 
     def info_fields(self) -> dict[str, int]:
-        """The fields about tracking in INFO."""
-        prefixes = {prefix for tracked in self.clients.values() for prefix in tracked.prefixes}
+        """Return INFO's fields about tracking."""
+        prefixes = {prefix for state in self.clients.values() for prefix in state.prefixes}
         return {
             "tracking_total_keys": len(self._clients_by_key),
             "tracking_total_items": sum(map(len, self._clients_by_key.values())),
             "tracking_total_prefixes": len(prefixes),
         }
 
-    def enable(self, connection: ClientConnection, tracked: TrackingState) -> None:
-        """Begin to tell a client of changes."""
+    def enable(self, connection: ClientConnection, state: TrackingState) -> None:
+        """Enable tracking for a client. With the first one, start collecting changed keys."""
         if not self.clients:
             self._machine.track_dirty_keys(self.dirty_keys)
-        self.clients[connection] = connection.tracking = tracked
+        self.clients[connection] = connection.tracking = state
 
     def disable(self, connection: ClientConnection) -> None:
-        """End tracking for a client."""
-        tracked, connection.tracking = connection.tracking, None
-        if tracked is None:
+        """Disable tracking for a client, and forget the keys that it has read."""
+        state, connection.tracking = connection.tracking, None
+        if state is None:
             return
-        for key in tracked.keys:
+        for key in state.keys:
             self._untrack_key(key, connection)
         del self.clients[connection]
         if not self.clients:
             self._machine.track_dirty_keys(None)
             self.dirty_keys.clear()
 
-    # --- what clients read ------------------------------------------------------------
+    # --- recording reads ---
 
     def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
-        """Remember the keys that a client has just read (invariant 1).
+        """Record the keys that a client's requests have just read (invariant 1).
 
-        The state machine only tells whether any script has read keys. So the router gives each
-        script a slot of its own, and the scripts of one transaction are tracked all or none.
+        The state machine reports only whether any script has read keys. So the router submits each
+        script separately, and the scripts of one transaction are tracked all or none.
         """
-        tracked = connection.tracking
-        if tracked is None:
+        state = connection.tracking
+        if state is None:
             return
         scripts_have_read = self._machine.pop_script_read_flag()
         for request in _commands_in(requests):
@@ -91,68 +91,78 @@ class ClientTracking:
                 scripts_have_read if command.group == "scripting" else command.kind is Kind.READ
             ):
                 for key, _ in keys_with_flags(command, request) or ():
-                    tracked.keys[key] = None
+                    state.keys[key] = None
                     self._clients_by_key.setdefault(key, {})[connection] = None
         self.enforce_key_limit()
 
     def enforce_key_limit(self) -> None:
-        """Forget the keys that were read first, if there are too many (invariant 2)."""
+        """Invalidate the oldest tracked keys while there are too many (invariant 2)."""
         keys_max = self._runtime_config.tracked_keys_max
         while keys_max and len(self._clients_by_key) > keys_max:
             self._invalidate_key(next(iter(self._clients_by_key)), None)
 
     def _untrack_key(self, key: bytes, connection: ClientConnection) -> None:
+        """Remove a client from a key's readers, without sending an invalidation."""
         readers = self._clients_by_key[key]
         del readers[connection]
         if not readers:
             del self._clients_by_key[key]
 
-    # --- what has changed --------------------------------------------------------------
+    # --- sending invalidations ---
 
-    def send_invalidations(self, author: object) -> None:
-        """Send messages about all noted changes; `author`: the connection of the client that has made them."""
+    def send_invalidations(self, writer: object) -> None:
+        """Send invalidations for all `dirty_keys`, and clear them.
+
+        `writer` is the connection that made the changes, if any. It is skipped if it uses NOLOOP.
+        """
         changed = list(self.dirty_keys)
         self.dirty_keys.clear()
         if None in changed:
             self._clients_by_key.clear()
-            for connection, tracked in self.clients.items():
-                tracked.keys.clear()
-                self._send_invalidation(connection, tracked, None)
+            for connection, state in self.clients.items():
+                state.keys.clear()
+                self._send_invalidation(connection, state, None)
         keys = [key for key in changed if key is not None]
         for key in keys:
             if key in self._clients_by_key:
-                self._invalidate_key(key, author)
-        for connection, tracked in self.clients.items():
-            if tracked.is_noloop and connection is author:
+                self._invalidate_key(key, writer)
+        for connection, state in self.clients.items():
+            if state.is_noloop and connection is writer:
                 continue
-            for prefix in tracked.prefixes:
-                fitting = tuple([key for key in keys if key.startswith(prefix)])
-                if fitting:
-                    self._send_invalidation(connection, tracked, fitting)
+            for prefix in state.prefixes:
+                matching_keys = tuple([key for key in keys if key.startswith(prefix)])
+                if matching_keys:
+                    self._send_invalidation(connection, state, matching_keys)
 
-    def _invalidate_key(self, key: bytes, author: object) -> None:
+    def _invalidate_key(self, key: bytes, writer: object) -> None:
+        """Stop tracking a key, and notify its readers, except a `writer` that uses NOLOOP."""
         for connection in self._clients_by_key.pop(key):
-            tracked = self.clients[connection]
-            del tracked.keys[key]
-            if not (tracked.is_noloop and connection is author):
-                self._send_invalidation(connection, tracked, (key,))
+            state = self.clients[connection]
+            del state.keys[key]
+            if not (state.is_noloop and connection is writer):
+                self._send_invalidation(connection, state, (key,))
 
     def _send_invalidation(
-        self, connection: ClientConnection, tracked: TrackingState, keys: Reply
+        self, connection: ClientConnection, state: TrackingState, keys: Reply
     ) -> None:
-        """Tell a client that these keys have changed; None: all keys."""
-        hearer: ClientConnection | None = connection
-        if tracked.redirect_client_id:
-            hearer = self._connected.get(ConnectionId(tracked.redirect_client_id))
-        if hearer is None:
-            tracked.is_redirect_broken = True
+        """Send the client, or its redirect target, an invalidation of `keys` (None: all).
+
+        A RESP2 connection can receive it only as a redirect target with a subscription.
+        """
+        recipient: ClientConnection | None = connection
+        if state.redirect_client_id:
+            recipient = self._connected.get(ConnectionId(state.redirect_client_id))
+        if recipient is None:
+            state.is_redirect_broken = True
             if connection.protocol == RESP3:
-                broken = Push((b"tracking-redir-broken", tracked.redirect_client_id))
-                connection.push(encode_reply(broken, RESP3))
-        elif hearer.protocol == RESP3:
-            hearer.push(encode_reply(Push((b"invalidate", keys)), RESP3))
-        elif tracked.redirect_client_id and hearer.subscriptions:
-            hearer.push(encode_reply((b"message", _INVALIDATION_CHANNEL, keys), hearer.protocol))
+                broken_notice = Push((b"tracking-redir-broken", state.redirect_client_id))
+                connection.push(encode_reply(broken_notice, RESP3))
+        elif recipient.protocol == RESP3:
+            recipient.push(encode_reply(Push((b"invalidate", keys)), RESP3))
+        elif state.redirect_client_id and recipient.subscriptions:
+            recipient.push(
+                encode_reply((b"message", _INVALIDATION_CHANNEL, keys), recipient.protocol)
+            )
 
 
 def _commands_in(requests: Sequence[Request]) -> Iterator[Request]:

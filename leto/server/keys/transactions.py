@@ -1,12 +1,13 @@
-"""MULTI, EXEC, DISCARD and WATCH.
+"""Transactions: MULTI, EXEC, DISCARD and WATCH.
 
-Responsible for the queue of commands, and for turning it into one request for the log. Commands in the queue that concern the
-connection or the node are answered here, after the others, and their answers are put in their places. If CONFIG SET changes
-a setting of the cluster, the change is the last part of the request for the log.
+EXEC turns the queued commands into one request for the state machine. Queued commands that affect
+only the connection or the node are executed here afterwards, and their replies are merged into
+position. A CONFIG SET of a cluster-wide setting is appended to the request as a control command.
 
-A client may send the next commands without waiting for the answer to WATCH. This node serves them only after that answer,
-because EXEC has to compare its values. The same holds after an EXEC with commands for the connection, such as SELECT, and after a
-long EXEC, which is encoded in steps.
+WATCH reads a *token* for each key, which represents its value and expiry. EXEC succeeds only if the
+tokens still match. So requests that are pipelined after WATCH wait for its reply. They also wait
+after an EXEC that contains connection commands such as SELECT, and after a large EXEC, which is
+encoded incrementally.
 """
 
 from collections.abc import Sequence
@@ -42,24 +43,24 @@ _NESTED_MULTI: Final = ErrorReply("ERR MULTI calls can not be nested")
 _EXEC_WITHOUT_MULTI: Final = ErrorReply("ERR EXEC without MULTI")
 _DISCARD_WITHOUT_MULTI: Final = ErrorReply("ERR DISCARD without MULTI")
 _WATCH_INSIDE_MULTI: Final = ErrorReply("ERR WATCH inside MULTI is not allowed")
-_MOVED_KEY_TOKEN: Final = b"moved"  # no value has this token, so EXEC will answer null
+_MOVED_KEY_TOKEN: Final = b"moved"  # matches no value, so EXEC will reply null
 _ABORTED: Final = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
 
 
 class Transactions:
-    """Serves these commands."""
+    """The handlers of MULTI, EXEC, DISCARD and WATCH."""
 
     def __init__(
         self,
         router: Router,
         admission: AdmissionControl,
         background: BackgroundJobs,
-        groups: ShardManager,
+        shard_manager: ShardManager,
         cluster_config: ClusterConfig,
     ) -> None:
         self._router = router
-        self._redirector = groups.redirector
-        self._proxy = groups.proxy
+        self._redirector = shard_manager.redirector
+        self._proxy = shard_manager.proxy
         self._background = background
         self._cluster_config = cluster_config
         self._admission = admission
@@ -71,6 +72,7 @@ class Transactions:
         }
 
     def _multi(self, connection: ClientConnection, _request: Request) -> None:
+        """Serve MULTI: start queueing the connection's commands."""
         if connection.transaction is not None:
             connection.reply(_NESTED_MULTI)
             return
@@ -78,48 +80,54 @@ class Transactions:
         connection.reply(OK)
 
     def _discard(self, connection: ClientConnection, _request: Request) -> None:
+        """Serve DISCARD: drop the queued commands and the watched keys."""
         connection.reply(_DISCARD_WITHOUT_MULTI if connection.transaction is None else OK)
         if connection.transaction is not None:
             connection.reset_transaction()
 
     def _watch(self, connection: ClientConnection, request: Request) -> None:
-        """Keep the current tokens of the keys, except for keys that are watched already."""
+        """Serve WATCH: read and store the tokens of the keys that are not watched yet."""
         if connection.transaction is not None:
             connection.reply(_WATCH_INSIDE_MULTI)
             return
-        number, watched = connection.db_index, connection.watched_keys
-        keys = [key for key in dict.fromkeys(request[1:]) if (number, key) not in watched]
+        db_index, watched = connection.db_index, connection.watched_keys
+        keys = [key for key in dict.fromkeys(request[1:]) if (db_index, key) not in watched]
 
-        def seen(reply: Reply) -> Reply:
+        def store_tokens(reply: Reply) -> Reply:
             connection.resume_requests()
-            if self._proxy.should_proxy(connection, reply):  # the group has divided meanwhile
+            if self._proxy.should_proxy(connection, reply):  # the shard has split meanwhile
                 reply = (_MOVED_KEY_TOKEN,) * len(keys)
             if not isinstance(reply, tuple):
                 return reply
             tokens = [token for token in reply if isinstance(token, bytes)]
-            watched.update(zip(zip(repeat(number), keys, strict=False), tokens, strict=True))
+            watched.update(zip(zip(repeat(db_index), keys, strict=False), tokens, strict=True))
             return OK
 
-        asked = (DATABASE, b"%d" % number, WATCH, *keys)
-        rejection = self._redirector.check_transaction([(number, key) for key in keys], ())
+        watch_request = (DATABASE, b"%d" % db_index, WATCH, *keys)
+        rejection = self._redirector.check_transaction([(db_index, key) for key in keys], ())
         if rejection is None:
             connection.suspend_requests()
-            self._router.submit(connection, asked, seen, is_write=False)
+            self._router.submit(connection, watch_request, store_tokens, is_write=False)
         elif self._proxy.should_proxy(connection, rejection):
-            self._proxy.submit(connection, asked)
+            self._proxy.submit(connection, watch_request)
         else:
             connection.reply(rejection)
 
     def _exec(self, connection: ClientConnection, _request: Request) -> None:
+        """Serve EXEC: recheck the queued commands, and submit them as one atomic request.
+
+        The request is a write if any command writes, and otherwise a read. It is redirected or
+        proxied if its keys belong to another shard.
+        """
         queue, watched = connection.transaction, connection.watched_keys
         if queue is None:
             connection.reply(_EXEC_WITHOUT_MULTI)
             return
         connection.reset_transaction()
         ticket, connection.ticket = connection.ticket, None
-        stale = self._router.check_ticket(ticket) if ticket is not None else None
-        if stale is not None or queue.is_aborted:
-            connection.reply(stale or _ABORTED)
+        ticket_error = self._router.check_ticket(ticket) if ticket is not None else None
+        if ticket_error is not None or queue.is_aborted:
+            connection.reply(ticket_error or _ABORTED)
             return
         rejection = self._admission.check_space()
         if rejection is not None and any(
@@ -132,42 +140,45 @@ class Transactions:
         requests = _with_selected_databases(connection.db_index, commands)
         if rejection is not None:
             requests = [deny_growth(request, rejection) for request in requests]
-        shared = (
+        config_commands = (
             self._cluster_config.control_commands_for_transaction(commands)
             if len(requests) < len(commands)
             else []
         )
-        if isinstance(shared, ErrorReply):
-            connection.reply(errors.exec_aborted(shared))
+        if isinstance(config_commands, ErrorReply):
+            connection.reply(errors.exec_aborted(config_commands))
             return
-        logged = requests + shared  # `done` leaves out the replies to the settings
-        words = len(watched) + sum([len(request) for request in requests])
-        is_long = words > ELEMENTS_AT_ONCE
-        holds_up = is_long or len(requests) < len(commands)  # the client's next commands
+        # `merge_replies` ignores the replies to `config_commands`.
+        all_requests = requests + config_commands
+        arg_count = len(watched) + sum([len(request) for request in requests])
+        is_large = arg_count > ELEMENTS_AT_ONCE
+        # Later requests must wait for the reply.
+        must_suspend = is_large or len(requests) < len(commands)
 
-        def done(reply: Reply) -> Reply:
+        def merge_replies(reply: Reply) -> Reply:
+            """Resume the client, run the local commands, and merge all replies in queue order."""
             connection.resume_requests()
             if not isinstance(reply, tuple):
-                return reply  # an error, or a watched key has changed
+                return reply  # an error, or null because a watched key has changed
             replies = iter(reply)
-            answer = self._router.execute_immediate
+            execute_locally = self._router.execute_immediate
             return tuple(
                 command
                 if isinstance(command, ErrorReply)
                 else next(replies)
                 if command.runs_in_machine
-                else answer(connection, command, request)
+                else execute_locally(connection, command, request)
                 for command, request in commands
             )
 
-        if not logged and not watched:
-            connection.reply(done(()))
+        if not all_requests and not watched:
+            connection.reply(merge_replies(()))
             return
         if self._redirect_or_proxy(
             connection, watched, requests, may_proxy=len(requests) == len(commands)
         ):
             return
-        if holds_up:
+        if must_suspend:
             connection.suspend_requests()
         is_tracked = (
             connection.tracking is not None and connection.tracking.consume_tracking_decision()
@@ -177,7 +188,7 @@ class Transactions:
             for command, request in queue.commands
         )
 
-        def ask(arguments: tuple[bytes, bytes]) -> None:
+        def submit(arguments: tuple[bytes, bytes]) -> None:
             request = (
                 *control_command(TRANSACTION, *arguments),
                 *(() if ticket is None else (ticket,)),
@@ -185,22 +196,22 @@ class Transactions:
             self._router.submit(
                 connection,
                 request,
-                done if holds_up else unchanged,
-                is_write=is_write or bool(shared),
-                force_forward=bool(shared) and not is_write,
+                merge_replies if must_suspend else unchanged,
+                is_write=is_write or bool(config_commands),
+                force_forward=bool(config_commands) and not is_write,
                 is_tracked=is_tracked,
                 inner_requests=requests,
             )
 
-        def ask_in_steps() -> Steps[None]:
-            arguments = yield from encode_transaction_in_steps(watched, logged)
-            if not connection.close_after_reply:  # otherwise no client waits for the answer
-                ask(arguments)
+        def encode_and_submit() -> Steps[None]:
+            arguments = yield from encode_transaction_in_steps(watched, all_requests)
+            if not connection.close_after_reply:  # otherwise the client is gone
+                submit(arguments)
 
-        if is_long:
-            self._background.add(ask_in_steps())
+        if is_large:
+            self._background.add(encode_and_submit())
         else:
-            ask(encode_transaction(watched, logged))
+            submit(encode_transaction(watched, all_requests))
 
     def _redirect_or_proxy(
         self,
@@ -210,9 +221,9 @@ class Transactions:
         *,
         may_proxy: bool,
     ) -> bool:
-        """Refuse a transaction for another group, or pass it on; False if this group executes it.
+        """Redirect or proxy a transaction that this shard cannot serve; return False if it can.
 
-        `may_pass`: the transaction has no commands for this connection, such as SELECT.
+        `may_proxy` is false if the transaction has commands that must run here, such as SELECT.
         """
         rejection = self._redirector.check_transaction(watched, requests)
         if rejection is None:
@@ -226,15 +237,20 @@ class Transactions:
         return True
 
 
-def _with_selected_databases(number: int, commands: Sequence[CheckedRequest]) -> list[Request]:
-    """The requests for the state machine, each with the database that is selected at its place."""
+def _with_selected_databases(db_index: int, commands: Sequence[CheckedRequest]) -> list[Request]:
+    """Return a transaction's state machine requests, each wrapped with its database.
+
+    The database starts as `db_index`, and follows the SELECT commands in the transaction.
+    """
     requests: list[Request] = []
     for command, request in commands:
         if isinstance(command, ErrorReply):
             continue
         if command.runs_in_machine:
-            requests.append(in_database(number, request))
+            requests.append(in_database(db_index, request))
         elif command.name == "select":
-            index = parse_integer(request[1])
-            number = index if index is not None and 0 <= index < DATABASE_COUNT else number
+            selected = parse_integer(request[1])
+            db_index = (
+                selected if selected is not None and 0 <= selected < DATABASE_COUNT else db_index
+            )
     return requests
