@@ -1,11 +1,14 @@
-"""A cluster that has divided: this node's part in a store that several groups of nodes share.
+"""Sharding: this node's part in a store whose hash slots are spread over several Raft groups.
 
-`leto.kv.sharding` has the table of groups, and refuses requests for other groups' keys when the log is applied. This folder does
-everything around that. Reading order:
+`leto.kv.sharding` keeps the replicated shard map, and rejects requests for other shards' keys when
+they are applied. This package does everything around that.
 
-- `split` (the leader divides its group, waits for the new one, and deletes the keys that it has given away), `split_point`
-  (where to divide)
-- `gossip` (what this node hears from the other groups), by means of a `connection` and their `gossip_report`s
-- `redirect` (which group serves a client's request), `proxy` (requests that this node passes on to that group)
-- `manager` joins these parts and serves their commands; `info` writes INFO and the warnings
+Reading order:
+- `split` is the leader's procedure for splitting its shard, and `split_point` finds the slot at
+  which to split.
+- `gossip` exchanges shard maps with the other shards. It uses a `connection` to each, and receives
+  a `gossip_report`.
+- `redirect` decides which shard serves a request, and `proxy` relays requests to that shard.
+- `manager` wires these parts together and serves their commands. `info` provides INFO fields and
+  health warnings.
 """

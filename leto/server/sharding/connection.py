@@ -1,10 +1,12 @@
-"""A connection to the client port of a node in another group.
+"""An outgoing connection to the client port of a node in another shard.
 
-Responsible for the handshake, and for giving each question its answer. This node proves the cluster's secret, and the other
-node confirms that it serves the expected group (`RAFT GROUP id`). From then on the other node treats the connection as a client
-of Redis Cluster: it answers `MOVED`, and never passes a request on. So requests cannot travel in a circle.
+In the handshake, this node proves that it knows the cluster secret, and the other node confirms
+that it serves the expected shard (`RAFT GROUP id`). After that, the other node treats the
+connection as a Redis Cluster client: it replies `MOVED` instead of proxying, so requests cannot
+loop.
 
-Invariant: each question gets its replies, or one `ConnectionFailure` that says whether the question has left this node.
+Invariant: the callback of each `send_requests` is called once, either with all replies or with a
+`ConnectionFailure` that says whether the requests were sent.
 """
 
 from collections import deque
@@ -21,39 +23,44 @@ from leto.server.host.timers import Timer
 from leto.server.world import ConnectionDialled, ConnectionId
 
 ANY_SHARD: Final = 0
-"""In place of a group's id: an operator has given the address."""
+"""The shard id that matches every shard, for an address that an operator has given."""
 
 _HANDSHAKE_TIMEOUT_US: Final = 2_000_000
 
 
 @attrs.frozen
 class ConnectionFailure:
-    """There is no answer."""
+    """The result of requests whose connection failed before their replies arrived."""
 
     reason: str
     was_sent: bool  # the other node may have executed the requests
 
 
 ResponseCallback: TypeAlias = Callable[[list[bytes] | ConnectionFailure], None]
-"""Called with the bytes of each reply, in order."""
+"""A callback that receives the encoded replies in order, or the failure."""
 
 
 @attrs.define
 class _PendingRequest:
+    """Requests that were submitted together, with the replies received for them so far."""
+
     requests: Sequence[Request]
     on_response: ResponseCallback
     replies: list[bytes]
 
 
 def parse_reply(reply: bytes) -> Reply:
-    """Read the bytes of one reply. Any program may listen at an address, so they may be wrong."""
+    """Parse one encoded reply; return an error reply if the peer has sent something malformed."""
     parser = ReplyParser()
     parser.feed(reply)
     return next(iter(parser.take(1)), ErrorReply("ERR that is not a Leto"))
 
 
 class ShardConnection(Endpoint):
-    """Dials at once. `settings` are requests that belong to the handshake, such as SELECT."""
+    """A pipelined RESP connection to a node of another shard, which is dialled on creation.
+
+    `setup_requests`, such as SELECT, are sent as part of the handshake.
+    """
 
     def __init__(
         self, host: Host, address: str, shard_id: int, setup_requests: Sequence[Request] = ()
@@ -66,7 +73,7 @@ class ShardConnection(Endpoint):
         self._connection: ConnectionId | None = None
         self._splitter = ReplySplitter()
         self._sent: deque[_PendingRequest] = deque()
-        self._unsent: list[_PendingRequest] = []  # until the handshake has ended
+        self._unsent: list[_PendingRequest] = []  # queued until the handshake is complete
         self._timer = Timer(host.timers, lambda: self.fail("no answer in time"))
         self._timer.set_in(_HANDSHAKE_TIMEOUT_US)
         self._dial_id = host.connection_table.dial(
@@ -75,19 +82,22 @@ class ShardConnection(Endpoint):
 
     @property
     def pending_count(self) -> int:
-        """The number of questions without an answer."""
+        """The number of `send_requests` calls that are waiting for their replies."""
         return len(self._sent) + len(self._unsent)
 
-    def send_requests(self, requests: Sequence[Request], answered: ResponseCallback) -> None:
-        """Send requests in one piece, as soon as the handshake has ended."""
+    def send_requests(self, requests: Sequence[Request], on_response: ResponseCallback) -> None:
+        """Send requests together after the handshake, and pass the replies to `on_response`."""
         assert not self.is_closed, "a connection that has ended takes no questions"
         if self.is_ready:
-            self._transmit(requests, answered)
+            self._transmit(requests, on_response)
         else:
-            self._unsent.append(_PendingRequest(requests, answered, []))
+            self._unsent.append(_PendingRequest(requests, on_response, []))
 
     def fail(self, reason: str) -> None:
-        """End the connection. Bytes that have not left are dropped, so a write cannot arrive minutes later."""
+        """Abort the connection, and report a `ConnectionFailure` to all pending requests.
+
+        Unsent bytes are discarded, so that a write cannot arrive minutes later.
+        """
         if self.is_closed:
             return
         self.is_closed = True
@@ -95,38 +105,45 @@ class ShardConnection(Endpoint):
         self._host.connection_table.cancel_dial(self._dial_id)
         if self._connection is not None:
             self._host.connection_table.close(self._connection, abort=True)
-        for question in self._sent if self.is_ready else ():
-            question.on_response(ConnectionFailure(reason, was_sent=True))
-        for question in self._unsent:
-            question.on_response(ConnectionFailure(reason, was_sent=False))
+        for pending in self._sent if self.is_ready else ():
+            pending.on_response(ConnectionFailure(reason, was_sent=True))
+        for pending in self._unsent:
+            pending.on_response(ConnectionFailure(reason, was_sent=False))
 
-    # --- the handshake -----------------------------------------------------------------
+    # --- handshake ---
 
     def _on_connected(self, fact: ConnectionDialled) -> Endpoint:
+        """Start the handshake, with authentication first if there is a cluster secret."""
         self._connection = fact.connection
         if self._host.cluster_secret.is_set:
-            proving = self._host.cluster_secret.auth_exchange()
-            self._send_auth_step(proving, next(proving))
+            exchange = self._host.cluster_secret.auth_exchange()
+            self._send_auth_step(exchange, next(exchange))
         else:
             self._transmit(self._handshake, self._on_handshake_response)
         return self
 
-    def _send_auth_step(self, proving: AuthExchange, request: Request) -> None:
-        def answered(replies: list[bytes] | ConnectionFailure) -> None:
+    def _send_auth_step(self, exchange: AuthExchange, request: Request) -> None:
+        """Send one request of the authentication exchange, and continue with its reply.
+
+        When the exchange ends, send the rest of the handshake, or fail with the exchange's error.
+        """
+
+        def on_response(replies: list[bytes] | ConnectionFailure) -> None:
             assert not isinstance(replies, ConnectionFailure), (
                 "`fail` tells only the questions of callers"
             )
             try:
-                self._send_auth_step(proving, proving.send(parse_reply(replies[0])))
-            except StopIteration as end:
-                if end.value is None:
+                self._send_auth_step(exchange, exchange.send(parse_reply(replies[0])))
+            except StopIteration as stop:
+                if stop.value is None:
                     self._transmit(self._handshake, self._on_handshake_response)
                 else:
-                    self.fail(end.value)
+                    self.fail(stop.value)
 
-        self._transmit([request], answered)
+        self._transmit([request], on_response)
 
     def _on_handshake_response(self, replies: list[bytes] | ConnectionFailure) -> None:
+        """Complete the handshake and send the queued requests, or fail if any reply is an error."""
         assert not isinstance(replies, ConnectionFailure), (
             "`fail` tells only the questions of callers"
         )
@@ -137,17 +154,19 @@ class ShardConnection(Endpoint):
         self.is_ready = True
         self._timer.set(None)
         unsent, self._unsent = self._unsent, []
-        for question in unsent:
-            self._transmit(question.requests, question.on_response)
+        for pending in unsent:
+            self._transmit(pending.requests, pending.on_response)
 
-    def _transmit(self, requests: Sequence[Request], answered: ResponseCallback) -> None:
+    def _transmit(self, requests: Sequence[Request], on_response: ResponseCallback) -> None:
+        """Write requests to the socket, and queue the callback for their replies."""
         assert self._connection is not None, "the dial has succeeded"
-        self._sent.append(_PendingRequest(requests, answered, []))
+        self._sent.append(_PendingRequest(requests, on_response, []))
         self._host.connection_table.transmit(self._connection, encode_requests(list(requests)))
 
-    # --- calls of the switchboard: see `Endpoint` -----------------------------------------
+    # --- events from the connection table: see `Endpoint` ---
 
     def on_data(self, data: bytes) -> None:
+        """Split received bytes into replies, and match them to the pending requests in order."""
         self._splitter.feed(data)
         for reply in self._splitter.take():
             if self.is_closed:
@@ -155,16 +174,16 @@ class ShardConnection(Endpoint):
             if not self._sent:
                 self.fail("the node has sent a reply without a request")
                 return
-            question = self._sent[0]
-            question.replies.append(reply)
-            if len(question.replies) == len(question.requests):
+            pending = self._sent[0]
+            pending.replies.append(reply)
+            if len(pending.replies) == len(pending.requests):
                 self._sent.popleft()
-                question.on_response(question.replies)
+                pending.on_response(pending.replies)
         if self._splitter.error is not None:
             self.fail("that is not the client port of a Leto")
 
     def on_backlog(self, unsent_bytes: int) -> None:
-        """The callers limit their open questions, so output needs no limit of its own."""
+        """Ignore the output backlog: the callers already limit their pending requests."""
 
     def on_closed(self, reason: str) -> None:
         self.fail(reason)

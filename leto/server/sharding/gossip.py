@@ -1,17 +1,16 @@
-"""What this node knows about the other groups, and how it hears from them.
+"""Gossip between shards, by which each node learns the other shards' slots, nodes and leaders.
 
-Once a second, this node tells its table of groups to one node of each other group, and gets that node's report
-(`RAFT TELL`). So every node knows which nodes lead elsewhere. A group also hears in this way that it has lost slots without
-knowing: `RAFT RECOVER` may have dropped the dividing entry, or an operator has restored an old backup.
-
-Responsible for the merged table, for the best node to ask in each group, and for passing published messages on.
+Once per second, this node sends its shard map to one node of every other shard (`RAFT TELL`), and
+receives that node's report. A *row* is one shard's entry in the map. Gossip also lets a shard
+discover that it has lost slots: `RAFT RECOVER` may have dropped the split entry, or an operator may
+have restored an old backup. The same connections relay Pub/Sub messages to the other shards.
 
 Invariants:
-    1. A row is told only by a node that has applied it, or has heard it from such a node. So each row was committed somewhere,
-       and this node may act on it before its own log has it.
-    2. This node talks to other groups only while its state machine belongs to the node's own group. A restored backup has the
-       addresses of the groups that serve, until its first command has removed them.
-    3. A message is passed on at most once.
+    1. A node gossips a row only if it has applied the row, or has received it by gossip. So every
+       row was committed somewhere, and this node may act on it before its own log has it.
+    2. This node contacts other shards only while its state machine belongs to its own shard. A
+       restored backup contains the addresses of live shards until its first command removes them.
+    3. A published message is relayed at most once.
 """
 
 from collections import deque
@@ -31,20 +30,20 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 _GOSSIP_INTERVAL_US: Final = 1_000_000
-_FIRST_RETRY_US: Final = 5_000  # a new group has a leader after some 20 ms
+_FIRST_RETRY_US: Final = 5_000  # a new shard elects a leader within about 20 ms
 _RESPONSE_TIMEOUT_US: Final = 2_000_000
-_SILENCE_TIMEOUT_US: Final = 10_000_000  # after its last answer
-_MESSAGES_MAX: Final = 10_000  # that wait for one group; older ones are dropped
+_SILENCE_TIMEOUT_US: Final = 10_000_000  # without a response, a shard counts as silent
+_MESSAGES_MAX: Final = 10_000  # queued per shard; the oldest are dropped
 _MESSAGE_TTL_US: Final = 4_000_000
 
 
 def gossip_request(shard_id: int, rows: Iterable[Shard]) -> Request:
-    """The request that tells these rows to a node of that group, and asks for its report."""
+    """Build the request that sends these rows to a node of `shard_id`, which returns its report."""
     return b"RAFT", b"TELL", b"%x" % shard_id, encode_shards(rows)
 
 
 def parse_gossip_response(replies: list[bytes] | ConnectionFailure) -> GossipReport | str:
-    """The report in the answer to `gossip_request`, or why there is none."""
+    """Return the report in the response to a `gossip_request`, or the error text if it failed."""
     if isinstance(replies, ConnectionFailure):
         return replies.reason
     reply = parse_reply(replies[0])
@@ -54,15 +53,16 @@ def parse_gossip_response(replies: list[bytes] | ConnectionFailure) -> GossipRep
 
 
 class RemoteShard:
-    """Another group whose nodes are known."""
+    """The gossip client for one other shard, which tracks its leader and relays messages."""
 
     def __init__(self, host: Host, gossip: "ShardGossip", shard: Shard) -> None:
         self.shard = shard
-        self.likely_leader = shard.nodes[0]  # the node that most likely leads
-        self.report: GossipReport | None = None  # the last one
-        self.last_error = ""  # why the last question had no answer
-        self.last_seen_at = host.turn.now  # or when this node began to ask
-        self.last_failure: tuple[ShardNode, Micros] | None = None  # of a question
+        self.likely_leader = shard.nodes[0]  # the node to contact next
+        self.report: GossipReport | None = None  # the latest report
+        self.last_error = ""  # why the last request failed; empty if it succeeded
+        self.last_seen_at = host.turn.now  # the last response, or the start of gossip
+        # The node that last failed, and when.
+        self.last_failure: tuple[ShardNode, Micros] | None = None
         self._host = host
         self._gossip = gossip
         self._connection: ShardConnection | None = None
@@ -74,38 +74,42 @@ class RemoteShard:
 
     @property
     def is_silent(self) -> bool:
-        """Whether no node of the group has answered for a while."""
+        """True if no node of the shard has responded for `_SILENCE_TIMEOUT_US`."""
         return self._host.turn.now - self.last_seen_at > _SILENCE_TIMEOUT_US
 
-    def update(self, group: Shard) -> None:
-        """The table has this row for the group now."""
-        self.shard = group
-        self.likely_leader = self._find_node(self.likely_leader.node_id) or group.nodes[0]
+    def update(self, shard: Shard) -> None:
+        """Adopt the shard's current row, keeping the presumed leader if it is still a member."""
+        self.shard = shard
+        self.likely_leader = self._find_node(self.likely_leader.node_id) or shard.nodes[0]
 
     def on_redirect(self, node: ShardNode) -> None:
-        """A node of the group has answered `MOVED` with the address of this one."""
+        """Take `node` as the shard's leader, because a `MOVED` reply has named it."""
         self.likely_leader = node
 
     def on_node_failure(self, node: ShardNode) -> None:
-        """This node of the group does not answer, or knows no leader: try the next one."""
+        """Move on to the shard's next node, if `node` is the presumed leader and has failed."""
         nodes = self.shard.nodes
         if node == self.likely_leader:
             self.likely_leader = nodes[(nodes.index(node) + 1) % len(nodes)]
 
     def relay(self, request: Request) -> None:
-        """Pass a PUBLISH or SPUBLISH on."""
+        """Queue a PUBLISH or SPUBLISH for this shard, and send it if the leader is connected."""
         self._relay_queue.append((self._host.turn.now, (b"RAFT", b"RELAY", *request)))
         self._flush_relay_queue()
 
     def close(self) -> None:
-        """Stop asking: the group is not in the table any more."""
+        """Stop gossiping with this shard, which is no longer in the shard map."""
         self._is_request_pending = False
         self._disconnect("the group has been replaced")
         self._timer.set(None)
 
-    # --- inside ------------------------------------------------------------------------
+    # --- internals ---
 
     def _send_gossip(self) -> None:
+        """Send the shard map to the presumed leader, connecting first if necessary.
+
+        The same timer is the response timeout: if a request is still pending, fail it instead.
+        """
         if self._is_request_pending:
             self._disconnect("no answer in time")
             return
@@ -122,6 +126,10 @@ class RemoteShard:
         )
 
     def _on_response(self, node: ShardNode, report: GossipReport | str) -> None:
+        """Handle a report or an error text: update the presumed leader, and schedule a round.
+
+        Until the leader itself responds, rounds are repeated with exponential backoff.
+        """
         if not self._is_request_pending:
             return
         self._is_request_pending, leader = False, None
@@ -143,23 +151,27 @@ class RemoteShard:
             self._timer.set_in(self._retry_us)
             self._retry_us = min(2 * self._retry_us, _GOSSIP_INTERVAL_US)
         if isinstance(report, GossipReport):
-            self._gossip.merge_rows(report.rows)  # last, because the news may end this neighbour
+            self._gossip.merge_rows(report.rows)  # last, because the merge may close this object
 
     def _flush_relay_queue(self) -> None:
-        """Send the messages that wait, if the group's leader is connected. Otherwise look for the leader."""
+        """Send the queued messages if the shard's leader is connected; otherwise look for it.
+
+        Messages older than `_MESSAGE_TTL_US` are dropped.
+        """
         connection, now = self._connection, self._host.turn.now
         if self._retry_us > _FIRST_RETRY_US:
-            return  # the search is under way
+            return  # still searching for the leader
         if connection is None or connection.is_closed or not connection.is_ready:
             if not self._is_request_pending:
                 self._timer.set_in(0)
             return
         while self._relay_queue and connection.pending_count < _MESSAGES_MAX:
-            since, request = self._relay_queue.popleft()
-            if now - since < _MESSAGE_TTL_US:
+            queued_at, request = self._relay_queue.popleft()
+            if now - queued_at < _MESSAGE_TTL_US:
                 connection.send_requests([request], _ignore_response)
 
     def _disconnect(self, reason: str) -> None:
+        """Close the connection, if there is one, and fail its pending requests."""
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.fail(reason)
@@ -169,13 +181,14 @@ class RemoteShard:
 
 
 def _ignore_response(_replies: list[bytes] | ConnectionFailure) -> None:
-    """A message is not sent again: the other group may have published it."""
+    """Ignore the result of a relay. It is never retried, because it may have been published."""
 
 
 class ShardGossip:
-    """All other groups.
+    """This node's view of all shards: the replicated shard map, merged with gossip.
 
-    `shard_map` is None while there is one group, and while the state machine has not reached this node's group yet.
+    `shard_map` is None if the cluster has never split, and while the state machine does not yet
+    belong to this node's shard.
     """
 
     def __init__(self, host: Host, machine: KeyValueMachine) -> None:
@@ -185,74 +198,86 @@ class ShardGossip:
         self._host = host
         self._machine = machine
         self._cluster_view: ClusterView | None = None
-        self._gossiped_rows: tuple[Shard, ...] = ()  # from other groups, since this process began
-        self._left_shard_id = 0  # the group that this node is leaving, or has left
+        self._gossiped_rows: tuple[Shard, ...] = ()  # received since this process started
+        self._left_shard_id = 0  # the shard that this node is leaving, or has left
 
-    def on_boot(self, consensus: ClusterView) -> None:
-        """The node has booted."""
-        self._cluster_view = consensus
+    def on_boot(self, cluster_view: ClusterView) -> None:
+        """Store the cluster view, which is available once the node has booted."""
+        self._cluster_view = cluster_view
 
     @property
     def rows(self) -> tuple[Shard, ...]:
-        """The rows of the table."""
+        """The rows of the merged shard map, one per shard; empty if there is no map."""
         return () if self.shard_map is None else self.shard_map.rows
 
     def serves_shard(self, shard_id: int) -> bool:
-        """Whether this node and its state machine belong to that group."""
-        consensus, stored = self._cluster_view, self._machine.shard_map
-        if consensus is None or consensus.own_membership.is_blank:
+        """Return whether both this node and its state machine belong to the given shard."""
+        cluster_view, stored_map = self._cluster_view, self._machine.shard_map
+        if cluster_view is None or cluster_view.own_membership.is_blank:
             return False
-        is_ours = shard_id == consensus.identity.cluster_id != self._left_shard_id
-        return is_ours and (stored is None or stored.own_shard_id == shard_id)
+        is_own_shard = shard_id == cluster_view.identity.cluster_id != self._left_shard_id
+        return is_own_shard and (stored_map is None or stored_map.own_shard_id == shard_id)
 
     def merge_rows(self, rows: tuple[Shard, ...]) -> None:
-        """Take in the table of another group."""
-        heard = ShardMap((*self._gossiped_rows, *rows), 0).rows
-        if heard != self._gossiped_rows:
-            self._gossiped_rows = heard
+        """Merge rows that were received by gossip, and refresh the shard map if any is new."""
+        merged_rows = ShardMap((*self._gossiped_rows, *rows), 0).rows
+        if merged_rows != self._gossiped_rows:
+            self._gossiped_rows = merged_rows
             self.refresh()
 
     def refresh(self) -> None:
-        """Merge what the log says with what other groups have said."""
-        consensus, stored = self._cluster_view, self._machine.shard_map
-        assert consensus is not None, (
+        """Rebuild the shard map from the state machine's rows and the gossiped rows.
+
+        Start gossip with shards that have appeared, and stop it with those that are gone.
+        """
+        cluster_view, stored_map = self._cluster_view, self._machine.shard_map
+        assert cluster_view is not None, (
             "the node applies entries and hears others only after its boot"
         )
-        us = consensus.identity.cluster_id
-        rows = (*(() if stored is None else stored.rows), *self._gossiped_rows)
-        table = self.shard_map = ShardMap(rows, us) if rows and self.serves_shard(us) else None
-        others = [group for group in table.shards if group.shard_id != us] if table else []
-        consensus.identity.known_shard_ids = tuple([row.shard_id for row in rows])
-        consensus.identity.has_unapplied_split &= not rows
-        before, self.remote_shards = self.remote_shards, {}
-        for group in others:
-            if group.nodes:
-                neighbour = before.pop(group.shard_id, None) or RemoteShard(self._host, self, group)
-                neighbour.update(group)
-                self.remote_shards[group.shard_id] = neighbour
-        for neighbour in before.values():
-            neighbour.close()
+        own_id = cluster_view.identity.cluster_id
+        rows = (*(() if stored_map is None else stored_map.rows), *self._gossiped_rows)
+        shard_map = self.shard_map = (
+            ShardMap(rows, own_id) if rows and self.serves_shard(own_id) else None
+        )
+        other_shards = (
+            [shard for shard in shard_map.shards if shard.shard_id != own_id] if shard_map else []
+        )
+        cluster_view.identity.known_shard_ids = tuple([row.shard_id for row in rows])
+        cluster_view.identity.has_unapplied_split &= not rows
+        previous_remotes, self.remote_shards = self.remote_shards, {}
+        for shard in other_shards:
+            if shard.nodes:
+                remote = previous_remotes.pop(shard.shard_id, None) or RemoteShard(
+                    self._host, self, shard
+                )
+                remote.update(shard)
+                self.remote_shards[shard.shard_id] = remote
+        for remote in previous_remotes.values():
+            remote.close()
         self.on_change()
 
     def leave_shard(self) -> None:
-        """This node is moving to a new group, and has no table until that group's first command."""
+        """Stop serving the current shard, because this node is moving to a new one.
+
+        There is no shard map until the new shard's first command is applied.
+        """
         self._left_shard_id = self._cluster_view.identity.cluster_id if self._cluster_view else 0
 
     def build_report(self) -> GossipReport:
-        """This node's report for another group."""
-        consensus = self._cluster_view
-        assert consensus is not None, "only a node that serves a group reports"
-        identity, members = consensus.identity, consensus.raft.configuration.members
-        up_ids = [member.node_id for member in members if consensus.links.is_up(member.node_id)]
+        """Build this node's report about its shard, as the response to another shard's gossip."""
+        cluster_view = self._cluster_view
+        assert cluster_view is not None, "only a node that serves a group reports"
+        identity, members = cluster_view.identity, cluster_view.raft.configuration.members
+        up_ids = [member.node_id for member in members if cluster_view.links.is_up(member.node_id)]
         alive_ids = [
-            group_id
-            for group_id, one in self.remote_shards.items()
-            if one.report and not one.is_silent
+            shard_id
+            for shard_id, remote in self.remote_shards.items()
+            if remote.report and not remote.is_silent
         ]
         return GossipReport(
             rows=self.rows,
             node_id=identity.node_id,
-            leader_id=consensus.raft.leader or 0,
+            leader_id=cluster_view.raft.leader or 0,
             up_node_ids=(identity.node_id, *up_ids),
             alive_shard_ids=(identity.cluster_id, *alive_ids),
             key_count=self._machine.key_count,
@@ -260,6 +285,6 @@ class ShardGossip:
         )
 
     def relay(self, request: Request) -> None:
-        """Pass a PUBLISH or SPUBLISH on to all other groups."""
-        for neighbour in self.remote_shards.values():
-            neighbour.relay(request)
+        """Relay a PUBLISH or SPUBLISH to all other shards."""
+        for remote in self.remote_shards.values():
+            remote.relay(request)

@@ -1,7 +1,4 @@
-"""The answer to `RAFT TELL`: what a node says about its group to a node of another group.
-
-Responsible for the fields, and for their form as a reply.
-"""
+"""The gossip report: a node's response to `RAFT TELL` from another shard, and its encoding."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -12,25 +9,24 @@ from leto.kv.sharding.shard_map import Shard, decode_shards, encode_shards
 from leto.resp import Reply
 
 SHARED_STATE_NAMES: Final = ("users", "functions", "settings")
-"""What all groups should have in common, though each group keeps its own copy."""
+"""The state that should be equal in all shards, although each shard keeps its own copy."""
 
 
 @attrs.frozen(kw_only=True)
 class GossipReport:
-    """A node's view of its group."""
+    """One node's view of its own shard and of the shard map."""
 
-    rows: tuple[Shard, ...]  # its table of all groups
+    rows: tuple[Shard, ...]  # the node's shard map
     node_id: int
-    leader_id: int  # 0: the node knows no leader
-    up_node_ids: tuple[
-        int, ...
-    ]  # the nodes of its group to which it has links, and the node itself
-    alive_shard_ids: tuple[int, ...]  # the groups that have answered it lately, and its own
+    leader_id: int  # 0 if the node knows no leader
+    # The node itself, and the members of its shard to which it has a link.
+    up_node_ids: tuple[int, ...]
+    alive_shard_ids: tuple[int, ...]  # its own shard, and those that responded recently
     key_count: int
-    digests: tuple[int, ...]  # one for each of `SHARED`
+    digests: tuple[int, ...]  # one for each of `SHARED_STATE_NAMES`
 
     def as_reply(self) -> Reply:
-        """The report for the other node. Ids have 64 bits, which RESP's integers cannot hold."""
+        """Encode the report as a reply. Ids are hex strings, because RESP integers are signed."""
         return (
             encode_shards(self.rows),
             _encode_hex_list([self.node_id, self.leader_id]),
@@ -42,10 +38,21 @@ class GossipReport:
 
 
 def parse_report(reply: Reply) -> GossipReport | None:
-    """Undo `GossipReport.as_reply`; None if the reply is something else. Later releases may add fields at the end."""
+    """Decode the output of `GossipReport.as_reply`; return None if the reply is malformed.
+
+    Extra fields at the end are ignored, so that later releases can add some.
+    """
     match reply:
-        case (bytes(table), bytes(ids), bytes(up), bytes(alive), int(keys), bytes(digests), *_):
-            rows = decode_shards(table)
+        case (
+            bytes(encoded_rows),
+            bytes(ids),
+            bytes(up),
+            bytes(alive),
+            int(key_count),
+            bytes(digests),
+            *_,
+        ):
+            rows = decode_shards(encoded_rows)
             if rows is None:
                 return None
             try:
@@ -56,7 +63,7 @@ def parse_report(reply: Reply) -> GossipReport | None:
                     leader_id=leader_id,
                     up_node_ids=_decode_hex_list(up),
                     alive_shard_ids=_decode_hex_list(alive),
-                    key_count=keys,
+                    key_count=key_count,
                     digests=_decode_hex_list(digests),
                 )
             except ValueError:
@@ -64,9 +71,9 @@ def parse_report(reply: Reply) -> GossipReport | None:
     return None
 
 
-def _encode_hex_list(numbers: Iterable[int]) -> bytes:
-    return b" ".join([b"%x" % number for number in numbers])
+def _encode_hex_list(values: Iterable[int]) -> bytes:
+    return b" ".join([b"%x" % value for value in values])
 
 
 def _decode_hex_list(text: bytes) -> tuple[int, ...]:
-    return tuple([int(word, 16) for word in text.split()])
+    return tuple([int(digits, 16) for digits in text.split()])

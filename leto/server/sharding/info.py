@@ -1,6 +1,6 @@
-"""The groups as operators and clients see them: the section `shard_fields` of INFO, warnings, and the shards of CLUSTER.
+"""Descriptions of the shards: INFO's Groups section, health warnings, and the input for CLUSTER.
 
-Responsible for the texts. `leto status`, the node's page and the metrics read these fields.
+`leto status`, the node's web page and the metrics use the same fields.
 """
 
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ from leto.server.sharding.redirect import Redirector
 
 @attrs.define(eq=False)
 class ShardInfo:
-    """Describes the groups, as far as this node knows them."""
+    """A read-only description of all shards, as far as this node knows them."""
 
     _status: ServerStatus
     _machine: KeyValueMachine
@@ -32,12 +32,13 @@ class ShardInfo:
 
     @property
     def own_slots(self) -> range:
-        """The slots of this group."""
-        table = self._gossip.shard_map or self._machine.shard_map
-        return range(SLOT_COUNT) if table is None else table.own_slots
+        """The hash slots of this node's shard; all slots if the cluster has never split."""
+        shard_map = self._gossip.shard_map or self._machine.shard_map
+        return range(SLOT_COUNT) if shard_map is None else shard_map.own_slots
 
     @property
     def _splitting_node_names(self) -> list[str]:
+        """The sorted names of the members that are moving to a new shard."""
         raft = self._status.raft
         members = () if raft is None else raft.configuration.members
         return sorted([member.name for member in members if member.role is MemberRole.SPLITTING])
@@ -45,64 +46,72 @@ class ShardInfo:
     # --- INFO ----------------------------------------------------------------------------
 
     def info_fields(self, section: str) -> InfoFields:
-        """The fields of a section."""
-        table = self._gossip.shard_map
-        if section == "Raft" and table is not None:
-            others = [
-                group.shard_id for group in table.shards if group.shard_id != table.own_shard_id
+        """Yield the sharding fields for the INFO section with the given title."""
+        shard_map = self._gossip.shard_map
+        if section == "Raft" and shard_map is not None:
+            other_shard_ids = [
+                shard.shard_id
+                for shard in shard_map.shards
+                if shard.shard_id != shard_map.own_shard_id
             ]
-            yield "other_groups", ",".join([f"{group_id:016x}" for group_id in others])
+            yield "other_groups", ",".join([f"{shard_id:016x}" for shard_id in other_shard_ids])
         if section != "Groups":
             return
-        swept = self._machine.stored_shard_map.swept_bucket_count
-        yield "groups", 1 if table is None else len(table.shards)
+        swept_bucket_count = self._machine.stored_shard_map.swept_bucket_count
+        yield "groups", 1 if shard_map is None else len(shard_map.shards)
         yield "slots", format_slot_range(self.own_slots)
         yield "division_waits_for", ",".join(self._splitting_node_names)
-        yield "swept_percent", 100 if swept is None else 100 * swept // BUCKET_COUNT
+        yield (
+            "swept_percent",
+            100 if swept_bucket_count is None else 100 * swept_bucket_count // BUCKET_COUNT,
+        )
         yield "writes", self._status.settings.writes.value
-        for number, fields in enumerate(self.shard_fields()):
-            yield f"group{number}", ",".join([f"{key}={value}" for key, value in fields.items()])
-        for name, crossing in sorted(self._redirector.cross_slot_stats.items()):
-            ago_s = max(self._status.turn.unix_ms - crossing.last_seen_ms, 0) // 1000
-            yield f"crossslot_{name}", f"calls={crossing.count},seconds_ago={ago_s}"
+        for position, fields in enumerate(self.shard_fields()):
+            yield f"group{position}", ",".join([f"{key}={value}" for key, value in fields.items()])
+        for name, stats in sorted(self._redirector.cross_slot_stats.items()):
+            ago_s = max(self._status.turn.unix_ms - stats.last_seen_ms, 0) // 1000
+            yield f"crossslot_{name}", f"calls={stats.count},seconds_ago={ago_s}"
 
     def shard_fields(self) -> list[dict[str, str]]:
-        """The fields of each group, in the order of their slots; none while there is one group."""
-        table = self._gossip.shard_map
+        """Return the fields of each shard in slot order; empty if the cluster has never split."""
+        shard_map = self._gossip.shard_map
         return (
-            [] if table is None else [self._describe_shard(table, group) for group in table.shards]
+            []
+            if shard_map is None
+            else [self._describe_shard(shard_map, shard) for shard in shard_map.shards]
         )
 
-    def _describe_shard(self, table: ShardMap, group: Shard) -> dict[str, str]:
-        neighbour = self._gossip.remote_shards.get(group.shard_id)
-        report = neighbour.report if neighbour is not None else None
-        if group.shard_id == table.own_shard_id:
+    def _describe_shard(self, shard_map: ShardMap, shard: Shard) -> dict[str, str]:
+        """Return a shard's INFO fields, from its row and its latest gossip report."""
+        remote = self._gossip.remote_shards.get(shard.shard_id)
+        report = remote.report if remote is not None else None
+        if shard.shard_id == shard_map.own_shard_id:
             state, report = "own", self._gossip.build_report()
-        elif neighbour is None:
+        elif remote is None:
             state = "missing"
         else:
-            state = "silent" if neighbour.is_silent else "up"
-        leaders = [node for node in group.nodes if report and node.node_id == report.leader_id]
-        is_led = bool(leaders) and state != "silent"
+            state = "silent" if remote.is_silent else "up"
+        leaders = [node for node in shard.nodes if report and node.node_id == report.leader_id]
+        has_leader = bool(leaders) and state != "silent"
         return {
-            "id": f"{group.shard_id:016x}",
-            "slots": format_slot_range(table.slots_of(group)),
+            "id": f"{shard.shard_id:016x}",
+            "slots": format_slot_range(shard_map.slots_of(shard)),
             "state": state,
-            "leader": leaders[0].name if is_led else "",
-            "leader_address": leaders[0].address if is_led else "",
+            "leader": leaders[0].name if has_leader else "",
+            "leader_address": leaders[0].address if has_leader else "",
             "keys": str(report.key_count) if report else "",
-            "nodes": ";".join([f"{node.name}@{node.address}" for node in group.nodes]),
-            "differs": ";".join(self._differing_shared_state(neighbour)) if neighbour else "",
+            "nodes": ";".join([f"{node.name}@{node.address}" for node in shard.nodes]),
+            "differs": ";".join(self._differing_shared_state(remote)) if remote else "",
         }
 
-    def _differing_shared_state(self, neighbour: RemoteShard) -> list[str]:
-        """Which of the users, functions and settings are not as in this group."""
-        if neighbour.report is None or neighbour.is_silent:
+    def _differing_shared_state(self, remote: RemoteShard) -> list[str]:
+        """Return which of users, functions and settings differ between the two shards."""
+        if remote.report is None or remote.is_silent:
             return []
         digests = zip(
             SHARED_STATE_NAMES,
             self._machine.shared_digests(),
-            neighbour.report.digests,
+            remote.report.digests,
             strict=False,
         )
         return [name for name, ours, theirs in digests if ours != theirs]
@@ -110,13 +119,13 @@ class ShardInfo:
     # --- warnings ------------------------------------------------------------------------
 
     def warnings(self) -> Iterator[tuple[str, str]]:
-        """Warnings with their remedies: see `leto.server.admin.health`."""
-        table, names = self._gossip.shard_map, self._splitting_node_names
-        if names and table is not None:
-            yield "division_waits", self._describe_stalled_split(names)
-        if table is None:
+        """Yield the name and text of each sharding warning: see `leto.server.admin.health`."""
+        shard_map, splitting_names = self._gossip.shard_map, self._splitting_node_names
+        if splitting_names and shard_map is not None:
+            yield "division_waits", self._describe_stalled_split(splitting_names)
+        if shard_map is None:
             return
-        if table.own_shard is None:
+        if shard_map.own_shard is None:
             yield (
                 "group_replaced",
                 (
@@ -124,40 +133,46 @@ class ShardInfo:
                     " slots any more: stop its nodes"
                 ),
             )
-        for group in table.shards:
-            if group.shard_id != table.own_shard_id:
-                yield from self._shard_warnings(group, format_slot_range(table.slots_of(group)))
+        for shard in shard_map.shards:
+            if shard.shard_id != shard_map.own_shard_id:
+                yield from self._shard_warnings(shard, format_slot_range(shard_map.slots_of(shard)))
 
     def _describe_stalled_split(self, names: list[str]) -> str:
-        listed = " and ".join(names)
-        waits = f"the division waits for {listed}, and the log grows until then: start {listed}."
+        """Return the warning text for a split that waits for the named nodes, with a remedy."""
+        name_list = " and ".join(names)
+        problem = (
+            f"the division waits for {name_list}, and the log grows until then: start {name_list}."
+        )
         if self._machine.stored_shard_map.pending_split_slot is None:
-            return f"{waits} If {names[0]} is lost for good, send LEAVE {names[0]} to the new group"
+            return (
+                f"{problem} If {names[0]} is lost for good, send LEAVE {names[0]} to the new group"
+            )
         return (
-            f"{waits} The slots of the new group are not served until a majority of its nodes runs. Only if"
+            f"{problem} The slots of the new group are not served until a majority of its nodes runs. Only if"
             " all of them are lost for good: RAFT DIVIDE CANCEL"
         )
 
-    def _shard_warnings(self, group: Shard, slots: str) -> Iterator[tuple[str, str]]:
-        neighbour, first = self._gossip.remote_shards.get(group.shard_id), group.first_slot
-        if neighbour is None:
+    def _shard_warnings(self, shard: Shard, slots_text: str) -> Iterator[tuple[str, str]]:
+        """Yield a warning if another shard has no nodes, is silent, or differs in shared state."""
+        remote, first_slot = self._gossip.remote_shards.get(shard.shard_id), shard.first_slot
+        if remote is None:
             yield (
-                f"slots_missing_{first}",
+                f"slots_missing_{first_slot}",
                 (
-                    f"no node is known for the slots {slots}: restore the backup of that group, then send RAFT"
+                    f"no node is known for the slots {slots_text}: restore the backup of that group, then send RAFT"
                     " MEET with the address of one of its nodes"
                 ),
             )
-        elif neighbour.is_silent:
+        elif remote.is_silent:
             yield (
-                f"group_silent_{first}",
-                f"the group of the slots {slots} does not answer ({neighbour.last_error}): start its nodes",
+                f"group_silent_{first_slot}",
+                f"the group of the slots {slots_text} does not answer ({remote.last_error}): start its nodes",
             )
-        elif differences := self._differing_shared_state(neighbour):
+        elif differences := self._differing_shared_state(remote):
             yield (
-                f"group_differs_{first}",
+                f"group_differs_{first_slot}",
                 (
-                    f"the {' and '.join(differences)} of the slots {slots} differ from those of the slots"
+                    f"the {' and '.join(differences)} of the slots {slots_text} differ from those of the slots"
                     f" {format_slot_range(self.own_slots)}: send ACL SETUSER, FUNCTION LOAD and CONFIG SET to each group"
                 ),
             )
@@ -165,31 +180,31 @@ class ShardInfo:
     # --- CLUSTER -------------------------------------------------------------------------
 
     def other_shards(self) -> list[ShardView]:
-        """The other groups whose nodes are known."""
-        table = self._gossip.shard_map
-        if table is None:
+        """Return the slots and nodes of each other shard whose nodes are known, for CLUSTER."""
+        shard_map = self._gossip.shard_map
+        if shard_map is None:
             return []
         return [
-            ShardView(table.slots_of(neighbour.shard), _node_views(neighbour))
-            for neighbour in self._gossip.remote_shards.values()
+            ShardView(shard_map.slots_of(remote.shard), _node_views(remote))
+            for remote in self._gossip.remote_shards.values()
         ]
 
 
-def _node_views(neighbour: RemoteShard) -> list[TopologyNode]:
-    """The nodes of another group, the leader first."""
-    report = neighbour.report
+def _node_views(remote: RemoteShard) -> list[TopologyNode]:
+    """Return another shard's nodes as clients should see them, with the presumed leader first."""
+    report = remote.report
     nodes = [
         TopologyNode(
             node_id=NodeId(node.node_id),
             address=address,
             is_self=False,
-            is_up=node == neighbour.likely_leader
+            is_up=node == remote.likely_leader
             or report is None
             or node.node_id in report.up_node_ids,
-            is_leader=node == neighbour.likely_leader,
+            is_leader=node == remote.likely_leader,
             last_index=0,
         )
-        for node in neighbour.shard.nodes
+        for node in remote.shard.nodes
         if (address := parse_address(node.address)) is not None
     ]
     return sorted(nodes, key=lambda node: not node.is_leader)

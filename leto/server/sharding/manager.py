@@ -1,12 +1,14 @@
-"""This node among several groups: joins the parts of this folder, and serves their commands.
+"""The shard manager, which wires the sharding parts together and serves their commands.
 
-    RAFT DIVIDE, RAFT WEIGH, RAFT MEET       operators; the leader carries them out
-    RAFT GROUP id                            a node of another group opens its connection
-    RAFT TELL id [rows]                      it tells its table, and gets this node's report
-    RAFT RELAY PUBLISH channel message       it passes a message of its clients on
+Operators send RAFT DIVIDE, RAFT WEIGH and RAFT MEET, which the leader executes. Nodes of other
+shards send:
 
-Responsible for these commands, for sending a JOIN to the group that has the name, and for the moment at which this node leaves
-for a new group.
+- `RAFT GROUP id`, to verify the shard when they open a connection;
+- `RAFT TELL id [rows]`, to gossip their shard map and get this node's report;
+- `RAFT RELAY PUBLISH channel message`, to relay a Pub/Sub message.
+
+The manager also redirects a JOIN to the shard that the joining node belongs to, and moves this node
+to a new shard when a split names it.
 """
 
 from collections.abc import Callable, Sequence
@@ -54,7 +56,10 @@ _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
 class ShardManager:
-    """The parts that know other groups. The door to keys and values sets the two functions."""
+    """The owner of this node's gossip, redirector, proxy and split procedure.
+
+    The key-value frontend sets the callbacks `set_clients_paused` and `on_slots_changed`.
+    """
 
     def __init__(self, host: Host, log: ReplicatedLog, machine: KeyValueMachine) -> None:
         self._host = host
@@ -63,24 +68,30 @@ class ShardManager:
         self.gossip = ShardGossip(host, machine)
         self.redirector = Redirector(host.turn, self.gossip)
         self.proxy = ShardProxy(host, log, machine, self.gossip)
-        self.set_clients_paused: Callable[[bool], None] = lambda _is_held: None
+        self.set_clients_paused: Callable[[bool], None] = lambda _is_paused: None
         self.on_slots_changed: Callable[[], None] = lambda: None
-        self._member: LocalMember | None = None  # once the node has booted, as is the next line
+        self._member: LocalMember | None = None  # this and `_split` are set in `on_boot`
         self._split: Split | None = None
-        self._is_moving = False  # to a new group, whose first command this node has not applied
+        self._is_moving = False  # moving to a new shard, whose first command is not applied yet
         self._own_slots: range | None = None
         self.gossip.on_change = self._on_shard_map_change
         machine.on_shard_map_changed = self._on_shard_change_applied
 
     def create_info(self, status: ServerStatus) -> ShardInfo:
-        """The description of the groups for this node's status."""
+        """Create the object that describes the shards for INFO, warnings and CLUSTER."""
         return ShardInfo(status, self._machine, self.gossip, self.redirector)
 
     def on_boot(self, member: LocalMember, entries: Sequence[Entry]) -> None:
-        """The node has booted, with these entries in its log."""
-        changed = [one.payload for one in entries if isinstance(one.payload, Configuration)]
+        """Finish the setup once the node has booted; `entries` is the log that it has restored.
+
+        A configuration whose voters are the previous one's splitting members shows that this node
+        has moved to a new shard, so the split entry has yet to be replayed.
+        """
+        configurations = [
+            entry.payload for entry in entries if isinstance(entry.payload, Configuration)
+        ]
         member.identity.has_unapplied_split = any(
-            after.voters == before.splitting for before, after in pairwise(changed)
+            after.voters == before.splitting for before, after in pairwise(configurations)
         )
         self._member = member
         self._split = Split(self._host, self._log, self._machine, member, self.gossip)
@@ -91,219 +102,257 @@ class ShardManager:
         )
 
     def on_role_change(self) -> None:
-        """The core's role, term or leader has changed."""
+        """Notify the split procedure of a change of the Raft role, term or leader."""
         if self._split is not None:
             self._split.on_role_change()
 
-    # --- the log ---------------------------------------------------------------------------
+    # --- events of the state machine and the configuration ---
 
-    def _on_shard_change_applied(self, words: Request) -> None:
-        """The state machine has applied a change of the groups, or has been restored."""
-        member, table = self._member, self._machine.shard_map
+    def _on_shard_change_applied(self, args: Request) -> None:
+        """React to an applied sharding command; `args` is empty after a snapshot restore."""
+        member, shard_map = self._member, self._machine.shard_map
         assert member is not None, "the node applies entries only after its boot"
-        if words and words[0] == changes.SPLIT and table is not None:
-            self._move_if_named(member, table, table.owner_of(int(words[2])))
+        if args and args[0] == changes.SPLIT and shard_map is not None:
+            self._move_if_named(member, shard_map, shard_map.owner_of(int(args[2])))
         elif self.gossip.serves_shard(member.identity.cluster_id):
             self._is_moving = False
         self.gossip.refresh()
         self._on_configuration_change()
-        if words and changes.is_last_sweep_command(words):
-            # The snapshot frees the disk of the other group's keys, and a restart need not replay the division.
+        if args and changes.is_last_sweep_command(args):
+            # The sweep is complete. A snapshot removes the other shard's keys from the disk, and
+            # saves a restart from replaying the split.
             self._host.timers.call_in(
                 0, lambda: member.raft_driver.request_snapshot(lambda _: None)
             )
 
-    def _move_if_named(self, member: LocalMember, table: ShardMap, new: Shard) -> None:
-        """Leave for the new group. After a restart the node applies the entry again, but has left already."""
+    def _move_if_named(self, member: LocalMember, shard_map: ShardMap, new_shard: Shard) -> None:
+        """Move this node to the new shard if it is one of that shard's initial nodes.
+
+        After a restart the split entry is replayed, but the node has already moved, so nothing
+        happens.
+        """
         identity = member.identity
-        is_named = any(node.node_id == identity.node_id for node in new.initial_nodes)
-        if is_named and identity.cluster_id == table.own_shard_id:
+        is_named = any(node.node_id == identity.node_id for node in new_shard.initial_nodes)
+        if is_named and identity.cluster_id == shard_map.own_shard_id:
             self._is_moving = True
             member.move_to_new_shard(
-                ClusterId(new.shard_id), changes.begin_shard_command(new.shard_id)
+                ClusterId(new_shard.shard_id), changes.begin_shard_command(new_shard.shard_id)
             )
             self.gossip.leave_shard()
 
     def _on_configuration_change(self) -> None:
-        """Clients of a dividing member wait until its new group serves: otherwise both groups would send them away."""
-        member, division = self._member, self._split
+        """Pause clients while this node is moving to a new shard, and wake the split procedure.
+
+        Without the pause, both shards would redirect those clients until the new one is serving.
+        """
+        member, split = self._member, self._split
         assert member is not None, "the node has booted"
-        assert division is not None, "the node has booted"
-        is_dividing = member.identity.node_id in member.raft_driver.status.configuration.splitting
-        self.set_clients_paused(is_dividing or self._is_moving)
-        division.schedule_poll()
+        assert split is not None, "the node has booted"
+        is_splitting = member.identity.node_id in member.raft_driver.status.configuration.splitting
+        self.set_clients_paused(is_splitting or self._is_moving)
+        split.schedule_poll()
 
     def _on_shard_map_change(self) -> None:
-        table = self.gossip.shard_map
+        """Propagate a new shard map to the redirector, the relay, the split and the frontend."""
+        shard_map = self.gossip.shard_map
         self.redirector.on_shard_map_change()
-        self._machine.on_publish = None if table is None else self._on_publish
+        self._machine.on_publish = None if shard_map is None else self._on_publish
         if self._split is not None:
             self._split.schedule_poll()
-        if table is not None and table.own_slots != self._own_slots:
-            self._own_slots = table.own_slots
+        if shard_map is not None and shard_map.own_slots != self._own_slots:
+            self._own_slots = shard_map.own_slots
             self._host.turn.info(
-                "slots of this group", first=table.own_slots.start, last=table.own_slots.stop - 1
+                "slots of this group",
+                first=shard_map.own_slots.start,
+                last=shard_map.own_slots.stop - 1,
             )
-            self._host.timers.call_in(0, self.on_slots_changed)  # not in the middle of an entry
+            self._host.timers.call_in(0, self.on_slots_changed)  # not while applying an entry
 
     def _on_publish(self, request: Request) -> None:
-        """Only the leader passes messages on, and none of earlier terms: the last leader may have done that."""
+        """Relay an applied PUBLISH to the other shards, if this node is the caught-up leader.
+
+        Messages from earlier terms are not relayed, because the previous leader may have done so.
+        """
         if self._log.log_clock.is_leading:
             self.gossip.relay(request)
 
-    # --- commands of other nodes -----------------------------------------------------------
+    # --- commands from other shards ---
 
     def wrap_raft_handler(self, serve_raft: CommandHandler) -> CommandHandler:
-        """Serve the subcommands of RAFT that other groups send, and give all others to `serve_raft`."""
+        """Wrap the RAFT handler so that it also serves GROUP, TELL and RELAY."""
 
         def serve(connection: ClientConnection, request: Request) -> None:
-            subcommand, words = request[1].upper(), request[2:]
-            if subcommand == b"GROUP" and len(words) == 1:
+            subcommand, args = request[1].upper(), request[2:]
+            if subcommand == b"GROUP" and len(args) == 1:
                 connection.client_mode = ClientMode.CLUSTER
-                connection.reply(OK if self._serves_shard(words[0]) else _WRONG_SHARD)
-            elif subcommand == b"TELL" and words:
-                self._serve_gossip(connection, words)
-            elif subcommand == b"RELAY" and len(words) == len(("PUBLISH", "channel", "message")):
-                connection.reply(self._publish_relayed(words) or OK)
+                connection.reply(OK if self._serves_shard(args[0]) else _WRONG_SHARD)
+            elif subcommand == b"TELL" and args:
+                self._serve_gossip(connection, args)
+            elif subcommand == b"RELAY" and len(args) == len(("PUBLISH", "channel", "message")):
+                connection.reply(self._publish_relayed(args) or OK)
             else:
                 serve_raft(connection, request)
 
         return serve
 
-    def _serves_shard(self, text: bytes) -> bool:
-        """Whether this node serves the group that another node expects here."""
+    def _serves_shard(self, shard_id_hex: bytes) -> bool:
+        """Return whether this node serves the shard with this hexadecimal id, or `ANY_SHARD`."""
         member = self._member
         if member is None or not self._log.admission.is_state_usable:
             return False
-        us = member.identity.cluster_id
-        return text in {b"%x" % us, b"%x" % ANY_SHARD} and self.gossip.serves_shard(us)
+        own_id = member.identity.cluster_id
+        return shard_id_hex in {b"%x" % own_id, b"%x" % ANY_SHARD} and self.gossip.serves_shard(
+            own_id
+        )
 
-    def _serve_gossip(self, connection: ClientConnection, words: Request) -> None:
-        if not self._serves_shard(words[0]):
+    def _serve_gossip(self, connection: ClientConnection, args: Request) -> None:
+        """Serve RAFT TELL: merge the sender's rows, and reply with this node's report."""
+        if not self._serves_shard(args[0]):
             connection.reply(_WRONG_SHARD)
             return
-        rows = decode_shards(words[1]) if len(words) > 1 else None
-        if rows is not None and words[0] != b"%x" % ANY_SHARD:
+        rows = decode_shards(args[1]) if len(args) > 1 else None
+        if rows is not None and args[0] != b"%x" % ANY_SHARD:
             self.gossip.merge_rows(rows)
         if self.gossip.shard_map is None:
             connection.reply(ErrorReply("ERR the cluster of this node has not divided"))
         else:
             connection.reply(self.gossip.build_report().as_reply())
 
-    def _publish_relayed(self, words: Request) -> ErrorReply | None:
-        if (
-            words[0].upper() not in _PUBLISH_COMMANDS
-            or self._machine.command_level < SHARDING_LEVEL
-        ):
+    def _publish_relayed(self, args: Request) -> ErrorReply | None:
+        """Serve RAFT RELAY: propose another shard's PUBLISH, or return an error."""
+        if args[0].upper() not in _PUBLISH_COMMANDS or self._machine.command_level < SHARDING_LEVEL:
             return _WRONG_SHARD
         rejection = self._log.admission.check_write(force_forward=True)
-        request = control_command(RELAYED, *words)
+        request = control_command(RELAYED, *args)
         body = encode_requests([request])
         if rejection is None and len(body) > self._host.settings.limits.write_bytes_max:
             rejection = errors.too_large(len(body), self._host.settings.limits.write_bytes_max)
         if rejection is None:
-            slot = PendingWrite(InternalRequester(), [request], self._host.turn.now)
-            self._log.batches.add(slot, body, may_grow=False)
-            self._log.deadlines.add_pending(slot)
+            write = PendingWrite(InternalRequester(), [request], self._host.turn.now)
+            self._log.batches.add(write, body, may_grow=False)
+            self._log.deadlines.add_pending(write)
         return rejection
 
     def wrap_join_handler(self, serve_join: CommandHandler) -> CommandHandler:
-        """Send a JOIN on to the group that has had a member of that name, and give all others to `serve_join`.
+        """Wrap the JOIN handler so that it redirects a node that belongs to another shard.
 
-        A node keeps its -join when it moves to a new group. If it then loses its disk, it asks the old group.
+        A node keeps its `-join` flag when it moves to a new shard. If it then loses its disk, it
+        sends JOIN to the old shard.
         """
 
         def serve(connection: ClientConnection, request: Request) -> None:
-            group = self._shard_of_node(decode_arg(request[2]))
-            neighbour = self.gossip.remote_shards.get(group.shard_id) if group else None
-            if neighbour is None:
+            shard = self._shard_of_node(decode_arg(request[2]))
+            remote = self.gossip.remote_shards.get(shard.shard_id) if shard else None
+            if remote is None:
                 serve_join(connection, request)
             else:
-                connection.reply(errors.not_leader(neighbour.likely_leader.inner_address))
+                connection.reply(errors.not_leader(remote.likely_leader.inner_address))
 
         return serve
 
     def _shard_of_node(self, name: str) -> Shard | None:
-        """The youngest group that has a node of this name, or was founded by one; None if this group has the member."""
-        table, member = self.gossip.shard_map, self._member
-        if table is None or member is None or member.raft_driver.status.configuration.named(name):
+        """Return the newest shard with a current or initial node of this name.
+
+        Return None if there is none, or if the node is a member of this shard.
+        """
+        shard_map, member = self.gossip.shard_map, self._member
+        if (
+            shard_map is None
+            or member is None
+            or member.raft_driver.status.configuration.named(name)
+        ):
             return None
-        groups = [
-            group
-            for group in table.shards
-            if any(node.name == name for node in (*group.nodes, *group.initial_nodes))
+        candidates = [
+            shard
+            for shard in shard_map.shards
+            if any(node.name == name for node in (*shard.nodes, *shard.initial_nodes))
         ]
-        return max(groups, key=lambda group: group.created_at_ms, default=None)
+        return max(candidates, key=lambda shard: shard.created_at_ms, default=None)
 
-    # --- commands of operators, at the leader ------------------------------------------------
+    # --- commands from operators, on the leader ---
 
-    def _execute_admin_command(self, request: Request, answer: ReplyCallback) -> None:
-        division, subcommand, words = self._split, request[1].upper(), request[2:]
-        assert division is not None, "the node has booted"
-        first_slot = parse_integer(words[0]) if words else None
+    def _execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
+        """Execute RAFT WEIGH, MEET or DIVIDE on the leader, and pass the reply to `on_reply`."""
+        split, subcommand, args = self._split, request[1].upper(), request[2:]
+        assert split is not None, "the node has booted"
+        first_slot = parse_integer(args[0]) if args else None
         if not self._log.log_clock.is_leading:
-            answer(errors.LOADING)  # this leader may not have applied the last division yet
-        elif subcommand == b"WEIGH" and not words:
+            on_reply(errors.LOADING)  # this leader may not have applied the last split yet
+        elif subcommand == b"WEIGH" and not args:
             self._host.background.add(
-                self._reply_with_split_point(division.shard_map.own_slots, answer)
+                self._reply_with_split_point(split.shard_map.own_slots, on_reply)
             )
-        elif subcommand == b"MEET" and len(words) == 1:
-            self._meet(division, decode_arg(words[0]), answer)
-        elif subcommand != b"DIVIDE" or not words:
-            answer(help_or_error(request))
-        elif [word.upper() for word in words] == [b"CANCEL"]:
-            division.cancel(answer)
-        elif first_slot is None or len(words) == 1:
-            answer(
+        elif subcommand == b"MEET" and len(args) == 1:
+            self._meet(split, decode_arg(args[0]), on_reply)
+        elif subcommand != b"DIVIDE" or not args:
+            on_reply(help_or_error(request))
+        elif [arg.upper() for arg in args] == [b"CANCEL"]:
+            split.cancel(on_reply)
+        elif first_slot is None or len(args) == 1:
+            on_reply(
                 admin_error(
                     "name the first slot and the nodes of the new group: RAFT DIVIDE 8192 b1 b2 b3"
                 )
             )
         else:
-            division.start(first_slot, [decode_arg(word) for word in words[1:]], answer)
+            split.start(first_slot, [decode_arg(arg) for arg in args[1:]], on_reply)
 
-    def _reply_with_split_point(self, slots: range, answer: ReplyCallback) -> Steps[None]:
-        answer((yield from find_split_point(self._machine, slots)))
+    def _reply_with_split_point(self, slots: range, on_reply: ReplyCallback) -> Steps[None]:
+        """Serve RAFT WEIGH as a background job: find the slot that halves this shard's data."""
+        on_reply((yield from find_split_point(self._machine, slots)))
 
-    def _meet(self, division: Split, text: str, answer: ReplyCallback) -> None:
-        """RAFT MEET: this group was restored from a backup, and takes its place among the groups at that address."""
-        address = parse_partial_address(text, CLIENT_PORT)
+    def _meet(self, split: Split, address_text: str, on_reply: ReplyCallback) -> None:
+        """Serve RAFT MEET: add this shard, restored from a backup, to the cluster at an address.
+
+        Fetch a gossip report from that address, and then merge the two shard maps.
+        """
+        address = parse_partial_address(address_text, CLIENT_PORT)
         if address is None or not address.has_specific_host:
-            answer(admin_error(f"'{text}' is not the host:port of a node's client port"))
+            on_reply(admin_error(f"'{address_text}' is not the host:port of a node's client port"))
             return
         connection = ShardConnection(self._host, str(address), ANY_SHARD)
         self._host.timers.call_in(_MEET_TIMEOUT_US, lambda: connection.fail("no answer in time"))
 
-        def answered(replies: list[bytes] | ConnectionFailure) -> None:
+        def on_response(replies: list[bytes] | ConnectionFailure) -> None:
             connection.fail("the node has answered")
             report = parse_gossip_response(replies)
             if isinstance(report, str):
-                answer(admin_error(f"cannot meet {address}: {report}"))
+                on_reply(admin_error(f"cannot meet {address}: {report}"))
             else:
-                self._join_shard_map(division, report, answer)
+                self._join_shard_map(split, report, on_reply)
 
-        connection.send_requests([(b"RAFT", b"TELL", b"%x" % ANY_SHARD)], answered)
+        connection.send_requests([(b"RAFT", b"TELL", b"%x" % ANY_SHARD)], on_response)
 
-    def _join_shard_map(self, division: Split, report: GossipReport, answer: ReplyCallback) -> None:
-        table, rejection = division.shard_map, division.check_can_write_shard_map()
-        own = table.own_shard
-        if own is None or rejection is not None:
-            answer(rejection or admin_error("a restored group has replaced this one"))
+    def _join_shard_map(self, split: Split, report: GossipReport, on_reply: ReplyCallback) -> None:
+        """Finish RAFT MEET: propose a shard map that merges the reported rows with ours.
+
+        If another shard starts at the same slot, this one replaces it by getting a later creation
+        time. That is rejected while the other shard is alive.
+        """
+        shard_map, rejection = split.shard_map, split.check_can_write_shard_map()
+        own_shard = shard_map.own_shard
+        if own_shard is None or rejection is not None:
+            on_reply(rejection or admin_error("a restored group has replaced this one"))
             return
-        theirs = ShardMap(report.rows, 0)
-        if not any(group.nodes for group in theirs.shards):
-            answer(_NO_ADDRESSES)  # without an address, this group could never reach the other one
+        reported_map = ShardMap(report.rows, 0)
+        if not any(shard.nodes for shard in reported_map.shards):
+            on_reply(_NO_ADDRESSES)  # this shard could never reach the others
             return
-        other = theirs.row_at(own.first_slot)
-        if other is not None and other.shard_id != own.shard_id:
-            if other.shard_id in report.alive_shard_ids:
-                answer(
+        existing = reported_map.row_at(own_shard.first_slot)
+        if existing is not None and existing.shard_id != own_shard.shard_id:
+            if existing.shard_id in report.alive_shard_ids:
+                on_reply(
                     admin_error(
-                        f"the group of slot {own.first_slot} is alive there: stop its nodes first"
+                        f"the group of slot {own_shard.first_slot} is alive there: stop its nodes first"
                     )
                 )
                 return
-            own = attrs.evolve(own, created_at_ms=max(own.created_at_ms, other.created_at_ms + 1))
-        division.propose(
-            changes.merge_rows_command(table.own_shard_id, (*table.rows, *report.rows, own)), answer
+            own_shard = attrs.evolve(
+                own_shard, created_at_ms=max(own_shard.created_at_ms, existing.created_at_ms + 1)
+            )
+        split.propose(
+            changes.merge_rows_command(
+                shard_map.own_shard_id, (*shard_map.rows, *report.rows, own_shard)
+            ),
+            on_reply,
         )

@@ -1,15 +1,16 @@
-"""With `-writes forward`, this node passes a request for another group's key on, and returns that group's reply.
+"""The shard proxy: with `-writes forward`, this node relays requests for other shards' keys.
 
-So clients that know only one address keep working after a division. Each client gets connections of its own to the other groups,
-with its database, protocol and user. This node sends what the client has sent, and returns the bytes of the reply as they come.
-
-Responsible for these connections, and for repeating a request that was certainly not executed.
+So clients that know only one address keep working after a split. Each client gets its own
+connections to the other shards, set up with its database, protocol version and user. The proxy
+sends the client's commands, and returns the reply bytes unchanged. It retries a request only if it
+is a read, or was certainly not executed.
 
 Invariants:
-    1. A client's requests take effect in their order: a request is passed on when all earlier ones are answered, and later
-       ones wait for its answer.
+    1. A client's requests take effect in order: a request is proxied only after all earlier ones
+       have their replies, and later ones wait for its reply.
     2. A write that may have been executed is never sent again. Its client gets `UNKNOWN`.
-    3. A transaction runs only if the connection that has watched its keys still exists. Otherwise EXEC answers null.
+    3. A transaction runs only on the connection that watched its keys. If that connection is gone,
+       EXEC replies null.
 """
 
 from collections import deque
@@ -50,12 +51,11 @@ from leto.server.sharding.gossip import RemoteShard, ShardGossip
 from leto.steps import run_steps
 
 RawReplyCallback: TypeAlias = Callable[[bytes], None]
-"""Called with the bytes of the reply."""
+"""A callback that receives an encoded reply."""
 
 _RETRY_US: Final = 10_000
-_LEADER_CHECK_INTERVAL_US: Final = (
-    2_000_000  # at the other group's leader, while a client waits there
-)
+# How often to check the other shard's leader while a client is blocked there.
+_LEADER_CHECK_INTERVAL_US: Final = 2_000_000
 _REDIRECT_PREFIXES: Final = (b"-MOVED ", b"-not leader ")
 _NOT_EXECUTED_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ")
 _SCRIPT_WAS_LOST: Final = encode_reply(errors.SCRIPT_LOST_WITH_LEADER, RESP2)
@@ -65,13 +65,13 @@ _REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)
 
 @attrs.define(kw_only=True)
 class _ProxyRequest:
-    """A request on its way to another group."""
+    """A request to be proxied to the shard that owns its hash slot."""
 
     slot: int
     db_index: int
     protocol: Protocol
-    commands: list[Request]  # what is sent; the reply to the last one is the answer
-    watch_tokens: list[bytes]  # the tokens of a transaction's watched keys
+    commands: list[Request]  # the commands to send; the client gets the last reply
+    watch_tokens: list[bytes]  # the WATCH tokens of a transaction
     is_read: bool
     is_blocking: bool
     is_wanted: Callable[[], bool]
@@ -80,76 +80,94 @@ class _ProxyRequest:
 
 
 def _build_proxy_request(
-    request: Request, protocol: Protocol, is_wanted: Callable[[], bool], done: RawReplyCallback
+    request: Request, protocol: Protocol, is_wanted: Callable[[], bool], on_reply: RawReplyCallback
 ) -> _ProxyRequest:
-    """Turn a request of the log back into the commands of a client."""
-    inner, first = unwrap_envelope(request), request
-    watched: list[bytes] = []
-    if inner[0] == TRANSACTION:
-        queued, tokens = list(decode_requests(inner[2])), list(decode_requests(inner[1]))
-        slot, watched = (
-            run_steps(slot_of_transaction(inner[1], inner[2])),
-            [one[2] for one in tokens],
+    """Convert a request in its log form back into the commands that a client would send.
+
+    A transaction becomes MULTI, its commands and EXEC. `is_wanted` returns whether the reply is
+    still needed.
+    """
+    inner_request, first_request = unwrap_envelope(request), request
+    watch_tokens: list[bytes] = []
+    if inner_request[0] == TRANSACTION:
+        queued, watched_keys = (
+            list(decode_requests(inner_request[2])),
+            list(decode_requests(inner_request[1])),
         )
-        first = queued[0] if queued else (DATABASE, tokens[0][0])
+        slot, watch_tokens = (
+            run_steps(slot_of_transaction(inner_request[1], inner_request[2])),
+            [watched_key[2] for watched_key in watched_keys],
+        )
+        first_request = queued[0] if queued else (DATABASE, watched_keys[0][0])
         commands = [(b"MULTI",), *map(unwrap_envelope, queued), (b"EXEC",)]
     else:
-        slot, commands = slot_of_request(request), [inner]
-    command = command_for(inner)
+        slot, commands = slot_of_request(request), [inner_request]
+    command = command_for(inner_request)
     return _ProxyRequest(
         slot=slot,
-        db_index=int(first[1]) if first[0] == DATABASE else 0,
+        db_index=int(first_request[1]) if first_request[0] == DATABASE else 0,
         protocol=protocol,
         commands=commands,
-        watch_tokens=watched,
-        is_read=isinstance(command, Command) and command.kind_of(inner) is not Kind.WRITE,
-        is_blocking=isinstance(command, Command) and command.is_blocking and may_block(inner),
+        watch_tokens=watch_tokens,
+        is_read=isinstance(command, Command) and command.kind_of(inner_request) is not Kind.WRITE,
+        is_blocking=isinstance(command, Command)
+        and command.is_blocking
+        and may_block(inner_request),
         is_wanted=is_wanted,
-        on_reply=done,
+        on_reply=on_reply,
     )
 
 
 def _encode_unreachable_error(request: _ProxyRequest, node: ShardNode, reason: str) -> bytes:
+    """Encode the error for a request that was not executed because its shard is unreachable."""
     text = f"CLUSTERDOWN the group of slot {request.slot} does not answer, not applied"
     return encode_reply(ErrorReply(f"{text} ({node.name}: {reason})"), request.protocol)
 
 
 class _ProxySession:
-    """The requests of one client, or of the node itself, one at a time."""
+    """The proxy's queue and connections for one client, or for the node itself.
+
+    Requests are sent one at a time.
+    """
 
     def __init__(self, proxy: "ShardProxy", client: ClientConnection | None) -> None:
         self._proxy = proxy
         self._host = proxy.host
         self._client = client
         self._queue: deque[_ProxyRequest] = deque()
-        self._connections: dict[int, tuple[list[Request], ShardConnection]] = {}  # by group
+        # By shard id: the setup requests, and the connection that was opened with them.
+        self._connections: dict[int, tuple[list[Request], ShardConnection]] = {}
         self._in_flight: tuple[RemoteShard, ShardNode, ShardConnection] | None = None
         self._sent_at: Micros = 0
-        self._check_count = 0  # since the request was sent
-        self._other_leader_count = 0  # looks at which another node has led the group
+        self._check_count = 0  # timer checks since the request was sent
+        self._other_leader_count = 0  # consecutive checks at which another node was the leader
         self._watch_connection: ShardConnection | None = None
         self._watch_count = 0
         self._timer = Timer(self._host.timers, self._advance)
 
     def add(self, request: _ProxyRequest) -> None:
-        """Send a request after the earlier ones."""
+        """Queue a request, and send it now if no other is ahead of it."""
         request.deadline = self._host.turn.now + self._proxy.retry_timeout_us
         self._queue.append(request)
         if len(self._queue) == 1:
             self._advance()
 
     def disconnect(self, reason: str) -> None:
-        """End all connections."""
+        """Close all connections of this session, failing any request in flight."""
         connections, self._connections = self._connections, {}
         for _, connection in connections.values():
             connection.fail(reason)
 
     @property
     def _watch_token(self) -> bytes:
+        """The local stand-in for the tokens of keys that are watched on another shard.
+
+        It changes with each new series of WATCH commands, which invalidates older tokens.
+        """
         return b"at another group, %d" % self._watch_count
 
     def _advance(self) -> None:
-        """Send the first request, or look whether it has waited for too long."""
+        """Send the first queued request to its shard's leader, or check on the one in flight."""
         if self._in_flight is not None:
             self._check_in_flight(*self._in_flight)
             return
@@ -157,51 +175,65 @@ class _ProxySession:
             self._queue.popleft()
         if not self._queue:
             return
-        request, neighbours = self._queue[0], self._proxy.gossip
-        owner = neighbours.shard_map.owner_of(request.slot) if neighbours.shard_map else None
-        neighbour = neighbours.remote_shards.get(owner.shard_id) if owner else None
-        if neighbour is None:  # a node that has just moved waits for the first command of its group
+        request, gossip = self._queue[0], self._proxy.gossip
+        owner = gossip.shard_map.owner_of(request.slot) if gossip.shard_map else None
+        remote = gossip.remote_shards.get(owner.shard_id) if owner else None
+        if remote is None:  # for example, this node has just moved and has no shard map yet
             self._retry_or_fail(encode_reply(SLOT_NOT_SERVED, request.protocol))
             return
         if self._client is not None and self._proxy.loses_owner(self._client, request.commands):
-            refusal = moved_error(request.slot, neighbour.likely_leader.address)
-            self._finish(encode_reply(refusal, request.protocol))
+            redirect = moved_error(request.slot, remote.likely_leader.address)
+            self._finish(encode_reply(redirect, request.protocol))
             return
-        node, connection = neighbour.likely_leader, self._connection_to(neighbour, request)
-        is_watched = connection is self._watch_connection
-        if any(token != self._watch_token or not is_watched for token in request.watch_tokens):
+        node, connection = remote.likely_leader, self._connection_to(remote, request)
+        is_watch_connection = connection is self._watch_connection
+        if any(
+            token != self._watch_token or not is_watch_connection for token in request.watch_tokens
+        ):
             self._finish(encode_reply(NULL_ARRAY, request.protocol))  # invariant 3
             return
         self._in_flight, self._check_count, self._other_leader_count = (
-            (neighbour, node, connection),
+            (remote, node, connection),
             0,
             0,
         )
         self._sent_at = self._host.turn.now
         self._schedule_next_check(request)
         commands = self._commands_for(request, connection)
-        connection.send_requests(commands, partial(self._on_response, neighbour, node))
+        connection.send_requests(commands, partial(self._on_response, remote, node))
 
-    def _connection_to(self, neighbour: RemoteShard, request: _ProxyRequest) -> ShardConnection:
-        settings: list[Request] = []
+    def _connection_to(self, remote: RemoteShard, request: _ProxyRequest) -> ShardConnection:
+        """Return a connection to the shard's presumed leader, set up for this request.
+
+        The existing connection is reused only if its address, protocol, database and user still
+        match.
+        """
+        setup_requests: list[Request] = []
         if request.protocol != RESP2:
-            settings.append((b"HELLO", b"3"))
+            setup_requests.append((b"HELLO", b"3"))
         if request.db_index:
-            settings.append((b"SELECT", b"%d" % request.db_index))
+            setup_requests.append((b"SELECT", b"%d" % request.db_index))
         if self._client is not None and self._proxy.names_user(self._client):
-            settings.append((b"RAFT", b"AS", self._client.identity.name))
-        group_id, address = neighbour.shard.shard_id, neighbour.likely_leader.inner_address
-        found = self._connections.get(group_id)
-        if found is not None:
-            if found[0] == settings and found[1].address == address and not found[1].is_closed:
-                return found[1]
-            found[1].fail("the client needs another connection")
-        connection = ShardConnection(self._host, address, group_id, settings)
-        self._connections[group_id] = settings, connection
+            setup_requests.append((b"RAFT", b"AS", self._client.identity.name))
+        shard_id, address = remote.shard.shard_id, remote.likely_leader.inner_address
+        existing = self._connections.get(shard_id)
+        if existing is not None:
+            if (
+                existing[0] == setup_requests
+                and existing[1].address == address
+                and not existing[1].is_closed
+            ):
+                return existing[1]
+            existing[1].fail("the client needs another connection")
+        connection = ShardConnection(self._host, address, shard_id, setup_requests)
+        self._connections[shard_id] = setup_requests, connection
         return connection
 
     def _commands_for(self, request: _ProxyRequest, connection: ShardConnection) -> list[Request]:
-        """The commands of a request, after an UNWATCH if the connection watches keys that the client has given up."""
+        """Return the commands to send, after an UNWATCH if there may be stale watches.
+
+        For a WATCH, also record the connection on which the keys are watched.
+        """
         commands, client = request.commands, self._client
         if commands[0][0] == WATCH and client is not None:
             if client.watched_keys and connection is self._watch_connection:
@@ -210,20 +242,24 @@ class _ProxySession:
             return [(b"UNWATCH",), *commands]
         if len(commands) == 1:
             return commands
-        # A script that is unknown there would fail inside the transaction, which cannot be repeated.
+        # An unknown EVALSHA would fail inside the transaction, which could not be retried.
         commands = [self._proxy.expand_evalsha(command) for command in commands]
-        is_stale = connection is self._watch_connection and not request.watch_tokens
-        return [(b"UNWATCH",), *commands] if is_stale else commands
+        has_stale_watches = connection is self._watch_connection and not request.watch_tokens
+        return [(b"UNWATCH",), *commands] if has_stale_watches else commands
 
     def _check_in_flight(
-        self, neighbour: RemoteShard, node: ShardNode, connection: ShardConnection
+        self, remote: RemoteShard, node: ShardNode, connection: ShardConnection
     ) -> None:
-        """A blocked client waits as long as the node that it waits at answers questions, and seems to lead."""
+        """Fail the connection if its request is overdue, or its node seems no longer to lead.
+
+        Otherwise schedule the next check. So a blocked client keeps waiting as long as the node
+        responds to gossip and remains the leader.
+        """
         self._check_count += connection.is_ready
         self._other_leader_count = (
-            0 if neighbour.likely_leader == node else self._other_leader_count + 1
+            0 if remote.likely_leader == node else self._other_leader_count + 1
         )
-        failure = neighbour.last_failure  # the node may have lost this connection, too
+        failure = remote.last_failure  # if gossip failed, this connection may be dead too
         has_failed = failure is not None and failure[0] == node and failure[1] > self._sent_at
         if (
             has_failed
@@ -233,43 +269,48 @@ class _ProxySession:
             connection.fail("no answer in time")
 
     def _schedule_next_check(self, request: _ProxyRequest) -> bool:
-        """Set the alarm for a request that has been sent; False if its answer is overdue."""
+        """Set the timer for the next check of a sent request; return False if it is overdue.
+
+        A blocking command is checked periodically, and its own timeout extends the deadline.
+        """
         now = self._host.turn.now
-        at = request.deadline
+        check_at = request.deadline
         if request.is_blocking:
-            wait_us = self._proxy.block_timeout_us(request)
-            at = (
-                min(at + wait_us, now + _LEADER_CHECK_INTERVAL_US)
-                if wait_us
+            block_timeout_us = self._proxy.block_timeout_us(request)
+            check_at = (
+                min(check_at + block_timeout_us, now + _LEADER_CHECK_INTERVAL_US)
+                if block_timeout_us
                 else now + _LEADER_CHECK_INTERVAL_US
             )
-        self._timer.set(at)
-        return at > now
+        self._timer.set(check_at)
+        return check_at > now
 
     def _on_response(
-        self, neighbour: RemoteShard, node: ShardNode, replies: list[bytes] | ConnectionFailure
+        self, remote: RemoteShard, node: ShardNode, replies: list[bytes] | ConnectionFailure
     ) -> None:
+        """Handle the response to the request in flight: deliver it, or retry if that is safe."""
         request, self._in_flight = self._queue[0], None
         if request.is_blocking and self._check_count:
-            # The client has waited at that node for seconds: the search for another one begins only now.
+            # The client was blocked on that node for seconds, so the time for retries starts only
+            # now.
             request.deadline = self._host.turn.now + self._proxy.retry_timeout_us
         if isinstance(replies, ConnectionFailure):
-            neighbour.on_node_failure(node)
+            remote.on_node_failure(node)
             if replies.was_sent and not request.is_read:
                 self._finish(encode_reply(errors.UNKNOWN, request.protocol))  # invariant 2
                 return
             self._retry_or_fail(_encode_unreachable_error(request, node, replies.reason))
             return
-        refusal = next(
+        rejection = next(
             (reply for reply in replies if reply.startswith(_NOT_EXECUTED_PREFIXES)), None
         )
-        if refusal is not None and refusal != _SCRIPT_WAS_LOST:
-            self._choose_next_node(neighbour, node, request.slot, parse_reply(refusal))
-            is_sent_on = refusal.startswith(_REDIRECT_PREFIXES)  # the client could not follow
+        if rejection is not None and rejection != _SCRIPT_WAS_LOST:
+            self._choose_next_node(remote, node, request.slot, parse_reply(rejection))
+            is_redirect = rejection.startswith(_REDIRECT_PREFIXES)  # the client cannot follow it
             self._retry_or_fail(
                 _encode_unreachable_error(request, node, "it does not lead")
-                if is_sent_on
-                else refusal
+                if is_redirect
+                else rejection
             )
         elif replies[-1].startswith(b"-NOSCRIPT ") and self._proxy.has_script_source(
             request.commands[0]
@@ -282,35 +323,44 @@ class _ProxySession:
             self._finish(replies[-1])
 
     def _choose_next_node(
-        self, neighbour: RemoteShard, node: ShardNode, slot: int, refusal: Reply
+        self, remote: RemoteShard, node: ShardNode, slot: int, rejection: Reply
     ) -> None:
-        """Choose the node for the next attempt. This node dials only addresses of its table, whatever a reply names."""
-        named = [one for one in neighbour.shard.nodes if refusal == moved_error(slot, one.address)]
-        if named:
-            neighbour.on_redirect(named[0])
+        """Choose the node for the next try: the target of a MOVED, or else the shard's next node.
+
+        Only addresses in the shard map are ever dialled, whatever the reply names.
+        """
+        targets = [
+            candidate
+            for candidate in remote.shard.nodes
+            if rejection == moved_error(slot, candidate.address)
+        ]
+        if targets:
+            remote.on_redirect(targets[0])
         else:
-            neighbour.on_node_failure(node)
+            remote.on_node_failure(node)
 
     def _record_watched_keys(self, request: _ProxyRequest) -> None:
+        """Mark the keys of a successful proxied WATCH as watched on the client's connection."""
         assert self._client is not None, "only clients watch keys"
         for key in request.commands[0][1:]:
             self._client.watched_keys[request.db_index, key] = self._watch_token
 
-    def _retry_or_fail(self, refusal: bytes) -> None:
-        """Try again in a moment; answer with this refusal if the time is up."""
+    def _retry_or_fail(self, error: bytes) -> None:
+        """Retry the first request shortly, or finish it with `error` if time has run out."""
         if self._host.turn.now + _RETRY_US < self._queue[0].deadline:
             self._timer.set_in(_RETRY_US)
         else:
-            self._finish(refusal)
+            self._finish(error)
 
     def _finish(self, reply: bytes) -> None:
+        """Complete the first request with an encoded reply, and schedule the next request."""
         request = self._queue.popleft()
         self._timer.set(self._host.turn.now if self._queue else None)
         request.on_reply(reply)
 
 
 class _PendingProxied(PendingBlocked):
-    """The slot of a request that is passed on when its turn comes."""
+    """The pending reply of a request that is proxied when it reaches the head of the queue."""
 
     __slots__ = ("_client", "_has_started", "_proxy", "_request")
 
@@ -325,43 +375,47 @@ class _PendingProxied(PendingBlocked):
 
     @property
     def may_block(self) -> bool:
-        """Whether the client waits for an element."""
+        """True if the proxied request is a blocking command, which has no reply deadline."""
         return self._request.is_blocking
 
     def on_head_of_queue(self) -> None:
-        """All earlier requests of the client are answered: pass this one on."""
-        passing = self._proxy
+        """Start proxying, now that all earlier requests of the client have their replies."""
+        proxy = self._proxy
         if self._has_started:
             return
-        self._has_started, self.received_at = True, passing.host.turn.now
-        if passing.log.admission.is_stopping:
+        self._has_started, self.received_at = True, proxy.host.turn.now
+        if proxy.log.admission.is_stopping:
             self._set_encoded_reply(encode_reply(errors.STOPPING, self.protocol))
             return
         if not self._request.is_blocking:
-            passing.log.deadlines.add_pending(self)  # a node that stops waits for the answer
-        passing.session_for(self._client).add(self._request)
+            proxy.log.deadlines.add_pending(self)  # so that a shutdown waits for the reply
+        proxy.session_for(self._client).add(self._request)
 
-    def unblock(self, verdict: Reply) -> None:
-        """End the wait for an element, as if the client had disconnected from the other group."""
+    def unblock(self, reply: Reply) -> None:
+        """Unblock a blocking command with `reply`, and close the client's proxy connections.
+
+        To the other shard, this looks as if the client had disconnected.
+        """
         if self._request.is_blocking and self.encoded_reply is None:
-            self._set_encoded_reply(encode_reply(verdict, self.protocol))
+            self._set_encoded_reply(encode_reply(reply, self.protocol))
             self._proxy.close_session(self._client)
 
     def reject(self, error: ErrorReply) -> None:
-        """The deadline has come."""
+        """Reply with an error, normally at the deadline. A read gets a timeout, not UNKNOWN."""
         is_read = self._request.is_read and error is errors.UNKNOWN
         self._set_encoded_reply(
             encode_reply(errors.READ_TIMED_OUT if is_read else error, self.protocol)
         )
 
     def _set_encoded_reply(self, reply: bytes) -> None:
+        """Set the encoded reply and resume the client, unless there already is a reply."""
         if self.encoded_reply is None:
             self.encoded_reply, self._client.blocked = reply, None
             self._client.resume_requests()
 
 
 class ShardProxy:
-    """Passes requests on to other groups."""
+    """The proxy to other shards, with one session for each client that uses it."""
 
     def __init__(
         self, host: Host, log: ReplicatedLog, machine: KeyValueMachine, gossip: ShardGossip
@@ -369,17 +423,19 @@ class ShardProxy:
         self.host = host
         self.log = log
         self.gossip = gossip
-        # A little less than the deadline of a slot, which cannot say "not applied".
+        # Slightly shorter than the reply deadline, whose error cannot promise "not applied".
         self.retry_timeout_us = host.settings.limits.reply_within_us * 39 // 40
         self._machine = machine
         self._sessions: dict[ClientConnection, _ProxySession] = {}
         self._internal_session = _ProxySession(self, None)
-        self._rerouted: dict[PendingReply, None] = {}  # by this group's log, and passed on since
+        # Rejected as MOVED when applied, now being proxied.
+        self._rerouted: dict[PendingReply, None] = {}
 
     def should_proxy(self, client: ClientConnection, rejection: Reply) -> bool:
-        """Whether a request that this group refuses with this error is passed on.
+        """Return whether a request that this shard rejects with `rejection` should be proxied.
 
-        A client with a cache would not hear of changes there. Without a secret, the other group cannot know the user.
+        Clients that follow MOVED are redirected instead. So are tracking clients, which would miss
+        invalidations, and restricted users if there is no cluster secret with which to name them.
         """
         return (
             self.log.admission.forwards_writes
@@ -390,12 +446,12 @@ class ShardProxy:
         )
 
     def names_user(self, client: ClientConnection) -> bool:
-        """Return whether other groups are told the client's user, for its rules and its sessions."""
-        is_named = client.identity.name != DEFAULT_USER
-        return client.guard is not None or (is_named and self.host.cluster_secret.is_set)
+        """Return whether proxy connections must name the client's user, for ACL and sessions."""
+        is_non_default_user = client.identity.name != DEFAULT_USER
+        return client.guard is not None or (is_non_default_user and self.host.cluster_secret.is_set)
 
     def loses_owner(self, client: ClientConnection, commands: Sequence[Request]) -> bool:
-        """Return whether another group would take this client's session commands for the default user's."""
+        """Return whether proxying would run this client's SESSION commands as the default user."""
         return (
             client.identity.name != DEFAULT_USER
             and not self.names_user(client)
@@ -404,103 +460,125 @@ class ShardProxy:
         )
 
     def submit(self, client: ClientConnection, request: Request) -> None:
-        """Pass a request on, in the form that it would have in the log."""
-        slot = client.blocked = _PendingProxied(self, client, request)
+        """Proxy a request in its log form, and suspend the client until the reply arrives."""
+        pending = client.blocked = _PendingProxied(self, client, request)
         client.suspend_requests()
-        client.add_pending(slot)
-        if client.pending[0] is slot:
-            slot.on_head_of_queue()
+        client.add_pending(pending)
+        if client.pending[0] is pending:
+            pending.on_head_of_queue()
 
     def proxy_rejected(
-        self, client: ClientConnection, slot: PendingReply, replies: Sequence[Reply]
+        self, client: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
-        """Pass on the requests of a slot that were under way when the group divided; False if there are none."""
-        table = self.gossip.shard_map or self._machine.shard_map  # news may come before the entry
-        if slot in self._rerouted:
-            return True  # a read was done again with a later write
-        if table is None or slot.transform not in {None, unchanged}:
+        """Proxy the requests that were in flight during a split, and so got MOVED when applied.
+
+        `replies` are the local results of `pending.requests`. Return whether any request was
+        proxied; if so, `pending` is resolved when all proxied replies have arrived.
+        """
+        # Gossip may be ahead of the log.
+        shard_map = self.gossip.shard_map or self._machine.shard_map
+        if pending in self._rerouted:
+            return True  # a read that was executed again with a later write's batch
+        if shard_map is None or pending.transform not in {None, unchanged}:
             return False
-        pieces: list[bytes] = []
-        passed: list[_ProxyRequest] = []
-        for number, (request, reply) in enumerate(zip(slot.requests, replies, strict=True)):
-            pieces.append(encode_reply(reply, slot.protocol))
+        encoded_replies: list[bytes] = []
+        proxy_requests: list[_ProxyRequest] = []
+        for position, (request, reply) in enumerate(zip(pending.requests, replies, strict=True)):
+            encoded_replies.append(encode_reply(reply, pending.protocol))
             if self.should_proxy(client, reply):
-                done = partial(self._on_proxied_reply, client, slot, pieces, number)
+                on_reply = partial(
+                    self._on_proxied_reply, client, pending, encoded_replies, position
+                )
                 if isinstance(
-                    slot, PendingBlocked
-                ):  # the only slot with a request as the client has sent it
-                    request = in_database(client.db_index, request)  # noqa: PLW2901 - its form in the log
-                one = _build_proxy_request(request, slot.protocol, slot.is_unresolved, done)
-                if not table.serves_slot(one.slot):  # a script of this group may say MOVED, too
-                    pieces[number] = b""
-                    passed.append(one)
-        if not passed:
+                    pending, PendingBlocked
+                ):  # only this kind keeps the request without its database envelope
+                    request = in_database(client.db_index, request)  # noqa: PLW2901 - its log form
+                proxy_request = _build_proxy_request(
+                    request, pending.protocol, pending.is_unresolved, on_reply
+                )
+                if not shard_map.serves_slot(
+                    proxy_request.slot
+                ):  # a local script can return MOVED too
+                    encoded_replies[position] = b""
+                    proxy_requests.append(proxy_request)
+        if not proxy_requests:
             return False
         self._rerouted = {other: None for other in self._rerouted if other.encoded_reply is None}
-        self._rerouted[slot] = None
-        if isinstance(slot, PendingRead):
-            slot.fix_result()
-        for one in passed:
-            self.session_for(client).add(one)
+        self._rerouted[pending] = None
+        if isinstance(pending, PendingRead):
+            pending.fix_result()
+        for proxy_request in proxy_requests:
+            self.session_for(client).add(proxy_request)
         return True
 
     def _on_proxied_reply(
         self,
         client: ClientConnection,
-        slot: PendingReply,
-        pieces: list[bytes],
-        number: int,
+        pending: PendingReply,
+        encoded_replies: list[bytes],
+        position: int,
         reply: bytes,
     ) -> None:
-        pieces[number] = reply
-        if all(pieces) and slot.encoded_reply is None:
-            self._rerouted.pop(slot, None)
-            slot.encoded_reply = b"".join(pieces)
-            if isinstance(slot, PendingBlocked):
+        """Store one proxied reply at its position, and resolve `pending` once none is missing."""
+        encoded_replies[position] = reply
+        if all(encoded_replies) and pending.encoded_reply is None:
+            self._rerouted.pop(pending, None)
+            pending.encoded_reply = b"".join(encoded_replies)
+            if isinstance(pending, PendingBlocked):
                 client.resume_requests()
             client.schedule_flush()
 
-    def submit_internal_write(self, request: Request, then: Callable[[Reply], Reply]) -> None:
-        """Pass a write of the node itself on."""
+    def submit_internal_write(self, request: Request, on_reply: Callable[[Reply], Reply]) -> None:
+        """Proxy a write on the node's own behalf, and pass the parsed reply to `on_reply`."""
 
-        def done(reply: bytes) -> None:
-            then(parse_reply(reply))
+        def on_encoded_reply(reply: bytes) -> None:
+            on_reply(parse_reply(reply))
 
-        self._internal_session.add(_build_proxy_request(request, RESP2, lambda: True, done))
+        self._internal_session.add(
+            _build_proxy_request(request, RESP2, lambda: True, on_encoded_reply)
+        )
 
     def session_for(self, client: ClientConnection) -> _ProxySession:
-        """The connections of a client to other groups."""
-        passage = self._sessions.get(client)
-        if passage is None:
-            passage = self._sessions[client] = _ProxySession(self, client)
-        return passage
+        """Return the client's proxy session, creating it on first use."""
+        session = self._sessions.get(client)
+        if session is None:
+            session = self._sessions[client] = _ProxySession(self, client)
+        return session
 
     def close_session(self, client: ClientConnection) -> None:
-        """Close the connections of a client."""
-        passage = self._sessions.pop(client, None)
-        if passage is not None:
+        """Close the client's proxy session and its connections, if it has one."""
+        session = self._sessions.pop(client, None)
+        if session is not None:
             self._rerouted = {
-                slot: None for slot in self._rerouted if slot.connection is not client
+                pending: None for pending in self._rerouted if pending.connection is not client
             }
-            passage.disconnect("the client has left")
+            session.disconnect("the client has left")
 
     def unblock_all(self, error: ErrorReply) -> None:
-        """Answer the clients that wait for an element at another group."""
+        """Unblock, with this error, every client that is blocked on another shard."""
         for client in list(self._sessions):
             if isinstance(client.blocked, _PendingProxied):
                 client.blocked.unblock(error)
 
     def block_timeout_us(self, request: _ProxyRequest) -> Micros:
-        """How long a blocking command waits; 0: without a limit."""
-        taken_apart = self._machine.parse_blocking(request.db_index, request.commands[0])
-        return 0 if isinstance(taken_apart, ErrorReply) else taken_apart[1] * 1000
+        """Return the timeout of a blocking command, or 0 if it has none."""
+        parsed = self._machine.parse_blocking(request.db_index, request.commands[0])
+        return 0 if isinstance(parsed, ErrorReply) else parsed[1] * 1000
 
     def has_script_source(self, command: Request) -> bool:
-        """Whether a command is an EVALSHA of a script that this group knows."""
+        """Return whether the command is an EVALSHA whose script is cached on this shard."""
         return self.expand_evalsha(command) is not command
 
     def expand_evalsha(self, command: Request) -> Request:
-        """An EVAL in place of an EVALSHA: SCRIPT LOAD reaches only the group to which the client is connected."""
-        name = _EVALSHA_TO_EVAL.get(command[0].upper())
-        source = self._machine.keyspace(SCRIPTS_DB).get(command[1].lower()) if name else None
-        return (name, source, *command[2:]) if name and isinstance(source, bytes) else command
+        """Replace an EVALSHA with the equivalent EVAL if the script is cached here.
+
+        SCRIPT LOAD reaches only the shard to which the client is connected, so others may lack the
+        script. Any other command is returned unchanged.
+        """
+        eval_name = _EVALSHA_TO_EVAL.get(command[0].upper())
+        source = self._machine.keyspace(SCRIPTS_DB).get(command[1].lower()) if eval_name else None
+        return (
+            (eval_name, source, *command[2:])
+            if eval_name and isinstance(source, bytes)
+            else command
+        )

@@ -1,10 +1,10 @@
-"""Which group serves a client's request, as far as this node knows before the request enters the log.
+"""The early check of which shard serves a request, before the request enters the log.
 
-The state machine has the last word (`leto.kv.sharding`). This check saves the log the requests that it would refuse, and names the
-node that leads the other group now.
+The authoritative check is in the state machine (`leto.kv.sharding`). This one keeps requests that
+would be rejected out of the log, and lets `MOVED` name the other shard's current leader.
 
-While there is one group, nothing is refused. The node only counts the commands whose keys belong to several slots, because these
-stop working at the first division.
+Until the cluster splits, nothing is rejected. The node only counts the commands whose keys span
+several hash slots, because these will stop working after the first split.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,22 +21,22 @@ from leto.server.host.turn import Turn
 from leto.server.sharding.gossip import ShardGossip
 
 INSPECTED_ARGS_MAX: Final = 200
-"""The check looks at this many words of a request, or commands of a transaction, while there is one group."""
+"""The most arguments of a request, or commands of a transaction, that a partial check inspects."""
 
 _AT_MOST_ONE_KEY: Final = (b"0", b"1")
-_SCRIPT_ARGS_MIN: Final = 3  # its name, its text, and the number of its keys
+_SCRIPT_ARGS_MIN: Final = 3  # the command name, the script, and the number of keys
 
 
 @attrs.define
 class CrossSlotStats:
-    """How often a command had keys of several slots. Of a pipeline of equal commands, the first one counts."""
+    """How often a command had keys in several slots. A uniform pipeline counts at most once."""
 
     count: int = 0
     last_seen_ms: int = 0  # Unix time
 
 
 class Redirector:
-    """Judges the requests whose commands are in `checked_commands`."""
+    """The check for MOVED and CROSSSLOT. The router calls it for the `checked_commands`."""
 
     def __init__(self, turn: Turn, gossip: ShardGossip) -> None:
         self._turn = turn
@@ -50,29 +50,30 @@ class Redirector:
         self._multi_key_commands = frozenset([c.name for c in with_keys if not has_one_key(c)])
         self._script_commands = frozenset([c.name for c in with_keys if c.group == "scripting"])
         self.checked_commands = self._multi_key_commands
-        self.cross_slot_stats: dict[
-            str, CrossSlotStats
-        ] = {}  # by command, since this process began
+        # By command, since this process started.
+        self.cross_slot_stats: dict[str, CrossSlotStats] = {}
 
     def on_shard_map_change(self) -> None:
-        """The table of groups has changed."""
-        is_divided = self._gossip.shard_map is not None
-        self.checked_commands = self._keyed_commands if is_divided else self._multi_key_commands
+        """Update `checked_commands`: all keyed commands after a split, else multi-key ones."""
+        is_sharded = self._gossip.shard_map is not None
+        self.checked_commands = self._keyed_commands if is_sharded else self._multi_key_commands
 
     def are_served_here(self, name: str, requests: list[Request]) -> bool:
-        """Whether this group executes all these requests of one command."""
-        table = self._gossip.shard_map
-        if table is None:
+        """Return whether this shard serves all these requests, which share the command `name`."""
+        shard_map = self._gossip.shard_map
+        if shard_map is None:
             self._count_if_cross_slot(name, requests[0])
             return True
-        has_one = name not in self._multi_key_commands
+        is_single_key = name not in self._multi_key_commands
         for request in requests:
-            if not table.serves_slot(slot_of(request[1]) if has_one else slot_of_request(request)):
+            if not shard_map.serves_slot(
+                slot_of(request[1]) if is_single_key else slot_of_request(request)
+            ):
                 return False
         return True
 
     def check_request(self, name: str, request: Request) -> ErrorReply | None:
-        """Why this group does not execute a request, or None."""
+        """Return the redirect or error if this shard does not serve the request, or else None."""
         if self._gossip.shard_map is None:
             self._count_if_cross_slot(name, unwrap_envelope(request))
             return None
@@ -81,7 +82,10 @@ class Redirector:
     def check_transaction(
         self, watched: Iterable[tuple[int, bytes]], requests: Sequence[Request]
     ) -> ErrorReply | None:
-        """Why this group does not execute a transaction, or None. The state machine checks the rest of a long one."""
+        """Return the redirect or error if this shard does not serve a transaction, or else None.
+
+        Only the start of a large transaction is inspected; the state machine checks the rest.
+        """
         slots = [
             slot_of(key) for (_, key), _ in zip(watched, range(INSPECTED_ARGS_MAX), strict=False)
         ]
@@ -96,28 +100,33 @@ class Redirector:
         return self.check_slot(slot)
 
     def check_slot(self, slot: int) -> ErrorReply | None:
-        """Why this group does not execute requests of that slot, or None."""
-        table = self._gossip.shard_map
-        if table is None or table.serves_slot(slot):
+        """Return the redirect or error if this shard does not serve a hash slot, or else None.
+
+        `slot` may also be a negative marker such as `SEVERAL_SLOTS`.
+        """
+        shard_map = self._gossip.shard_map
+        if shard_map is None or shard_map.serves_slot(slot):
             return None
-        neighbour = (
-            self._gossip.remote_shards.get(table.owner_of(slot).shard_id) if slot >= 0 else None
+        remote = (
+            self._gossip.remote_shards.get(shard_map.owner_of(slot).shard_id) if slot >= 0 else None
         )
         return (
-            moved_error(slot, neighbour.likely_leader.address)
-            if neighbour
-            else table.check_slot(slot)
+            moved_error(slot, remote.likely_leader.address)
+            if remote
+            else shard_map.check_slot(slot)
         )
 
     def _count_if_cross_slot(self, name: str, request: Request) -> None:
+        """Count a request in the cross-slot statistics if its keys span several hash slots."""
         if len(request) < _SCRIPT_ARGS_MIN or (
             name in self._script_commands and request[2] in _AT_MOST_ONE_KEY
         ):
-            return  # as with most scripts: there is at most one key
+            return  # at most one key, as with most scripts
         if slot_of_request(request[: INSPECTED_ARGS_MAX + 1]) == SEVERAL_SLOTS:
             self._record_cross_slot(name)
 
     def _record_cross_slot(self, name: str) -> None:
-        crossing = self.cross_slot_stats.setdefault(name, CrossSlotStats())
-        crossing.count += 1
-        crossing.last_seen_ms = self._turn.unix_ms
+        """Count one cross-slot call of a command, and record its time."""
+        stats = self.cross_slot_stats.setdefault(name, CrossSlotStats())
+        stats.count += 1
+        stats.last_seen_ms = self._turn.unix_ms

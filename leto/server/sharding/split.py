@@ -1,18 +1,26 @@
-"""The leader divides its group, and finishes what follows from a division.
+"""The leader's procedure for splitting its shard.
 
-    1. An operator names learners. The leader gives them the role `DIVIDING`, and waits until each has that configuration.
-    2. The leader commits the dividing entry. The named nodes apply it, and become the new group (`leto.raft.split`).
-    3. The leader asks each named node whether it serves the new group, and removes it when it does.
-    4. When the new group has a majority, both groups delete the keys that are not theirs, some in each entry: the *sweep*.
+Steps:
+    1. An operator names some learners. The leader gives them the role `SPLITTING`, and waits until
+       each has that configuration.
+    2. The leader commits the split entry. The named nodes apply it, and become the new shard
+       (`leto.raft.split`).
+    3. The leader probes each named node, and removes it from the configuration once it serves the
+       new shard.
+    4. When the new shard has a quorum, both shards delete the keys that they no longer own, a few
+       per log entry. This is the *sweep*.
 
-Responsible for these steps, and for writing news of the groups into the log. Only the operator's order is kept in memory. Every
-other step follows from the log and the configuration, so the next leader continues where the last one has stopped.
+The leader also writes updates of the shard map to the log; a *row* is one shard's entry in that
+map. Only the operator's request is kept in memory. Every later step follows from the log and the
+configuration, so a new leader continues where the old one stopped.
 
 Invariants:
-    1. A dividing member becomes a plain learner again only if no dividing entry names it, or ever will. So a leader writes its
-       requests in its own term only, and decides only when it has applied all entries of earlier terms.
-    2. A member that has not moved is removed only if the new group has a majority without it, or an operator has cancelled the
-       division. Until then it can get the dividing entry from this group.
+    1. A splitting member becomes a plain learner again only if no split entry names it, or ever
+       will. So a leader proposes only within its own term, and decides only after it has applied
+       all entries of earlier terms.
+    2. A member that has not moved is removed only if the new shard has a quorum without it, or an
+       operator has cancelled the split. Until then it can still get the split entry from this
+       shard.
 """
 
 from collections.abc import Callable, Sequence
@@ -45,21 +53,25 @@ from leto.server.sharding.gossip_report import GossipReport
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
 GIVE_UP_AFTER_MS: Final = 3_600_000
-"""How long the group keeps its log for a dividing member that is away, once the new group has a majority."""
+"""How long after a split this shard keeps its log for a splitting member that has not moved.
 
-# Clients of the moving slots wait until the learners have applied this many entries.
+The member is given up only if the new shard has a quorum.
+"""
+
+# The most entries by which a new node may lag. Clients of the moving slots wait while it catches
+# up.
 _LAG_MAX: Final = 1000
-_ROLE_CHANGE_TIMEOUT_US: Final = 2_000_000  # less than dividing members hold their clients back
+_ROLE_CHANGE_TIMEOUT_US: Final = 2_000_000  # shorter than the split pause of clients
 _SHORT_DELAY_US: Final = 2_000
 _PROBE_INTERVAL_US: Final = 100_000
 _POLL_INTERVAL_US: Final = 1_000_000
-_KEYS_PER_SWEEP: Final = 1_000  # some 3 ms of each node
+_KEYS_PER_SWEEP: Final = 1_000  # about 3 ms of work on each node
 _BUCKETS_PER_SWEEP_MAX: Final = 2_048
 
 
 @attrs.define
 class _SplitRequest:
-    """An operator's RAFT DIVIDE, until its entry is applied."""
+    """An operator's RAFT DIVIDE, which is kept until its split entry is applied."""
 
     first_slot: int
     names: list[str]
@@ -68,12 +80,12 @@ class _SplitRequest:
 
 
 def admin_error(reason: str) -> ErrorReply:
-    """The answer to an order that is wrong."""
+    """Build the error reply for an admin command that was rejected without any effect."""
     return ErrorReply(f"ERR {reason}; nothing was changed")
 
 
 class Split:
-    """Does one step at a time, while this node leads."""
+    """The driver of shard splits. On the leader, a timer performs one step at a time."""
 
     def __init__(
         self,
@@ -90,104 +102,126 @@ class Split:
         self._raft = member.raft_driver.status
         self._gossip = gossip
         self._request: _SplitRequest | None = None
-        self._is_membership_change_pending = False  # the core has a change of members from here
-        self._pending_writes: list[PendingWrite] = []  # without a result
-        self._probes: dict[int, ShardConnection] = {}  # dividing members, by id
-        self._moved_node_ids: dict[int, None] = {}  # those that have answered for the new group
+        self._is_membership_change_pending = False  # requested here, and not yet decided
+        self._pending_writes: list[PendingWrite] = []  # proposed, and not yet decided
+        self._probes: dict[int, ShardConnection] = {}  # probes in flight, by node id
+        self._moved_node_ids: dict[int, None] = {}  # nodes that have confirmed their move
         self._timer = Timer(host.timers, self._poll)
         member.membership.may_remove_splitting_member = self._may_remove_splitting_member
 
     def schedule_poll(self) -> None:
-        """The groups, the members or the leader have changed."""
+        """Schedule an immediate step, because the shard map, members or leader have changed."""
         if self._gossip.shard_map is not None or self._raft.configuration.splitting:
             self._timer.set_in(0)
 
     def on_role_change(self) -> None:
-        """Give up what this node has begun as a leader: invariant 1."""
-        for slot in list(self._pending_writes):
-            slot.reject(errors.CHANGE_UNKNOWN)
+        """Abandon the proposals and the request from the previous role or term (invariant 1)."""
+        for write in list(self._pending_writes):
+            write.reject(errors.CHANGE_UNKNOWN)
             self._log.batches.drop_abandoned()
         self._finish_request(errors.CHANGE_UNKNOWN)
         self.schedule_poll()
 
-    def propose(self, request: Request, answer: ReplyCallback = lambda _reply: None) -> None:
-        """Put a request about groups into the log, in this term only."""
+    def propose(self, request: Request, on_reply: ReplyCallback = lambda _reply: None) -> None:
+        """Propose a sharding command in the current term only, and pass its reply to `on_reply`.
+
+        The command is preceded by one that raises the log to the command level for sharding.
+        """
         requests = [level_command(SHARDING_LEVEL), request]
-        slot = PendingWrite(InternalRequester(), requests, self._host.turn.now)
+        write = PendingWrite(InternalRequester(), requests, self._host.turn.now)
         replies: list[Reply] = []
 
-        def answered(reply: Reply) -> Reply:
+        def collect_reply(reply: Reply) -> Reply:
             replies.append(reply)
             if len(replies) == len(requests):
-                self._pending_writes.remove(slot)
+                self._pending_writes.remove(write)
                 self._timer.set_in(_SHORT_DELAY_US if reply == OK else _PROBE_INTERVAL_US)
-                answer(reply)
+                on_reply(reply)
             return reply
 
-        slot.transform = answered
-        self._pending_writes.append(slot)
-        self._log.batches.add_first(slot)
+        write.transform = collect_reply
+        self._pending_writes.append(write)
+        self._log.batches.add_first(write)
 
     @property
     def shard_map(self) -> ShardMap:
-        """All groups, with today's nodes in the row of this one; a table of one row if there is one group."""
-        us, known = self._member.identity.cluster_id, self._gossip.shard_map
-        if known is not None and known.own_shard is None:
-            return known
-        own = Shard(first_slot=0, shard_id=us) if known is None else known.own_shard
-        assert own is not None, "that case has returned"
-        nodes = self._current_nodes(own)
-        if nodes != own.nodes:
-            own = attrs.evolve(own, nodes=nodes, revision=own.revision + 1)
-        return ShardMap((*self._gossip.rows, own), us)
+        """The shard map, with this shard's row updated to its current members.
 
-    def _current_nodes(self, own: Shard) -> tuple[ShardNode, ...]:
-        """The members that stay in this group. One that this process has not heard yet keeps its addresses."""
-        known = {node.node_id: node for node in own.nodes}
+        Before the first split, this is a map with a single row.
+        """
+        own_id, known_map = self._member.identity.cluster_id, self._gossip.shard_map
+        if known_map is not None and known_map.own_shard is None:
+            return known_map
+        own_shard = (
+            Shard(first_slot=0, shard_id=own_id) if known_map is None else known_map.own_shard
+        )
+        assert own_shard is not None, "that case has returned"
+        nodes = self._current_nodes(own_shard)
+        if nodes != own_shard.nodes:
+            own_shard = attrs.evolve(own_shard, nodes=nodes, revision=own_shard.revision + 1)
+        return ShardMap((*self._gossip.rows, own_shard), own_id)
+
+    def _current_nodes(self, own_shard: Shard) -> tuple[ShardNode, ...]:
+        """Return the committed members that stay in this shard, with their client addresses.
+
+        A member whose address this process has not learned yet keeps the one in `own_shard`.
+        """
+        known_nodes = {node.node_id: node for node in own_shard.nodes}
         members = self._raft.committed_configuration.members
         nodes = [
-            self._to_shard_node(member) or known.get(member.node_id)
+            self._to_shard_node(member) or known_nodes.get(member.node_id)
             for member in members
             if member.role is not MemberRole.SPLITTING
         ]
         return tuple([node for node in nodes if node is not None])
 
     def _to_shard_node(self, member: RaftMember) -> ShardNode | None:
+        """Convert a Raft member to a node of the shard map, or None if it has no known address."""
         identity, addresses = self._member.identity, self._member.links.client_addresses
-        address, inner = (
+        public_address, internal_address = (
             addresses.public_address(member.node_id),
             addresses.internal_address(member.node_id),
         )
         if member.node_id == identity.node_id and identity.client_address.has_specific_host:
-            address, inner = str(identity.announced_address), str(identity.client_address)
-        return ShardNode(member.node_id, member.name, address, inner) if address and inner else None
+            public_address, internal_address = (
+                str(identity.announced_address),
+                str(identity.client_address),
+            )
+        return (
+            ShardNode(member.node_id, member.name, public_address, internal_address)
+            if public_address and internal_address
+            else None
+        )
 
-    # --- orders of operators -------------------------------------------------------------
+    # --- operator commands ---
 
-    def start(self, first_slot: int, names: list[str], answer: ReplyCallback) -> None:
-        """RAFT DIVIDE: give the slots from `first_slot` on to these learners. A repeated order is answered OK."""
+    def start(self, first_slot: int, names: list[str], on_reply: ReplyCallback) -> None:
+        """Start RAFT DIVIDE, which moves the slots from `first_slot` on to the named learners.
+
+        The command is idempotent: if that split has already happened, the reply is OK.
+        """
         row = self.shard_map.row_at(first_slot)
-        founders = (
+        initial_names = (
             [node.name for node in row.initial_nodes] if row and row.shard_id != NO_SHARD else []
         )
-        if sorted(founders) == sorted(names):
-            answer(OK)
+        if sorted(initial_names) == sorted(names):
+            on_reply(OK)
             return
         rejection = self._check_can_split() or self._check_split_arguments(first_slot, names)
         if rejection is not None:
-            answer(rejection)
+            on_reply(rejection)
             return
-        order = _SplitRequest(
-            first_slot, names, answer, self._host.turn.now + _ROLE_CHANGE_TIMEOUT_US
+        request = _SplitRequest(
+            first_slot, names, on_reply, self._host.turn.now + _ROLE_CHANGE_TIMEOUT_US
         )
-        self._request = order
+        self._request = request
         members = [m for m in self._raft.configuration.members if m.name in names]
         self._change_members(
             [ChangeRole(member.node_id, MemberRole.SPLITTING) for member in members]
         )
 
     def _check_can_split(self) -> ErrorReply | None:
-        """Why this group cannot divide now, or None."""
+        """Return the error if this shard cannot start a split now, or else None."""
         if (
             self._request
             or self._is_membership_change_pending
@@ -201,29 +235,36 @@ class Split:
         return self.check_can_write_shard_map()
 
     def check_can_write_shard_map(self) -> ErrorReply | None:
-        """Why this node cannot write a table of groups now, or None."""
-        consensus, machine = self._member.cluster_view, self._machine
+        """Return the error if this node cannot write a shard map to the log now, or else None.
+
+        It must be the caught-up leader, the log must be able to use the sharding command level, and
+        the shards must be able to log in to each other.
+        """
+        cluster_view, machine = self._member.cluster_view, self._machine
         if not self._log.log_clock.is_leading:
             return errors.LOADING
-        lagging = consensus.members_below(SHARDING_LEVEL)
+        lagging = cluster_view.members_below(SHARDING_LEVEL)
         if lagging and machine.command_level < SHARDING_LEVEL:
             return admin_error(
                 f"not all members know divisions: upgrade or start {', '.join(lagging)}"
             )
-        if consensus.target_level(machine, machine.command_level) < SHARDING_LEVEL:
+        if cluster_view.target_level(machine, machine.command_level) < SHARDING_LEVEL:
             return errors.needs_raft_upgrade("raft divide")
         default_user = machine.users[b"default"]
-        is_open = (
+        needs_no_login = (
             default_user is not None and default_user.allows_anonymous and default_user.allows_all
         )
-        if not (is_open or self._host.cluster_secret.is_set):
+        if not (needs_no_login or self._host.cluster_secret.is_set):
             return admin_error(
                 f"groups ask each other at their client ports, which need a login: {SECRET_REMEDY}"
             )
         return None
 
     def _check_split_arguments(self, first_slot: int, names: list[str]) -> ErrorReply | None:
-        """Why these slots cannot go to these nodes, or None."""
+        """Return the error if the split point or a named node is unsuitable, or else None.
+
+        Each node must be a connected learner that has nearly caught up.
+        """
         slots, raft = self.shard_map.own_slots, self._raft
         if not slots.start < first_slot < slots.stop:
             return admin_error(
@@ -245,198 +286,224 @@ class Split:
                 self._member.links.is_up(member.node_id) and self._to_shard_node(member) is not None
             )
             if not is_up or lag > _LAG_MAX:
-                why = f"is {lag} entries behind" if is_up else "has no link to the leader"
-                return ErrorReply(f"BUSY {name} {why}; nothing was changed")
+                reason = f"is {lag} entries behind" if is_up else "has no link to the leader"
+                return ErrorReply(f"BUSY {name} {reason}; nothing was changed")
         return None
 
-    def cancel(self, answer: ReplyCallback) -> None:
-        """RAFT DIVIDE CANCEL: take the slots back from a new group whose nodes are all lost for good."""
-        table, slot = self.shard_map, self._machine.stored_shard_map.pending_split_slot
-        row = None if slot is None else table.row_at(slot)
+    def cancel(self, on_reply: ReplyCallback) -> None:
+        """Serve RAFT DIVIDE CANCEL: take the slots back from a new shard that is entirely lost."""
+        shard_map, split_slot = self.shard_map, self._machine.stored_shard_map.pending_split_slot
+        row = None if split_slot is None else shard_map.row_at(split_slot)
         if row is None or self._has_new_shard_started or self._pending_writes:
-            answer(admin_error("no division waits for its new group"))
+            on_reply(admin_error("no division waits for its new group"))
             return
         links = self._member.links
-        alive = [node.name for node in row.initial_nodes if links.is_alive(NodeId(node.node_id))]
-        if alive:
-            answer(
+        alive_names = [
+            node.name for node in row.initial_nodes if links.is_alive(NodeId(node.node_id))
+        ]
+        if alive_names:
+            on_reply(
                 admin_error(
-                    f"{alive[0]} is alive. If the other new nodes are lost for good, wait until it has moved to"
+                    f"{alive_names[0]} is alive. If the other new nodes are lost for good, wait until it has moved to"
                     " the new group, and send RAFT RECOVER LOST with their names to it"
                 )
             )
             return
         self._host.turn.error("RAFT DIVIDE CANCEL: the new group is said to be lost for good")
-        cancelled = attrs.evolve(
+        cancelled_row = attrs.evolve(
             row, shard_id=NO_SHARD, created_at_ms=row.created_at_ms + 1, nodes=()
         )
         self.propose(
-            changes.merge_rows_command(table.own_shard_id, (*table.rows, cancelled)), answer
+            changes.merge_rows_command(shard_map.own_shard_id, (*shard_map.rows, cancelled_row)),
+            on_reply,
         )
 
     def _may_remove_splitting_member(self, node_id: NodeId) -> bool:
-        """Whether a dividing member may be removed: invariant 2."""
+        """Return whether a node is a splitting member that may be removed (invariant 2)."""
         row = self._shard_bootstrapped_by(node_id)
-        is_dividing = node_id in self._raft.configuration.splitting
-        return is_dividing and row is not None and self._has_new_shard_started
+        is_splitting = node_id in self._raft.configuration.splitting
+        return is_splitting and row is not None and self._has_new_shard_started
 
     @property
     def _has_new_shard_started(self) -> bool:
-        """Whether the group of the last division has had a majority. No leader removes a founder before that."""
-        slot, dividing = (
+        """True unless a split is pending whose new shard has never been seen with a quorum.
+
+        No leader removes an initial node before that, so a removed node is also evidence of a
+        quorum.
+        """
+        split_slot, splitting_ids = (
             self._machine.stored_shard_map.pending_split_slot,
             self._raft.configuration.splitting,
         )
-        row = None if slot is None else self.shard_map.row_at(slot)
+        row = None if split_slot is None else self.shard_map.row_at(split_slot)
         return row is None or any(
-            node.node_id in self._moved_node_ids or node.node_id not in dividing
+            node.node_id in self._moved_node_ids or node.node_id not in splitting_ids
             for node in row.initial_nodes
         )
 
     def _shard_bootstrapped_by(self, node_id: NodeId) -> Shard | None:
-        """The row of the division that has named a dividing member of this group."""
-        us = self._member.identity.cluster_id
+        """Return the row of the shard that split from this one with this initial node."""
+        own_id = self._member.identity.cluster_id
         rows = [
             row
             for row in self._gossip.rows
-            if row.shard_id != us and any(node.node_id == node_id for node in row.initial_nodes)
+            if row.shard_id != own_id and any(node.node_id == node_id for node in row.initial_nodes)
         ]
-        own = self.shard_map.own_shard
-        # The node may have founded this group, or an earlier one, before it became a learner here.
-        later = [row for row in rows if own is None or row.first_slot > own.first_slot]
-        return later[0] if later else None
+        own_shard = self.shard_map.own_shard
+        # Skip earlier shards: the node may have bootstrapped one before it became a learner here.
+        later_rows = [
+            row for row in rows if own_shard is None or row.first_slot > own_shard.first_slot
+        ]
+        return later_rows[0] if later_rows else None
 
-    # --- the next step -----------------------------------------------------------------------
+    # --- the steps ---
 
     def _poll(self) -> None:
+        """Perform the next step of a split or of shard map maintenance, on the leader."""
         if not self._member.raft_driver.is_leading:
             return
         if not self._log.log_clock.is_leading:
             self._timer.set_in(_SHORT_DELAY_US * 5)  # invariant 1
             return
         if self._pending_writes or self._is_membership_change_pending:
-            return  # the result brings the next look
+            return  # its completion schedules the next poll
         if self._request is not None:
             self._propose_split_if_ready(self._request)
             return
-        dividing = self._raft.configuration.splitting
-        if self._gossip.shard_map is not None or dividing:
-            self._timer.set_in(_PROBE_INTERVAL_US if dividing else _POLL_INTERVAL_US)
-            self._resolve_splitting_members(dividing)
+        splitting_ids = self._raft.configuration.splitting
+        if self._gossip.shard_map is not None or splitting_ids:
+            self._timer.set_in(_PROBE_INTERVAL_US if splitting_ids else _POLL_INTERVAL_US)
+            self._resolve_splitting_members(splitting_ids)
             self._propose_update_or_sweep()
 
-    def _propose_split_if_ready(self, order: _SplitRequest) -> None:
-        """Write the dividing entry when all named nodes have their role: from then on they hold their clients back."""
-        raft, table = self._raft, self.shard_map
-        members = [m for m in raft.configuration.members if m.name in order.names]
-        late = [
+    def _propose_split_if_ready(self, request: _SplitRequest) -> None:
+        """Propose the split entry once all named nodes have replicated their `SPLITTING` role.
+
+        With that role they pause their clients. The request fails if a node misses the deadline.
+        """
+        raft, shard_map = self._raft, self.shard_map
+        members = [m for m in raft.configuration.members if m.name in request.names]
+        lagging_names = [
             member.name
             for member in members
             if raft.followers_by_id[member.node_id].match_index < raft.configuration_index
         ]
         self._timer.set_in(_SHORT_DELAY_US)
-        if late:
-            if self._host.turn.now >= order.deadline:
+        if lagging_names:
+            if self._host.turn.now >= request.deadline:
                 self._finish_request(
-                    ErrorReply(f"BUSY {late[0]} has not answered; nothing was changed")
+                    ErrorReply(f"BUSY {lagging_names[0]} has not answered; nothing was changed")
                 )
             return
         nodes = tuple([node for node in map(self._to_shard_node, members) if node is not None])
-        earlier = table.row_at(order.first_slot)  # of a cancelled division
-        new = Shard(
-            first_slot=order.first_slot,
+        cancelled_row = shard_map.row_at(request.first_slot)  # left by a cancelled split, if any
+        new_shard = Shard(
+            first_slot=request.first_slot,
             shard_id=generate_id(self._host.rng),
             created_at_ms=max(
-                self._log.log_clock.unix_time_ms(), earlier.created_at_ms + 1 if earlier else 0
+                self._log.log_clock.unix_time_ms(),
+                cancelled_row.created_at_ms + 1 if cancelled_row else 0,
             ),
             nodes=nodes,
             initial_nodes=nodes,
         )
         self._moved_node_ids.clear()
-        last_slot = table.own_slots.stop - 1
+        last_slot = shard_map.own_slots.stop - 1
         self._host.turn.info(
-            "dividing", slots=f"{order.first_slot}-{last_slot}", to=",".join(order.names)
+            "dividing", slots=f"{request.first_slot}-{last_slot}", to=",".join(request.names)
         )
-        request = changes.split_command(table.own_shard_id, order.first_slot, (*table.rows, new))
-        self.propose(request, self._finish_request)
+        command = changes.split_command(
+            shard_map.own_shard_id, request.first_slot, (*shard_map.rows, new_shard)
+        )
+        self.propose(command, self._finish_request)
 
     def _finish_request(self, reply: Reply) -> None:
-        order, self._request = self._request, None
-        if order is not None:
-            order.on_reply(reply)
+        """Send the reply to the operator's pending RAFT DIVIDE, if there is one."""
+        request, self._request = self._request, None
+        if request is not None:
+            request.on_reply(reply)
 
-    def _resolve_splitting_members(self, dividing: Sequence[NodeId]) -> None:
-        """Remove the dividing members that have moved, or make them learners again if no entry names them."""
-        settled: list[ConfigurationChange] = []
-        for node_id in dividing:
+    def _resolve_splitting_members(self, splitting_ids: Sequence[NodeId]) -> None:
+        """Decide the next step for each splitting member.
+
+        A member that no split entry names becomes a learner again. One that has moved, is overdue,
+        or whose split was cancelled is removed. The others are probed.
+        """
+        member_changes: list[ConfigurationChange] = []
+        for node_id in splitting_ids:
             row = self._shard_bootstrapped_by(node_id)
             if row is None:
-                settled.append(ChangeRole(node_id, MemberRole.LEARNER))
+                member_changes.append(ChangeRole(node_id, MemberRole.LEARNER))
             elif node_id in self._moved_node_ids or row.shard_id == NO_SHARD:
-                settled.append(RemoveMember(node_id))
+                member_changes.append(RemoveMember(node_id))
             elif all(node.node_id != node_id for node in row.nodes):
-                # A majority of the new group has removed the node, or named it in the next division.
-                settled.append(RemoveMember(node_id))
+                # A quorum of the new shard has removed the node, or named it in a further split.
+                member_changes.append(RemoveMember(node_id))
             elif self._is_overdue(row) and self._may_remove_splitting_member(node_id):
                 name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
                 self._host.turn.warn(
                     "giving up a node that has not moved to its new group", node=name
                 )
-                settled.append(RemoveMember(node_id))
+                member_changes.append(RemoveMember(node_id))
             elif node_id not in self._probes:
                 self._probe_whether_moved(node_id, row)
-        if settled:
-            self._change_members(settled)
+        if member_changes:
+            self._change_members(member_changes)
 
     def _is_overdue(self, row: Shard) -> bool:
-        """Whether this group has kept its log for long enough, or needs the room on its disk."""
+        """Return whether to give up on a new shard's nodes: time is up or the disk is full."""
         waited_ms = self._log.log_clock.unix_time_ms() - row.created_at_ms
         return waited_ms >= GIVE_UP_AFTER_MS or not self._host.disk_space.has_space
 
     def _probe_whether_moved(self, node_id: NodeId, row: Shard) -> None:
-        """Ask whether a node belongs to the new group, and knows a leader there: then that group has a majority."""
+        """Probe whether a node serves the new shard and knows a leader, which proves a quorum."""
         node = next(node for node in row.nodes if node.node_id == node_id)
         connection = ShardConnection(self._host, node.inner_address, row.shard_id)
         self._probes[node_id] = connection
         timeout = Timer(self._host.timers, lambda: connection.fail("no answer in time"))
         timeout.set_in(_ROLE_CHANGE_TIMEOUT_US)
 
-        def answered(replies: list[bytes] | ConnectionFailure) -> None:
+        def on_response(replies: list[bytes] | ConnectionFailure) -> None:
             del self._probes[node_id]
             timeout.set(None)
             connection.fail("the node has answered")
             report = parse_gossip_response(replies)
-            # Another node of the new group may have the address now.
+            # Check the node id, because another node of the new shard may have this address now.
             if isinstance(report, GossipReport) and report.leader_id and report.node_id == node_id:
                 self._moved_node_ids[node_id] = None
                 self.schedule_poll()
 
-        connection.send_requests([gossip_request(row.shard_id, self._gossip.rows)], answered)
+        connection.send_requests([gossip_request(row.shard_id, self._gossip.rows)], on_response)
 
-    def _change_members(self, members: list[ConfigurationChange]) -> None:
-        def answered(outcome: Outcome) -> None:
+    def _change_members(self, member_changes: list[ConfigurationChange]) -> None:
+        """Request a membership change. If it does not commit, fail the operator's request."""
+
+        def on_outcome(outcome: Outcome) -> None:
             self._is_membership_change_pending = False
-            is_done = isinstance(outcome, Committed)
-            self._timer.set_in(0 if is_done else _PROBE_INTERVAL_US)
+            is_committed = isinstance(outcome, Committed)
+            self._timer.set_in(0 if is_committed else _PROBE_INTERVAL_US)
             if isinstance(outcome, Refused):
                 self._finish_request(
                     ErrorReply(f"BUSY {outcome.refusal.value}; nothing was changed")
                 )
-            elif not is_done:
+            elif not is_committed:
                 self._finish_request(errors.CHANGE_UNKNOWN)
 
         self._is_membership_change_pending = True
-        self._member.raft_driver.request_changes(tuple(members), answered)
+        self._member.raft_driver.request_changes(tuple(member_changes), on_outcome)
 
     def _propose_update_or_sweep(self) -> None:
-        """Write news of the groups, or else the next part of the sweep."""
+        """Propose the current shard map if the stored one is outdated, or else the next sweep step.
+
+        A sweep step covers as many buckets as hold about `_KEYS_PER_SWEEP` keys.
+        """
         if self._gossip.shard_map is None:
             return
-        table, machine = self.shard_map, self._machine
-        swept = machine.stored_shard_map.swept_bucket_count
-        if machine.shard_map is None or machine.shard_map.rows != table.rows:
-            self.propose(changes.merge_rows_command(table.own_shard_id, table.rows))
-        elif swept is not None and self._has_new_shard_started:
-            count = BUCKET_COUNT * _KEYS_PER_SWEEP // max(machine.key_count, 1)
-            end = swept + min(max(count, 1), _BUCKETS_PER_SWEEP_MAX)
-            self.propose(changes.sweep_command(range(swept, min(end, BUCKET_COUNT))))
+        shard_map, machine = self.shard_map, self._machine
+        swept_count = machine.stored_shard_map.swept_bucket_count
+        if machine.shard_map is None or machine.shard_map.rows != shard_map.rows:
+            self.propose(changes.merge_rows_command(shard_map.own_shard_id, shard_map.rows))
+        elif swept_count is not None and self._has_new_shard_started:
+            bucket_count = BUCKET_COUNT * _KEYS_PER_SWEEP // max(machine.key_count, 1)
+            end = swept_count + min(max(bucket_count, 1), _BUCKETS_PER_SWEEP_MAX)
+            self.propose(changes.sweep_command(range(swept_count, min(end, BUCKET_COUNT))))
