@@ -381,10 +381,10 @@ class ClientConnection(Requester, Endpoint):
                 return rejection
         return None
 
-    def check_read_permission(self, read: PendingRead, request: Request) -> ErrorReply | None:
+    def check_read_permission(self, pending: PendingRead, request: Request) -> ErrorReply | None:
         """Recheck one request of a pending read after an ACL change; return the denial, or None."""
-        if self.guard is None or read.transform is not None:
-            return self.check_permissions(read)
+        if self.guard is None or pending.transform is not None:
+            return self.check_permissions(pending)
         return self._check_permission(self.guard, request)
 
     def _check_permission(self, guard: Guard, request: Request) -> ErrorReply | None:
