@@ -1,6 +1,8 @@
-"""A cluster to be hurt, at either level: by a plan of faults, and by whatever users do to it.
+"""Fault injection for both simulation levels.
 
-How a level does these things is said in its own `nemesis`.
+The nemesis injects the faults of a scenario's plan, and those that a user's test requests. It heals
+the cluster when the fault phase ends. This module implements the faults that both levels have; each
+level's own `nemesis` module adds the rest.
 """
 
 from abc import ABC, abstractmethod
@@ -23,13 +25,15 @@ from leto_sim.world.time import MS, TRUE_RATE
 Arguments = TypeVarTuple("Arguments")
 _IMMEDIATE_US: Final = 1
 _RETRY_INTERVAL_US: Final = 20 * MS
-_JOIN_POLL_INTERVAL_US: Final = 5 * MS  # a promotion takes two heartbeats at least
-_SHARE_OF_STARVED_LEADERS: Final = 0.3  # of those outside the core
-_SHARE_OF_FULL_LEADERS: Final = 0.5  # of those outside the core
+_JOIN_POLL_INTERVAL_US: Final = 5 * MS  # shorter than a promotion, which takes two heartbeats
+_SHARE_OF_STARVED_LEADERS: Final = 0.3  # probability; see `Nemesis.heal_quorum`
+_SHARE_OF_FULL_LEADERS: Final = 0.5  # probability that an unhealed leader gets a full disk
 
 
 class Cluster(World, Protocol):
-    network: Any  # its links are between what `Nemesis.endpoints_of` says
+    """The interface that the nemesis needs from a simulated cluster."""
+
+    network: Any  # its links connect the endpoints that `Nemesis.endpoints_of` returns
 
     @property
     def leader(self) -> Machine | None: ...
@@ -41,22 +45,26 @@ class Cluster(World, Protocol):
 
 
 class Nemesis(ClusterView, ABC, Generic[MachineT]):
+    """The base class for injecting faults into a simulated cluster and healing them."""
+
     cluster: Cluster
     operator: Operator[Any]
 
     def __init__(self) -> None:
         super().__init__(self)
-        self.link_healers: list[Callable[[], None]] = []  # of the links that users have cut
+        # Each restores links that a user's test has cut.
+        self.link_healers: list[Callable[[], None]] = []
         self._is_over = False
 
-    # --- faults ---------------------------------------------------------------------------
+    # --- Fault injection ---
 
     @property
     @abstractmethod
     def inject(self) -> Callable[[Any], None]:
-        """Lets one of the level's faults happen now; what it undoes later it undoes by itself."""
+        """The function that injects a fault now, and schedules its end if it is temporary."""
 
     def _schedule_plan(self, plan: Iterable[f.PlannedFault | f.PlannedServerFault]) -> None:
+        """Schedule each fault of the plan for its planned time."""
         for planned in plan:
             self.after(planned.at_us, self._log_and_inject, planned.fault)
 
@@ -65,28 +73,33 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.inject(fault)
 
     def _inject_common(self, fault: f.CommonFault) -> None:
+        """Inject a fault that both simulation levels support."""
         match fault:
             case f.CutLinks(left, right, one_way, for_us):
                 links = self._links_between(left, right)
                 self._cut_for(links if one_way else _both_ways(links), for_us)
             case f.CutRing(for_us):
                 names = self._names
-                far = range(2, len(names) - 1)
-                chords = [(a, (n + step) % len(names)) for n, a in enumerate(names) for step in far]
-                self._cut_for([(name, names[number]) for name, number in chords], for_us)
+                non_adjacent_steps = range(2, len(names) - 1)
+                chords = [
+                    (a, (n + step) % len(names))
+                    for n, a in enumerate(names)
+                    for step in non_adjacent_steps
+                ]
+                self._cut_for([(name, names[index]) for name, index in chords], for_us)
             case f.FlapLinks(left, right, one_way, period_us, times):
                 cut = f.CutLinks(left, right, one_way, period_us)
-                for number in range(times):
-                    self.after(2 * number * period_us, self._inject_common, cut)
+                for index in range(times):
+                    self.after(2 * index * period_us, self._inject_common, cut)
             case f.Swizzle(victims, healed, step_us):
-                for number, victim in enumerate(victims):
-                    steps = len(victims) - number + [*healed, victim].index(victim) % len(victims)
+                for index, victim in enumerate(victims):
+                    steps = len(victims) - index + [*healed, victim].index(victim) % len(victims)
                     isolate = f.Isolate(victim, f.Direction.BOTH, steps * step_us)
-                    self.after(number * step_us, self._inject_common, isolate)
+                    self.after(index * step_us, self._inject_common, isolate)
             case f.ClogLinks(left, right, mean_us):
                 draws = Draws(self.cluster.scenario.seed, "clog", self.now_us)
-                for number, link in enumerate(_both_ways(self._links_between(left, right))):
-                    self.clog(*link, exponential_us(mean_us, draws.roll(number)[0]))
+                for index, link in enumerate(_both_ways(self._links_between(left, right))):
+                    self.clog(*link, exponential_us(mean_us, draws.roll(index)[0]))
             case f.SlowLinks(left, right, factor, for_us):
                 self.after(for_us, self.slow_links(self._links_between(left, right), factor))
             case f.Freeze(left, for_us):
@@ -102,23 +115,30 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.AddNode():
                 self.add_node()
             case f.Secede(for_us):
-                self.add_node()  # unless one joins already
+                self.add_node()  # does nothing if a node is already joining
                 self._partition_leader_with_joiners(for_us)
             case f.LoseQuorum(victims, best_first):
-                picked = [name for name in map(self.resolve_victim, victims) if name is not None]
-                self.lose_quorum(picked, best_first=best_first)
+                victim_names = [
+                    name for name in map(self.resolve_victim, victims) if name is not None
+                ]
+                self.lose_quorum(victim_names, best_first=best_first)
             case _:
                 self._with_victim(fault.victim, partial(self._inject_on_node, fault))
 
-    def _with_victim(self, victim: f.Victim, befall: Callable[[str], None]) -> None:
-        """Lets it happen to the victim, if there is one; waits for a `RECEIVER` or `SENDER`."""
+    def _with_victim(self, victim: f.Victim, inject: Callable[[str], None]) -> None:
+        """Call `inject` with the name of the node that `victim` refers to.
+
+        If no node is a snapshot's `RECEIVER` or `SENDER` yet, retry later. If the victim is
+        `LEADER` and there is no leader, do nothing.
+        """
         name = self.resolve_victim(victim)
         if name is not None:
-            befall(name)
+            inject(name)
         elif victim != f.LEADER:
-            self.after(_RETRY_INTERVAL_US, self._with_victim, victim, befall)
+            self.after(_RETRY_INTERVAL_US, self._with_victim, victim, inject)
 
     def _inject_on_node(self, fault: f.NodeFault, name: str) -> None:
+        """Inject a fault into the named node, and schedule its end if it is temporary."""
         match fault:
             case f.Crash(_, down_us):
                 self._crash_and_restart(name, down_us)
@@ -159,6 +179,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 assert_never(fault)
 
     def _partition_leader_with_joiners(self, for_us: Micros) -> None:
+        """Wait until a node is joining, then partition it and the leader from the others."""
         leader = self.leader
         if leader is not None and leader.joining:
             self._partition_for([leader.name, *leader.joining], for_us)
@@ -166,72 +187,88 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             self.after(_JOIN_POLL_INTERVAL_US, self._partition_leader_with_joiners, for_us)
 
     def _restart_after_disk_failure(self, name: str, down_us: Micros) -> None:
-        """Starts the node when a failed disk has ended it, unless an operator does so."""
+        """Restart a node once its failed disk has stopped it.
+
+        The default does nothing, for levels at which the operator restarts nodes.
+        """
 
     def _allows_clock_fault(self, rate: int) -> bool:
-        """Whether a clock may run at that rate now: leases may rest on it."""
+        """Return whether a clock may run at `rate` now without breaking the lease assumptions."""
         raise NotImplementedError
 
-    # --- whom faults strike, and for how long ---------------------------------------------
+    # --- Choosing victims and scheduling ---
 
     def resolve_victim(self, victim: f.Victim) -> str | None:
-        """The name of the node that a fault means; None if there is none now."""
+        """Return the name of the node that `victim` refers to now, or None if there is none."""
         if victim == f.LEADER:
             return None if self.leader is None else self.leader.name
         return self.machines[victim % len(self.machines)].name
 
     def _links_between(self, left: int, right: int) -> Sequence[Link]:
+        """Return the links from each endpoint in bit mask `left` to each in bit mask `right`."""
         pairs = product(
             _select_by_mask(self.endpoint_names, left), _select_by_mask(self.endpoint_names, right)
         )
         return [(source, target) for source, target in pairs if source != target]
 
     def after(
-        self, after_us: Micros, act: Callable[[*Arguments], None], *arguments: *Arguments
+        self, after_us: Micros, callback: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
-        """Calls that after so long, unless the storm is over by then."""
+        """Call `callback` after `after_us`, unless the fault phase has ended by then."""
 
         def unless_over() -> None:
             if not self._is_over:
-                act(*arguments)
+                callback(*arguments)
 
         self.cluster.scheduler.after(after_us, unless_over)
 
-    def _schedule_on_node(self, after_us: Micros, act: Callable[[str], None], name: str) -> None:
-        """Act on a node after this time, unless the node is gone by then."""
-        self.after(after_us, self._call_if_present, act, name)
+    def _schedule_on_node(
+        self, after_us: Micros, callback: Callable[[str], None], name: str
+    ) -> None:
+        """Call `callback` with the node's name after `after_us`, if the node still exists."""
+        self.after(after_us, self._call_if_present, callback, name)
 
-    def _call_if_present(self, act: Callable[[str], None], name: str) -> None:
+    def _call_if_present(self, callback: Callable[[str], None], name: str) -> None:
         if name in self._names:
-            act(name)
+            callback(name)
 
     def _crash_and_restart(self, name: str, down_us: Micros, *, with_power: bool = False) -> None:
-        """Ends its process, or cuts the power; starts it again later, also if the storm is over."""
-        if self.process(name) is not None:  # else it is to be started already
+        """Crash a node, and restart it after `down_us` even if the fault phase has ended.
+
+        With `with_power` the machine loses power; otherwise only the process is killed.
+        """
+        if self.process(name) is not None:  # otherwise a restart is already scheduled
             self.crash(name, with_power=with_power)
             self.cluster.scheduler.after(down_us, self._call_if_present, self.start, name)
 
     def _cut_for(self, links: Iterable[Link], for_us: Micros) -> None:
+        """Cut the links now, and restore them after `for_us`."""
         self.after(for_us, self.sever(links))
 
-    def _partition_for(self, together: Collection[str], for_us: Micros) -> None:
+    def _partition_for(self, side: Collection[str], for_us: Micros) -> None:
+        """Cut all links between the nodes in `side` and the other nodes for `for_us`."""
         names = self._names
-        links = [(a, b) for a in names if a in together for b in names if b not in together]
+        links = [(a, b) for a in names if a in side for b in names if b not in side]
         self._cut_for(_both_ways(links), for_us)
 
-    # --- the end of the storm ------------------------------------------------------------
+    # --- Ending the fault phase ---
 
     def stop_faults(self) -> None:
-        """No fault strikes any more, and none ends by itself. Network and disks are calm."""
+        """Cancel all scheduled faults and scheduled repairs, and reset the links."""
         self._is_over = True
         self.clear_links()
 
     def heal_all(self) -> None:
+        """End the fault phase and heal every node."""
         self.stop_faults()
         self.heal()
         self.cluster.log_event("everything is healed")
 
     def heal_quorum(self, core: Collection[str], rng: Random) -> None:
+        """End the fault phase, but heal only the quorum `core`; the other nodes stay faulty.
+
+        This checks that a healthy quorum is enough for the cluster to make progress.
+        """
         self.stop_faults()
         for name in core:
             self.heal_node(name)
@@ -240,7 +277,8 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             [name for name in self._names if name not in core],
         )
         if leader in others and not self.is_changing and rng.random() < _SHARE_OF_STARVED_LEADERS:
-            # The leader hears full nodes and one node of the core, so the leader must hand over.
+            # The leader reaches only followers with full disks and one healed node. It cannot
+            # commit, so it must hand over its leadership.
             for name in others:
                 self.heal_node(name)
                 self.fill_disk(name, is_full=name != leader)
@@ -252,20 +290,21 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.cluster.log_event(f"only {', '.join(core)} are healed")
 
     def _leave_broken(self, name: str, core: Sequence[str], rng: Random) -> None:
-        """Leaves a node outside of the core in a way in which it may be a nuisance."""
-        # With but a full disk it may admit others that join: then the core is not a quorum.
-        ways = ("down", "paused", *f.Direction, *(() if self.is_changing else ("full",)))
-        way = rng.choice(ways)
+        """Give a node outside the healed quorum `core` a random permanent fault."""
+        # A node whose only fault is a full disk can still admit joining nodes, after which `core`
+        # would no longer be a quorum. So exclude "full" during a membership change.
+        failure_modes = ("down", "paused", *f.Direction, *(() if self.is_changing else ("full",)))
+        failure_mode = rng.choice(failure_modes)
         if (
             name == self.resolve_victim(f.LEADER)
-            and "full" in ways
+            and "full" in failure_modes
             and rng.random() < _SHARE_OF_FULL_LEADERS
         ):
-            way = "full"  # it is to hand over
-        self.cluster.log_event(f"{name} stays {way}")
-        match way:
+            failure_mode = "full"  # the leader must then hand over its leadership
+        self.cluster.log_event(f"{name} stays {failure_mode}")
+        match failure_mode:
             case f.Direction():
-                self.sever(_links_of(name, core, way))
+                self.sever(_links_of(name, core, failure_mode))
             case "down":
                 self.crash(name, with_power=False)
             case "paused":
@@ -274,12 +313,12 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self.heal_node(name)
                 self.fill_disk(name)
 
-    # --- the machines of the level --------------------------------------------------------
+    # --- Access to the level's machines ---
 
     @property
     @abstractmethod
     def machines(self) -> Sequence[MachineT]:
-        """Those of all nodes that are not gone for good, in the order of their numbers."""
+        """The machines of all nodes that have not been permanently removed, in creation order."""
 
     @property
     def _names(self) -> Sequence[str]:
@@ -287,7 +326,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
 
     @property
     def endpoint_names(self) -> Sequence[str]:
-        """The names of all ends of links: the nodes, and clients that have links of their own."""
+        """The names of all link endpoints: the nodes, and any clients that have their own links."""
         return self._names
 
     def machine(self, name: str) -> MachineT:
@@ -302,10 +341,10 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     @property
     @abstractmethod
     def process(self) -> Callable[[str], Any]:
-        """Gives the process of a node, if it lives."""
+        """The function that returns the named node's process, or None if the node is down."""
 
     def endpoints_of(self, links: Iterable[Link]) -> Sequence[tuple[object, object]]:
-        """Translate links between names into the ends that this level's network uses."""
+        """Convert links between names into links between this level's network endpoints."""
         return [(self._endpoint(source), self._endpoint(target)) for source, target in links]
 
     @abstractmethod
@@ -313,16 +352,17 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
 
 
 def _select_by_mask(names: Iterable[str], mask: int) -> Sequence[str]:
-    return [name for number, name in enumerate(names) if mask >> number & 1]
+    """Return the names whose position is a set bit in `mask`."""
+    return [name for index, name in enumerate(names) if mask >> index & 1]
 
 
 def _both_ways(links: Iterable[Link]) -> Sequence[Link]:
-    return [one for source, target in links for one in ((source, target), (target, source))]
+    return [link for source, target in links for link in ((source, target), (target, source))]
 
 
-def _links_of(name: str, others: Iterable[str], lost: f.Direction) -> Sequence[Link]:
-    """Those between a node and others, in the direction in which messages are to be lost."""
-    to_it = [(other, name) for other in others]
-    from_it = [(target, source) for source, target in to_it]
-    one_way = {f.Direction.TO_IT: to_it, f.Direction.FROM_IT: from_it}
-    return one_way.get(lost, to_it + from_it)
+def _links_of(name: str, others: Iterable[str], direction: f.Direction) -> Sequence[Link]:
+    """Return the links between node `name` and `others` that run in `direction`."""
+    incoming = [(other, name) for other in others]
+    outgoing = [(target, source) for source, target in incoming]
+    one_way = {f.Direction.TO_IT: incoming, f.Direction.FROM_IT: outgoing}
+    return one_way.get(direction, incoming + outgoing)

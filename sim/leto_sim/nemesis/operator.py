@@ -1,15 +1,17 @@
-"""The operator: adds, removes and replaces nodes, and goes on when a quorum is lost for good.
+"""The simulated administrator, which changes the membership and recovers from a lost quorum.
 
-Responsible for what both levels share of that; how a node is asked or told something (an event to
-a core, a command typed at a server) is each level's own.
+This module has the logic that both simulation levels share. Each level implements how a request
+reaches a node: as an event for a Raft core, or as a command for a server.
 
-    1. A disk is lost or damaged only where a quorum keeps its data without it: whatever is lost
-       then is a bug. Each committed entry is on a quorum, so on a node of any quorum that is left.
-    2. A quorum is lost by destroying voters until the others are none, perhaps not before something
-       committed is lost with them. Then every survivor is asked how it stands, and the one with the
-       longest log is told to go on without the lost ones, sometimes in a wrong way, until a leader
-       has a quorum of the nodes that are left.
-    3. A node that a forced configuration does not name never comes back with its data.
+Invariants:
+    1. A single disk is lost or damaged only if a quorum keeps its data without it. Every committed
+       entry is on a quorum, and so on some node of any remaining quorum. Any data loss is therefore
+       a bug.
+    2. To lose a quorum, the operator destroys voters until the rest are not a quorum, and may wait
+       until that loses a committed entry. It then polls every survivor and requests a forced
+       recovery from the one with the longest log, sometimes with deliberate mistakes. It repeats
+       this until a leader has a quorum of the remaining nodes.
+    3. A node that is not in a forced configuration never returns with its data.
 """
 
 from abc import ABC, abstractmethod
@@ -35,13 +37,13 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 
 MEMBERS_MAX: Final = 9
-_SHARE_OF_MISTAKES: Final = 0.4  # of the orders to go on
-_MISTAKES_MAX: Final = 10  # of an operator
-_WAIT_ROUNDS_MAX: Final = 30  # for a moment in which something committed will be lost
+_SHARE_OF_MISTAKES: Final = 0.4  # probability that a recovery request is deliberately wrong
+_MISTAKES_MAX: Final = 10  # per operator
+_WAIT_ROUNDS_MAX: Final = 30  # rounds to wait for a chance to lose a committed entry
 
 
 class World(Protocol):
-    """A simulated cluster of either level."""
+    """The interface that the operator needs from a simulated cluster of either level."""
 
     scheduler: Scheduler
     journal: Journal
@@ -58,7 +60,7 @@ class World(Protocol):
 
 
 class Machine(Protocol):
-    """A simulated machine, at either level."""
+    """A simulated machine of either level."""
 
     @property
     def name(self) -> str: ...
@@ -71,15 +73,17 @@ MachineT = TypeVar("MachineT", bound=Machine)
 
 @attrs.frozen(kw_only=True, eq=False)
 class MachineState:
+    """The state of one simulated machine, in a form that is the same at both levels."""
+
     name: str
-    node_id: NodeId | None  # None: its node is not born yet
+    node_id: NodeId | None  # None until the node has an identity on its disk
     durable_state: DurableState
-    node: ObservedNode | None  # that runs and takes part
+    node: ObservedNode | None  # None unless the Raft node is running
     is_up: bool
     is_paused: bool
-    is_damaged: bool  # its disk has lost something that was synced
-    incarnation_count: int = 0  # how often it was started
-    machine: StateMachine | None = None  # of its process, unless that has but keys and values
+    is_damaged: bool  # the disk has lost or corrupted synced data
+    incarnation_count: int = 0  # the number of times that the node has started
+    machine: StateMachine | None = None  # the user's state machine, if one is running
 
     @property
     def status(self) -> Status | None:
@@ -91,10 +95,11 @@ class MachineState:
 
     @property
     def last_entry(self) -> EntryId:
+        """The ID of the last log entry: in memory if the node is running, otherwise on disk."""
         return self.durable_state.last if self.memory_log is None else self.memory_log.last
 
     def configurations(self) -> Iterator[Configuration]:
-        """All that its node may act by: now, or after a restart or a truncation."""
+        """Yield every configuration that the node may use now or after a restart or truncation."""
         for log in (self.durable_state.log, self.memory_log):
             for entry in () if log is None else log.entries:
                 if isinstance(entry.payload, Configuration):
@@ -107,61 +112,64 @@ class MachineState:
 
 @attrs.frozen
 class Survivor:
-    """What a survivor says of itself. Nodes bear the names by which orders call them."""
+    """The status that a node reports after the loss of a quorum.
+
+    Nodes are identified by the names that recovery requests use.
+    """
 
     name: str
-    last_entry: EntryId  # the end of its log
+    last_entry: EntryId  # the last entry of its log
     commit_index: Index
-    members: tuple[str, ...]  # that it knows; none if it is not a member itself
+    members: tuple[str, ...]  # the members that it knows; empty if it is not a member itself
 
 
 class Operator(ABC, Generic[MachineT]):
-    """What the operators of both levels do. A request that cannot be borne is ignored."""
+    """The base class of both levels' operators. Unsafe requests are ignored."""
 
     def __init__(self, world: World, *, round_us: Micros) -> None:
-        self.has_lost_quorum = False  # and the survivors do not go on yet
+        self.has_lost_quorum = False  # True until the survivors have a working quorum again
         self._world = world
         self._mistake_rng = stream(world.scenario.seed, "recovery")
         self._mistake_count = 0
         self._round_us = round_us
-        self._victims: Sequence[NodeId] = ()  # voters that are to be destroyed, in this order
-        self._best_first = False  # or rather those with the longest logs
+        self._victims: Sequence[NodeId] = ()  # voters to destroy, in this order
+        self._best_first = False  # ignore that order, and destroy the longest logs first
         self._rounds_left = 0
-        self._is_round_scheduled = False  # for its next round
+        self._is_round_scheduled = False
         world.checker_set.on_forced = self._on_forced
 
-    # --- what each level knows, and how it does things --------------------------------------
+    # --- Implemented by each level ---
 
     @property
     @abstractmethod
     def is_idle(self) -> bool:
-        """Whether every machine runs a member, nothing is changing, and a quorum lives and will."""
+        """True if every machine runs a member, no change is pending and a quorum is not at risk."""
 
     @property
     @abstractmethod
-    def has_no_pending_change(
-        self,
-    ) -> bool: ...  # no change is under way, whatever its outcome may be
+    def has_no_pending_change(self) -> bool:
+        """True if no membership change is in flight, not even one with an unknown outcome."""
 
     @property
     @abstractmethod
-    def is_recovering(self) -> bool: ...  # a quorum is lost, or an order to go on is not answered
+    def is_recovering(self) -> bool:
+        """True while a quorum is lost, or a recovery request is unanswered."""
 
     @property
     @abstractmethod
-    def stable_configuration(
-        self,
-    ) -> Configuration | None: ...  # it is committed, and the only one anywhere
+    def stable_configuration(self) -> Configuration | None:
+        """The committed configuration, or None while any node may have another one."""
 
     @abstractmethod
     def machine_state(self, machine: MachineT, /) -> MachineState: ...
 
     @abstractmethod
-    def machine_states(self) -> Sequence[MachineState]: ...  # all that are not given up
+    def machine_states(self) -> Sequence[MachineState]:
+        """Return the state of every machine that has not been destroyed."""
 
     @abstractmethod
     def attempt_needless_recovery(self, machine: MachineT, /) -> None:
-        """Tells a node to go on without the others while a quorum is alive: it must refuse."""
+        """Request a forced recovery while a quorum is alive; the node must refuse it."""
 
     @abstractmethod
     def _add_blank_node(self) -> None: ...
@@ -173,56 +181,67 @@ class Operator(ABC, Generic[MachineT]):
     def _replace_disk(self, machine: MachineT, *, at_once: bool) -> None: ...
 
     @abstractmethod
-    def _destroy_node(self, node_id: NodeId) -> None: ...  # its disk must never be used again
+    def _destroy_node(self, node_id: NodeId) -> None:
+        """Stop a node permanently, so that its disk is never used again."""
 
     @abstractmethod
-    def _poll_survivors(
-        self,
-    ) -> None: ...  # how they stand, unless answers are due; then `_start_recovery`
+    def _poll_survivors(self) -> None:
+        """Get each survivor's status and call `_start_recovery`, unless a request is pending."""
 
     @abstractmethod
-    def _request_recovery(
-        self, name: str, lost: Sequence[str]
-    ) -> None: ...  # to go on without these
+    def _request_recovery(self, name: str, lost: Sequence[str]) -> None:
+        """Request that node `name` forces a configuration without the `lost` members."""
 
     @abstractmethod
-    def _restore_cluster_size(self) -> None: ...  # it goes on, and is to have its full size again
+    def _restore_cluster_size(self) -> None:
+        """Replace the lost nodes, once the cluster has recovered."""
 
-    # --- nodes that come and go -------------------------------------------------------------
+    # --- Adding and removing nodes ---
 
     def add_node(self) -> None:
-        """Has a blank node join, unless there are many already, or something is changing."""
-        settled = self.stable_configuration
-        if settled is not None and self.is_idle and len(settled.members) < MEMBERS_MAX:
+        """Add an empty node, unless the cluster has its maximum size or a change is pending."""
+        configuration = self.stable_configuration
+        if configuration is not None and self.is_idle and len(configuration.members) < MEMBERS_MAX:
             self._add_blank_node()
 
     def remove_node(self, machine: MachineT) -> None:
+        """Remove a node from the cluster, if that is safe and no change is pending."""
         if self.is_idle and self.may_lose(machine):
             self._remove(machine)
 
     def lose_disk(self, machine: MachineT, *, at_once: bool = False) -> None:
-        """Destroys a disk; a blank node of the same name joins, `at_once` if that can be done."""
+        """Destroy a machine's disk if that is safe, and add an empty node with the same name.
+
+        With `at_once`, use one membership change for both steps if the level supports that.
+        """
         if self.may_lose(machine):
             self._replace_disk(machine, at_once=at_once)
 
     def may_lose(self, machine: MachineT) -> bool:
-        """Whether a quorum of the voters keeps its data without this one's disk."""
-        settled, whole, node_id = self.stable_configuration, self._intact_node_ids, machine.node_id
-        if settled is None or node_id is None or node_id not in whole:
+        """Return whether a quorum of the voters would keep its data without this machine's disk."""
+        configuration, intact_ids, node_id = (
+            self.stable_configuration,
+            self._intact_node_ids,
+            machine.node_id,
+        )
+        if configuration is None or node_id is None or node_id not in intact_ids:
             return False
-        is_member = settled.member(node_id) is not None
-        return is_member and can_lead(settled, lambda one: one != node_id and one in whole)
+        is_member = configuration.member(node_id) is not None
+        return is_member and can_lead(
+            configuration, lambda voter_id: voter_id != node_id and voter_id in intact_ids
+        )
 
     @property
     def _intact_node_ids(self) -> AbstractSet[NodeId | None]:
         return {machine.node_id for machine in self.machine_states() if not machine.is_damaged}
 
-    # --- how a quorum is lost ---------------------------------------------------------------
+    # --- Losing a quorum ---
 
     def lose_quorum(self, machines: Sequence[MachineT], *, best_first: bool = False) -> None:
-        """Destroys voters until the others are not a quorum, as soon as nothing is changing.
+        """Destroy voters until the rest are not a quorum, as soon as no change is pending.
 
-        Without machines, none is to be destroyed any more.
+        The victims are `machines` in order, or with `best_first` the nodes with the longest logs.
+        An empty `machines` cancels an earlier request.
         """
         self._victims = [machine.node_id for machine in machines if machine.node_id is not None]
         self._best_first = best_first
@@ -230,27 +249,32 @@ class Operator(ABC, Generic[MachineT]):
         self._schedule_recovery_round()
 
     def _destroy_quorum(self) -> None:
-        """Destroys as few voters as leave no quorum, if one of the others could go on."""
+        """Destroy just enough voters to leave no quorum, provided that a survivor could recover.
+
+        With `_best_first`, postpone this for some rounds until it would lose a committed entry.
+        """
         machines = self.machine_states()
-        victims = [m for victim in self._victims for m in machines if m.node_id == victim]
+        victims = [
+            machine for victim in self._victims for machine in machines if machine.node_id == victim
+        ]
         if self._best_first:
             victims = sorted(machines, key=lambda machine: machine.last_entry, reverse=True)
-        left = [machine for machine in machines if not machine.is_damaged]
+        survivors = [machine for machine in machines if not machine.is_damaged]
         for victim in victims:
-            if _lack_quorum(left):
+            if _lack_quorum(survivors):
                 break
-            if victim in left and _is_in_configuration(victim, voters_only=True):
-                left.remove(victim)
+            if victim in survivors and _is_in_configuration(victim, voters_only=True):
+                survivors.remove(victim)
         self._rounds_left -= 1
-        if not _lack_quorum(left) or not any(map(_is_in_configuration, left)):
+        if not _lack_quorum(survivors) or not any(map(_is_in_configuration, survivors)):
             return
         committed = self._world.checker_set.ledger.last
-        is_harmless = any(machine.durable_state.contains(committed) for machine in left)
-        if self._best_first and self._rounds_left > 0 and is_harmless:
+        committed_survives = any(machine.durable_state.contains(committed) for machine in survivors)
+        if self._best_first and self._rounds_left > 0 and committed_survives:
             return
         self._victims = ()
         self.has_lost_quorum = True
-        self._destroy_nodes([machine for machine in machines if machine not in left])
+        self._destroy_nodes([machine for machine in machines if machine not in survivors])
 
     def _destroy_nodes(self, machines: Collection[MachineState]) -> None:
         for machine in machines:
@@ -258,7 +282,7 @@ class Operator(ABC, Generic[MachineT]):
                 self._world.log_event(f"{machine.name} is lost for good")
                 self._destroy_node(machine.node_id)
 
-    # --- how the others go on ---------------------------------------------------------------
+    # --- Recovering from a lost quorum ---
 
     def _schedule_recovery_round(self) -> None:
         if not self._is_round_scheduled:
@@ -266,6 +290,7 @@ class Operator(ABC, Generic[MachineT]):
             self._world.scheduler.after(self._round_us, self._run_recovery_round)
 
     def _run_recovery_round(self) -> None:
+        """Advance the loss of a quorum, or the recovery from it, by one step."""
         self._is_round_scheduled = False
         if self._victims and self.is_idle:
             self._destroy_quorum()
@@ -278,67 +303,82 @@ class Operator(ABC, Generic[MachineT]):
             self._schedule_recovery_round()
 
     def _has_working_quorum(self) -> bool:
-        """Whether a leader has a quorum of the nodes that are left.
+        """Return whether a leader has a quorum among the remaining nodes.
 
-        Perhaps without any forcing: a node that was joining may have become a voter meanwhile.
+        This can happen without a forced recovery, if a joining node has become a voter.
         """
         machines = self.machine_states()
-        left = {machine.node_id for machine in machines}
+        remaining_ids = {machine.node_id for machine in machines}
         return any(
             status.is_ready
-            and status.committed_configuration.has_quorum(left.__contains__)
-            and status.configuration.has_quorum(left.__contains__)
+            and status.committed_configuration.has_quorum(remaining_ids.__contains__)
+            and status.configuration.has_quorum(remaining_ids.__contains__)
             for status in (machine.status for machine in machines if not machine.is_paused)
             if status is not None and status.role is RoleName.LEADER
         )
 
     def _start_recovery(self, survivors: Sequence[Survivor]) -> None:
-        """All have answered: one is told to go on, or two if the operator is confused."""
+        """Request a forced recovery from the survivor with the longest log.
+
+        Sometimes simulate an operator's mistake instead: send the request to up to two random
+        survivors, possibly with a wrong list of lost members.
+        """
         members = [survivor for survivor in survivors if survivor.members]
         if not members or self._has_working_quorum():
             return
-        errs = self._mistake_rng.random() <= _SHARE_OF_MISTAKES
-        # Survivors that are asked by one after the other take that for a sign of a living quorum: an
-        # operator who never learns would keep them from going on.
-        if not errs or self._mistake_count >= _MISTAKES_MAX:
+        makes_mistake = self._mistake_rng.random() <= _SHARE_OF_MISTAKES
+        # Limit the mistakes. A survivor that is contacted by several recovering nodes in turn
+        # concludes that a quorum is alive, so endless mistakes would prevent the recovery.
+        if not makes_mistake or self._mistake_count >= _MISTAKES_MAX:
             newest = max(members, key=lambda survivor: survivor.last_entry)
             self._request_recovery(newest.name, lost_members(newest, survivors))
             return
         self._mistake_count += 1
         for survivor in self._mistake_rng.sample(members, min(2, len(members))):
-            lost = lost_members(survivor, survivors)  # but for one, or with one too many
-            wrong = (lost, lost[1:], [*lost, self._mistake_rng.choice(survivor.members)])
-            self._request_recovery(survivor.name, self._mistake_rng.choice(wrong))
+            # Possibly with one name missing or one too many.
+            lost = lost_members(survivor, survivors)
+            candidate_lists = (lost, lost[1:], [*lost, self._mistake_rng.choice(survivor.members)])
+            self._request_recovery(survivor.name, self._mistake_rng.choice(candidate_lists))
 
     def _on_forced(self, forced: Configuration) -> None:
-        """A node forces a configuration: those that it does not name must not come back.
+        """Destroy the nodes that are not in a forced configuration, so that they cannot return.
 
-        A power cut may yet take the forced entry back: then the others must be asked again.
+        Also resume the recovery rounds: a power cut may still lose the forced entry, and then the
+        survivors must be polled again.
         """
         self.has_lost_quorum = True
         members = [member.node_id for member in forced.members]
-        self._destroy_nodes([one for one in self.machine_states() if one.node_id not in members])
+        self._destroy_nodes(
+            [machine for machine in self.machine_states() if machine.node_id not in members]
+        )
         self._schedule_recovery_round()
 
 
 def lost_members(survivor: Survivor, survivors: Sequence[Survivor]) -> list[str]:
-    """The members that no longer answer, or have committed what this survivor lacks."""
-    left = [
+    """Return the members that `survivor` must exclude in a forced recovery.
+
+    These are the members that did not respond, and those that have committed entries which
+    `survivor` lacks.
+    """
+    kept_names = [
         other.name
         for other in survivors
         if other is survivor or other.commit_index <= survivor.last_entry.index
     ]
-    return [name for name in survivor.members if name not in left]
+    return [name for name in survivor.members if name not in kept_names]
 
 
-def _lack_quorum(left: Collection[MachineState]) -> bool:
-    ids = {machine.node_id for machine in left}
-    known = (configuration for machine in left for configuration in machine.configurations())
-    return not any(configuration.has_quorum(ids.__contains__) for configuration in known)
+def _lack_quorum(survivors: Collection[MachineState]) -> bool:
+    """Return whether `survivors` are not a quorum of any configuration that they know."""
+    ids = {machine.node_id for machine in survivors}
+    configurations = (
+        configuration for machine in survivors for configuration in machine.configurations()
+    )
+    return not any(configuration.has_quorum(ids.__contains__) for configuration in configurations)
 
 
 def _is_in_configuration(machine: MachineState, *, voters_only: bool = False) -> bool:
-    """Whether a configuration names it that it may act by: else it could not go on."""
+    """Return whether the node is in a configuration that it may use, which recovery requires."""
     node_id, status = machine.node_id, machine.status
     if node_id is None or (status is not None and node_id not in status.possible_members):
         return False
@@ -348,21 +388,24 @@ def _is_in_configuration(machine: MachineState, *, voters_only: bool = False) ->
     )
 
 
-def can_lead(configuration: Configuration, is_left: Callable[[NodeId], bool]) -> bool:
-    """Whether a quorum is left of voters that may lead, whichever members that join vote by then.
+def can_lead(configuration: Configuration, survives: Callable[[NodeId], bool]) -> bool:
+    """Return whether the surviving voters with a nonzero priority form a quorum.
 
-    With fewer, a voter that may not lead could be the only one whose log wins an election.
+    This must hold whichever of the joining members get promoted. Otherwise a voter with priority 0,
+    which may not lead, could be the only one whose log can win an election.
     """
     members = configuration.members
-    idle = {member.node_id for member in members if member.priority == 0}
+    non_leading_ids = {member.node_id for member in members if member.priority == 0}
     joining = [member for member in members if member.role is MemberRole.JOINING]
     for count in range(len(joining) + 1):
         for promoted in combinations(joining, count):
-            after = tuple(
+            new_members = tuple(
                 attrs.evolve(member, role=MemberRole.VOTER) if member in promoted else member
                 for member in members
             )
-            voting = attrs.evolve(configuration, members=after)
-            if not voting.has_quorum(lambda node_id: node_id not in idle and is_left(node_id)):
+            new_configuration = attrs.evolve(configuration, members=new_members)
+            if not new_configuration.has_quorum(
+                lambda node_id: node_id not in non_leading_ids and survives(node_id)
+            ):
                 return False
     return True

@@ -1,7 +1,7 @@
-"""Plans of faults, drawn from a seed, for either level.
+"""Random fault plans for both simulation levels, drawn from a seed.
 
-Each seed enables some kinds of faults and leaves others out (swarm testing). Some have a story
-besides: faults in an order that chance hardly ever finds.
+Each seed enables a random subset of the fault types (swarm testing). Some plans also contain
+scripted sequences of faults that independent random choices would hardly ever produce.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,56 +18,62 @@ from leto_sim import faults as f
 from leto_sim.world.time import SECOND
 
 CLOCK_ERROR_MAX_MS: Final = SESSION_TTL_MS * 2 // 3
-"""By so much wall clocks may be wrong: a session in use outlives one such jump after the other."""
+"""The largest wall clock error. An active session survives repeated jumps of this size."""
 Interruption: TypeAlias = (
     f.Crash | f.CutPower | f.StopServer | f.ResetStreams | f.Pause | f.StallDisk
 )
 StaleLeaderFault: TypeAlias = f.AskInVain | f.BareQuorum | f.Oust | f.SetLease | f.Strand
-"""Faults after which leaders are asked to read: they may think too much of themselves."""
+"""Faults that may leave a stale leader; the plan sends reads to all leaders with each of them."""
 FaultT = TypeVar("FaultT")
 Planned: TypeAlias = tuple[Micros, FaultT]
-"""When a fault strikes, and the fault."""
+"""The time at which to inject a fault, and the fault."""
 
 _HALF: Final = 0.5
 _SHARE_AT_LEADER: Final = 0.4
 _SHARE_OF_QUORUM_LOSSES: Final = 0.2
 _SHARE_OF_SLOW_MACHINES: Final = 0.3
-_BURST_GAP_FRACTION: Final = 0.02  # of the longest election timeout: on the heels of another fault
-_FAULTS_MAX: Final = 1_000  # far more than ten thousand events have room for
+_BURST_GAP_FRACTION: Final = 0.02  # mean gap in a burst, as a fraction of the election timeout
+_FAULTS_MAX: Final = 1_000  # far more than fit into a run of ten thousand events
 
 
 @attrs.frozen(kw_only=True)
 class PlanBounds:
+    """The properties of a scenario that limit which faults are drawn for it."""
+
     nodes: int
-    election_timeout_us: Micros  # the longest election timeout
+    election_timeout_us: Micros  # the maximum election timeout
     duration_us: Micros
-    clock_fault_max_us: Micros = SECOND  # how far a clock may be wrong at once
-    lease_us: Micros = 0  # the shortest lease; 0: there are none
-    allows_clock_drift: bool = True  # of clocks
-    clients: int = 0  # that have links of their own, after the nodes' in number
+    clock_fault_max_us: Micros = SECOND  # the largest error that one clock fault may cause
+    lease_us: Micros = 0  # the shortest lease; 0 if leases are not used
+    allows_clock_drift: bool = True
+    clients: int = 0  # clients with their own links; numbered after the nodes
 
 
-def draw_plan(rng: Random, stage: PlanBounds) -> tuple[f.PlannedFault, ...]:
-    left_out = {f.LoseQuorum, f.Blunder, *(() if stage.allows_clock_drift else (f.DriftClock,))}
-    kinds = [kind for kind in get_args(f.Fault) if kind not in left_out]
-    plan = [*_draw_random_faults(rng, stage, kinds), *_draw_quorum_loss(rng, stage)]
-    asked = [at_us for at_us, fault in plan if isinstance(fault, StaleLeaderFault)]
-    plan += [(at_us, draw_fault(rng, stage, f.AskLeaders)) for at_us in asked]
+def draw_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedFault, ...]:
+    """Draw the fault plan of a node-level run, sorted by time."""
+    excluded = {f.LoseQuorum, f.Blunder, *(() if bounds.allows_clock_drift else (f.DriftClock,))}
+    fault_types = [fault_type for fault_type in get_args(f.Fault) if fault_type not in excluded]
+    plan = [*_draw_random_faults(rng, bounds, fault_types), *_draw_quorum_loss(rng, bounds)]
+    read_times_us = [at_us for at_us, fault in plan if isinstance(fault, StaleLeaderFault)]
+    plan += [(at_us, draw_fault(rng, bounds, f.AskLeaders)) for at_us in read_times_us]
     if rng.random() < _SHARE_OF_SLOW_MACHINES:
-        plan += _draw_lagging_machine(rng, stage)
+        plan += _draw_lagging_machine(rng, bounds)
     return tuple(f.PlannedFault(*planned) for planned in sorted(plan, key=_time_of))
 
 
-def draw_server_plan(rng: Random, stage: PlanBounds) -> tuple[f.PlannedServerFault, ...]:
-    left_out = {f.AddNode, f.LoseQuorum, f.ChangeKey}  # the last one comes after the storm
-    kinds = [kind for kind in get_args(f.ServerFault) if kind not in left_out]
-    plan = [*_draw_random_faults(rng, stage, kinds), *_draw_quorum_loss(rng, stage)]
+def draw_server_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedServerFault, ...]:
+    """Draw the fault plan of a server-level run, sorted by time."""
+    excluded = {f.AddNode, f.LoseQuorum, f.ChangeKey}  # ChangeKey is injected after the fault phase
+    fault_types = [
+        fault_type for fault_type in get_args(f.ServerFault) if fault_type not in excluded
+    ]
+    plan = [*_draw_random_faults(rng, bounds, fault_types), *_draw_quorum_loss(rng, bounds)]
     return tuple(f.PlannedServerFault(*planned) for planned in sorted(plan, key=_time_of))
 
 
-def draw_interruptions(rng: Random, stage: PlanBounds) -> tuple[f.PlannedServerFault, ...]:
-    """Servers are away until they need a snapshot; then its receiver or sender is struck."""
-    plan = sorted(_draw_snapshot_interruptions(rng, stage), key=_time_of)
+def draw_interruptions(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedServerFault, ...]:
+    """Draw a plan that makes servers need a snapshot, and then interrupts its transfer."""
+    plan = sorted(_draw_snapshot_interruptions(rng, bounds), key=_time_of)
     return tuple(f.PlannedServerFault(*planned) for planned in plan)
 
 
@@ -76,112 +82,124 @@ def _time_of(planned: Planned[object]) -> Micros:
 
 
 def _draw_random_faults(
-    rng: Random, stage: PlanBounds, kinds: Sequence[type[FaultT]]
+    rng: Random, bounds: PlanBounds, fault_types: Sequence[type[FaultT]]
 ) -> Iterator[Planned[FaultT]]:
-    """Often one comes on the heels of another: what either does alone is survived."""
-    kinds = [kind for kind in kinds if rng.random() < _HALF]
-    weights = [rng.randint(1, 100) for _ in kinds]
-    mean_gap_us, heels = (
-        stage.election_timeout_us * rng.choice((0.3, 1, 3)),
+    """Yield faults at random times, from a random weighted subset of `fault_types`.
+
+    Some plans have bursts, because two faults close together find bugs that neither finds alone.
+    """
+    fault_types = [fault_type for fault_type in fault_types if rng.random() < _HALF]
+    weights = [rng.randint(1, 100) for _ in fault_types]
+    mean_gap_us, burst_probability = (
+        bounds.election_timeout_us * rng.choice((0.3, 1, 3)),
         rng.choice((0.0, 0.0, 0.3)),
     )
-    at_us = rng.choice((0, stage.election_timeout_us))
-    for _ in range(_FAULTS_MAX if kinds else 0):
+    at_us = rng.choice((0, bounds.election_timeout_us))
+    for _ in range(_FAULTS_MAX if fault_types else 0):
         mean_us = (
-            stage.election_timeout_us * _BURST_GAP_FRACTION if rng.random() < heels else mean_gap_us
+            bounds.election_timeout_us * _BURST_GAP_FRACTION
+            if rng.random() < burst_probability
+            else mean_gap_us
         )
         at_us += 1 + int(rng.expovariate(1 / mean_us))
-        if at_us >= stage.duration_us:
+        if at_us >= bounds.duration_us:
             break
-        yield at_us, draw_fault(rng, stage, *rng.choices(kinds, weights))
+        yield at_us, draw_fault(rng, bounds, *rng.choices(fault_types, weights))
 
 
-def _draw_quorum_loss(rng: Random, stage: PlanBounds) -> Iterator[Planned[f.LoseQuorum]]:
+def _draw_quorum_loss(rng: Random, bounds: PlanBounds) -> Iterator[Planned[f.LoseQuorum]]:
+    """Yield one `LoseQuorum` fault early in the run for some seeds, and nothing for the rest."""
     if rng.random() < _SHARE_OF_QUORUM_LOSSES:
-        victims = tuple(rng.sample(range(f.LEADER, stage.nodes), stage.nodes + 1))
-        at_us = rng.randrange(min(stage.duration_us * 3 // 4, 20 * stage.election_timeout_us))
+        victims = tuple(rng.sample(range(f.LEADER, bounds.nodes), bounds.nodes + 1))
+        at_us = rng.randrange(min(bounds.duration_us * 3 // 4, 20 * bounds.election_timeout_us))
         yield at_us, f.LoseQuorum(victims, best_first=rng.random() < _HALF)
 
 
 def _draw_times(rng: Random, mean_gap_us: float, end_us: Micros) -> Iterator[Micros]:
+    """Yield the times of a Poisson process, up to `end_us`."""
     at_us = 0
     while (at_us := at_us + 1 + int(rng.expovariate(1 / mean_gap_us))) < end_us:
         yield at_us
 
 
-# --- stories --------------------------------------------------------------------------
+# --- Scripted sequences of faults ---
 
 
-def _draw_lagging_machine(rng: Random, stage: PlanBounds) -> Iterator[Planned[f.Fault]]:
-    """A node is cut off, and is sent a snapshot, while its machine is behind with entries."""
-    for at_us in _draw_times(rng, 6 * stage.election_timeout_us, stage.duration_us):
-        victim, apart_us = (
-            _draw_victim(rng, stage),
-            int(stage.election_timeout_us * rng.uniform(1, 8)),
+def _draw_lagging_machine(rng: Random, bounds: PlanBounds) -> Iterator[Planned[f.Fault]]:
+    """Yield faults that make a node receive a snapshot while it has unapplied entries."""
+    for at_us in _draw_times(rng, 6 * bounds.election_timeout_us, bounds.duration_us):
+        victim, isolated_us = (
+            _draw_victim(rng, bounds),
+            int(bounds.election_timeout_us * rng.uniform(1, 8)),
         )
         stalled_us = min(
-            apart_us + 2 * stage.election_timeout_us, 5 * SECOND
-        )  # clients do not wait for it
+            isolated_us + 2 * bounds.election_timeout_us, 5 * SECOND
+        )  # clients would not wait any longer
         yield at_us, f.StallMachine(victim, stalled_us)
-        begin_us = at_us + int(stage.election_timeout_us * rng.random() / 3)
-        yield begin_us, f.Isolate(victim, f.Direction.BOTH, apart_us)
-        yield begin_us + apart_us * 3 // 4, f.TakeSnapshotNow(f.LEADER)
+        begin_us = at_us + int(bounds.election_timeout_us * rng.random() / 3)
+        yield begin_us, f.Isolate(victim, f.Direction.BOTH, isolated_us)
+        yield begin_us + isolated_us * 3 // 4, f.TakeSnapshotNow(f.LEADER)
 
 
 def _draw_snapshot_interruptions(
-    rng: Random, stage: PlanBounds
+    rng: Random, bounds: PlanBounds
 ) -> Iterator[Planned[f.ServerFault]]:
-    """Snapshots are taken at other times, too: a part of one is of no use to the next leader."""
-    patience_us = stage.election_timeout_us
-    for at_us in _draw_times(rng, 2 * patience_us, stage.duration_us):
-        yield at_us, f.Crash(rng.randrange(stage.nodes), patience_us)
-        yield at_us + patience_us * 3 // 4, f.TakeSnapshotNow(f.LEADER)
+    """Yield faults that cause snapshot transfers, and faults that interrupt them.
+
+    Nodes also take snapshots at unrelated times, so that a partly received snapshot may be useless
+    once the leader changes.
+    """
+    timeout_us = bounds.election_timeout_us
+    for at_us in _draw_times(rng, 2 * timeout_us, bounds.duration_us):
+        yield at_us, f.Crash(rng.randrange(bounds.nodes), timeout_us)
+        yield at_us + timeout_us * 3 // 4, f.TakeSnapshotNow(f.LEADER)
         damage = f.DamageDisk(f.LEADER, rng.choice(tuple(f.DiskDamage)), dies=False)
-        yield at_us + patience_us, damage
-    for at_us in _draw_times(rng, 4 * patience_us, stage.duration_us):
-        yield at_us, f.TakeSnapshotNow(rng.randrange(stage.nodes))
-    # Where hardly anything is interrupted, what was damaged is sent to its end.
-    for at_us in _draw_times(rng, rng.choice((0.5, 5)) * patience_us, stage.duration_us):
-        kind: type[Interruption] = rng.choice(get_args(Interruption))
+        yield at_us + timeout_us, damage
+    for at_us in _draw_times(rng, 4 * timeout_us, bounds.duration_us):
+        yield at_us, f.TakeSnapshotNow(rng.randrange(bounds.nodes))
+    # With the longer gap few transfers are interrupted, so damaged snapshots arrive completely.
+    for at_us in _draw_times(rng, rng.choice((0.5, 5)) * timeout_us, bounds.duration_us):
+        fault_type: type[Interruption] = rng.choice(get_args(Interruption))
         victim = rng.choice((f.RECEIVER, f.SENDER))
-        yield at_us, attrs.evolve(draw_fault(rng, stage, kind), victim=victim)
+        yield at_us, attrs.evolve(draw_fault(rng, bounds, fault_type), victim=victim)
 
 
-# --- what a fault is like ----------------------------------------------------------------
+# --- Drawing the fields of a fault ---
 
 
-def draw_fault(rng: Random, stage: PlanBounds, kind: type[FaultT]) -> FaultT:
-    """One of that kind: from hardly anything to more than a cluster can bear."""
+def draw_fault(rng: Random, bounds: PlanBounds, fault_type: type[FaultT]) -> FaultT:
+    """Return a fault of the given type with random fields, from very mild to very severe."""
     fields: dict[str, object] = {}
-    for name, field_type in get_type_hints(kind).items():
-        draw = _FIELD_GENERATORS.get(f"{kind.__name__}.{name}") or _FIELD_GENERATORS.get(name)
+    for name, field_type in get_type_hints(fault_type).items():
+        draw = _FIELD_GENERATORS.get(f"{fault_type.__name__}.{name}") or _FIELD_GENERATORS.get(name)
         if draw is not None:
-            fields[name] = draw(rng, stage, fields)
+            fields[name] = draw(rng, bounds, fields)
         elif isinstance(field_type, type) and issubclass(field_type, Enum):
             fields[name] = rng.choice(tuple(field_type))
         else:
-            assert field_type is bool, f"no way to draw {name} of {kind}"
+            assert field_type is bool, f"no way to draw {name} of {fault_type}"
             fields[name] = rng.random() < _HALF
-    return kind(**fields)
+    return fault_type(**fields)
 
 
-def _draw_victim(rng: Random, stage: PlanBounds) -> f.Victim:
-    """Often the leader: most of what can go wrong does so around it."""
-    return f.LEADER if rng.random() < _SHARE_AT_LEADER else rng.randrange(stage.nodes)
+def _draw_victim(rng: Random, bounds: PlanBounds) -> f.Victim:
+    """Choose a random victim, biased towards the leader, where most bugs show."""
+    return f.LEADER if rng.random() < _SHARE_AT_LEADER else rng.randrange(bounds.nodes)
 
 
-def _draw_half_of_nodes(rng: Random, stage: PlanBounds) -> tuple[f.Victim, ...]:
-    return tuple(rng.sample(range(stage.nodes), (stage.nodes + 1) // 2))
+def _draw_half_of_nodes(rng: Random, bounds: PlanBounds) -> tuple[f.Victim, ...]:
+    return tuple(rng.sample(range(bounds.nodes), (bounds.nodes + 1) // 2))
 
 
-def _up_to_victims(number_max: int) -> "FieldGenerator":
-    return lambda rng, stage, _: _draw_half_of_nodes(rng, stage)[: rng.randint(0, number_max)]
+def _up_to_victims(count_max: int) -> "FieldGenerator":
+    """Return a generator of tuples of at most `count_max` victims."""
+    return lambda rng, bounds, _: _draw_half_of_nodes(rng, bounds)[: rng.randint(0, count_max)]
 
 
-def _timeout_fraction(*parts: float) -> "FieldGenerator":
-    """A part of the longest election timeout, or less."""
-    return lambda rng, stage, _: int(
-        stage.election_timeout_us * rng.choice(parts) * (1 - rng.random())
+def _timeout_fraction(*fractions: float) -> "FieldGenerator":
+    """Return a generator of durations up to one of `fractions` of the election timeout."""
+    return lambda rng, bounds, _: int(
+        bounds.election_timeout_us * rng.choice(fractions) * (1 - rng.random())
     )
 
 
@@ -189,26 +207,26 @@ def _one_of(*values: object) -> "FieldGenerator":
     return lambda rng, _, __: rng.choice(values)
 
 
-def _draw_left_mask(rng: Random, stage: PlanBounds, _: Mapping[str, object]) -> int:
-    """One side of a partition; half of the time clients have a side, too."""
-    ends = stage.nodes + (stage.clients if rng.random() < _HALF else 0)
-    return rng.randrange(1, 1 << ends)
+def _draw_left_mask(rng: Random, bounds: PlanBounds, _: Mapping[str, object]) -> int:
+    """Draw the bit mask of one side of a partition; half of the time it may include clients."""
+    endpoint_count = bounds.nodes + (bounds.clients if rng.random() < _HALF else 0)
+    return rng.randrange(1, 1 << endpoint_count)
 
 
-def _draw_right_mask(rng: Random, stage: PlanBounds, fields: Mapping[str, object]) -> int:
-    """The other side; a node that is on neither is a bridge between them."""
-    ends = 1 << stage.nodes + stage.clients
-    others = ~cast("int", fields["left"]) & (ends - 1)
-    return others & rng.randrange(ends) if rng.random() < 0.3 else others  # noqa: PLR2004 - a share
+def _draw_right_mask(rng: Random, bounds: PlanBounds, fields: Mapping[str, object]) -> int:
+    """Draw the bit mask of the other side of a partition; a node on neither side is a bridge."""
+    mask_limit = 1 << bounds.nodes + bounds.clients
+    others = ~cast("int", fields["left"]) & (mask_limit - 1)
+    return others & rng.randrange(mask_limit) if rng.random() < 0.3 else others  # noqa: PLR2004 - probability
 
 
 FieldGenerator: TypeAlias = Callable[[Random, PlanBounds, Mapping[str, object]], object]
 _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
-    "victim": lambda rng, stage, _: _draw_victim(rng, stage),
+    "victim": lambda rng, bounds, _: _draw_victim(rng, bounds),
     "left": _draw_left_mask,
     "right": _draw_right_mask,
-    "victims": lambda rng, stage, _: _draw_half_of_nodes(rng, stage),
-    "healed": lambda rng, stage, _: _draw_half_of_nodes(rng, stage),
+    "victims": lambda rng, bounds, _: _draw_half_of_nodes(rng, bounds),
+    "healed": lambda rng, bounds, _: _draw_half_of_nodes(rng, bounds),
     "down_us": _timeout_fraction(0.05, 0.3, 1, 3),
     "for_us": _timeout_fraction(0.05, 0.3, 1, 3, 6),
     "event_us": _timeout_fraction(0.001, 0.01, 0.1),
@@ -218,8 +236,8 @@ _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
     "step_us": _timeout_fraction(0.1, 0.5, 1.5),
     "mean_us": _timeout_fraction(0.05, 0.3, 1, 3),
     "every_us": _timeout_fraction(0.003, 0.01, 0.03),
-    "by_us": lambda rng, stage, _: int(stage.clock_fault_max_us * rng.random()),
-    "StopClock.for_us": lambda rng, stage, _: int(stage.clock_fault_max_us * rng.random()),
+    "by_us": lambda rng, bounds, _: int(bounds.clock_fault_max_us * rng.random()),
+    "StopClock.for_us": lambda rng, bounds, _: int(bounds.clock_fault_max_us * rng.random()),
     "rate": _one_of(100_000, 700_000, 1_500_000, 5_000_000),
     "times": _one_of(2, 4, 6),
     "AskLeaders.times": _one_of(5, 20, 40),
@@ -232,8 +250,8 @@ _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
     "chunks": _one_of(1, 2, 3),
     "leaders": _one_of(1, 2, 3, 4),
     "elections": _one_of(0, 0, 0, 1, 4),
-    "by_lease": lambda _, stage, __: bool(stage.lease_us),
-    "lease_us": lambda rng, stage, _: stage.lease_us * rng.choice((0, 1, 2)),
+    "by_lease": lambda _, bounds, __: bool(bounds.lease_us),
+    "lease_us": lambda rng, bounds, _: bounds.lease_us * rng.choice((0, 1, 2)),
     "loss": _one_of(0.0, 0.2, 0.5),
     "duplication": _one_of(0.0, 0.3),
     "message": _one_of(*(message.__name__ for message in get_args(Message))),
@@ -242,5 +260,5 @@ _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
     "leaving": _up_to_victims(2),
     "demoted": _up_to_victims(1),
     "moving": _up_to_victims(1),
-    "priorities": lambda rng, stage, _: ((rng.randrange(stage.nodes), rng.randint(0, 3)),),
+    "priorities": lambda rng, bounds, _: ((rng.randrange(bounds.nodes), rng.randint(0, 3)),),
 }
