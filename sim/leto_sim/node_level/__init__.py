@@ -1,1 +1,6 @@
-"""Simulations of `leto.raft.Node`: messages are objects, the network is datagrams."""
+"""Simulation of `leto.raft.Node`, with messages as objects on a datagram network.
+
+`scenario` draws the settings of a run, and `run` executes it. `cluster` has the hosts, `process`
+drives one node, and `disk` and `network` simulate its I/O. `nemesis` injects the `faults`, and
+`operator` changes the membership.
+"""

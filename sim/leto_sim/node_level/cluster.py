@@ -1,4 +1,4 @@
-"""A cluster of nodes on simulated machines, which start, crash and lose their disks."""
+"""A cluster of Raft nodes on simulated hosts, which can start, crash and lose their disks."""
 
 import zlib
 from itertools import count
@@ -27,26 +27,28 @@ from leto_sim.world.time import Scheduler
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_LEADER = RoleName.LEADER  # looked up once: the nemesis asks who leads very often
+_LEADER = RoleName.LEADER  # an alias, to avoid an enum lookup on a hot path
 _NODE_ID_BITS = 64
 _NO_TRAP: Trap = ("", lambda: None)
-RESTART_DELAY_US = 50_000  # until whatever looks after a process starts it again
+RESTART_DELAY_US = 50_000  # how long a supervisor takes to restart a process
 
 
 @attrs.define(eq=False)
 class Host:
+    """A simulated machine: a node's identity, its durable state and its current process."""
+
     name: str
     node_id: NodeId
     durable_state: DurableState
     process: Process | None = None
     incarnation: int = 0
-    is_gone: bool = False  # its disk is lost, or it was retired: it never starts again
-    is_corrupt: bool = False  # something on its disk that was synced is damaged
-    starts_to_fail: int = 0  # its disk cannot be read
+    is_gone: bool = False  # wiped or retired: the host never starts again
+    is_corrupt: bool = False  # synced data on its disk is damaged
+    starts_to_fail: int = 0  # how many more starts fail with a read error
 
     @property
     def live_process(self) -> Process | None:
-        """Its process, unless that has ended (as it does by itself on a failed disk)."""
+        """The host's process, or None if it has ended (for example after a disk failure)."""
         return None if self.process is None or self.process.has_ended else self.process
 
     @property
@@ -59,6 +61,8 @@ class Host:
 
 
 class Cluster:
+    """The hosts of a node-level run, with their scheduler, network and checkers."""
+
     def __init__(
         self, scenario: Scenario, parts: SystemUnderTest = REGISTERS, *, traced: bool = False
     ) -> None:
@@ -78,7 +82,7 @@ class Cluster:
         self.on_elected: Callable[[Process], None] = lambda _: None
         self.on_start_refused: Callable[[Host], None] = lambda _: None
         self._hosts_by_id: dict[NodeId, Host] = {}
-        self.muted_nodes: set[NodeId] = set()  # nothing arrives that these nodes have sent
+        self.muted_nodes: set[NodeId] = set()  # all messages from these nodes are dropped
         self.traps: dict[NodeId, Trap] = {}
         self.new_request_id: Callable[[], RequestId] = count(1).__next__
         self._node_id_rng = stream(self.seed, "node ids")
@@ -86,17 +90,21 @@ class Cluster:
 
     @property
     def live_processes(self) -> list[Process]:
-        """The processes that live, paused or not, which cannot be told from outside."""
+        """All processes that have not ended, including paused ones."""
         return [
-            one for host in self.hosts if (one := host.process) is not None and not one.has_ended
+            process
+            for host in self.hosts
+            if (process := host.process) is not None and not process.has_ended
         ]
 
     @property
     def running(self) -> list[Process]:
+        """The live processes that are not paused."""
         return [process for process in self.live_processes if not process.processor.is_paused]
 
     @property
     def leader(self) -> Process | None:
+        """The running leader with the highest term, if there is one."""
         leaders = [process for process in self.running if process.status.role is _LEADER]
         return max(leaders, key=lambda leader: leader.status.current_term, default=None)
 
@@ -108,6 +116,7 @@ class Cluster:
         return self._hosts_by_id.get(node_id)
 
     def start(self, host: Host) -> None:
+        """Start a host's node from its durable state, unless it is running or its disk fails."""
         if host.live_process is not None or host.is_gone:
             return
         if host.is_corrupt:
@@ -134,11 +143,13 @@ class Cluster:
                 self._notify_peers_of_crash(host)
 
     def wipe(self, host: Host) -> None:
+        """Destroy a host's disk, and never start the host again."""
         self.retire(host)
         self.checker_set.on_disk_lost(host.node_id)
         self.log_event(f"{host.name} loses its disk")
 
     def retire(self, host: Host) -> None:
+        """Crash a host, and never start it again."""
         self.crash(host)
         host.is_gone = True
 
@@ -148,10 +159,11 @@ class Cluster:
         return host
 
     def fire_trap_if_matched(self, source: NodeId, message: Message) -> None:
-        name, spring = self.traps.get(source, _NO_TRAP)
-        if type(message).__name__ == name:
+        """Trigger the fault that is waiting for `source` to send this type of message, if any."""
+        message_type, trigger = self.traps.get(source, _NO_TRAP)
+        if type(message).__name__ == message_type:
             del self.traps[source]
-            self.scheduler.after(0, spring)
+            self.scheduler.after(0, trigger)
 
     def state_labels(self) -> StateLabels:
         return tuple((host.name, host.state_label) for host in self.hosts if not host.is_gone)
@@ -161,34 +173,36 @@ class Cluster:
         return host.name if host is not None else str(node_id)
 
     def record(self, recording: Recording) -> None:
-        """Has every message of a traced run that has not begun yet written down."""
+        """Record all messages and link cuts in `recording`; call before a traced run starts."""
         self.network.recorder = MessageRecorder(recording, self.journal, self.name_of)
         self.network.on_cut = lambda links: recording.on_links_cut(
             [(self.name_of(source), self.name_of(target)) for source, target in links]
         )
 
     def _deliver(self, source: NodeId, target: NodeId, message: Message) -> None:
+        """Pass a message to the target's process, unless it is down or the sender is muted."""
         host = self._hosts_by_id.get(target)
         if host is None or host.process is None or source in self.muted_nodes:
             return
         if self.network.recorder is not None and not host.process.has_ended:
-            is_taken_in = not host.process.processor.is_deferring
-            self.network.recorder.on_arrival(source, target, message, is_handled_now=is_taken_in)
-        host.process.receive(source, message)  # a process that has ended ignores the message
+            is_handled_now = not host.process.processor.is_deferring
+            self.network.recorder.on_arrival(source, target, message, is_handled_now=is_handled_now)
+        host.process.receive(source, message)  # ignored if the process has ended
 
     def _notify_peers_of_crash(self, dead: Host) -> None:
-        """A process that dies takes its links with it, which the other ends notice."""
+        """Schedule `PeerGone` at each reachable host, as if its connection to `dead` had closed."""
         delay_us = 2 * self.scenario.weather.delay_least_us
         for host in self.hosts:
             if host is not dead and (dead.node_id, host.node_id) not in self.network.cut_links:
                 self.scheduler.after(delay_us, self._deliver_peer_gone, host, dead)
 
     def _deliver_peer_gone(self, host: Host, dead: Host) -> None:
-        # The dial that proves it is refused only while no process listens there.
+        # A real node confirms the crash by a refused connection, so `dead` must still be down.
         if host.live_process is not None and dead.live_process is None:
             host.live_process.deliver(PeerGone(dead.node_id))
 
     def _bootstrap(self) -> None:
+        """Create and start the initial members, each with the same initial snapshot."""
         scenario, content = self.scenario, self.system.machine().snapshot()
         node_ids = [self._new_node_id() for _ in range(scenario.nodes)]
         roles = [MemberRole.VOTER] * (scenario.nodes - scenario.learners)
@@ -196,17 +210,17 @@ class Cluster:
         priorities = [*scenario.priorities, *[1] * scenario.nodes]
         numbered = zip(count(1), node_ids, roles, priorities, strict=False)
         members = [
-            attrs.evolve(make_member(node_id, f"id{number}", role), priority=priority)
-            for number, node_id, role, priority in numbered
+            attrs.evolve(make_member(node_id, f"id{ordinal}", role), priority=priority)
+            for ordinal, node_id, role, priority in numbered
         ]
-        founding = SnapshotMark(
+        initial_snapshot = SnapshotMark(
             configuration=Configuration(tuple(members), lease_us=scenario.lease_us),
             size_bytes=len(content),
             checksum=zlib.crc32(content),
         )
-        for founder in members:
+        for member in members:
             self.start(
-                self._new_host(founder.name, DurableState(founding, content), founder.node_id)
+                self._new_host(member.name, DurableState(initial_snapshot, content), member.node_id)
             )
 
     def _new_host(

@@ -1,7 +1,8 @@
-"""A node's disk in time: when writes become durable, and which are lost at a crash.
+"""A node's simulated disk, which decides when writes become durable and which a crash loses.
 
-A sync covers what was ordered before it began. Or each write completes on its own, in any order:
-then a log's recovery takes them up to the first that is missing or torn.
+There are two modes. In the first, a sync covers all writes that were submitted before it began. In
+the second, each write completes separately and in any order, and crash recovery keeps the writes
+before the first one that is missing or torn.
 """
 
 from collections import deque
@@ -15,16 +16,16 @@ from leto_sim.world.durable_log import DurableState, ImpossibleWrite
 from leto_sim.world.randomness import DRAW_BITS, Draws, Roll, exponential_us
 from leto_sim.world.time import Scheduler
 
-_STALL_POLL_INTERVAL_US = 10_000  # at a disk that stalls
+_STALL_POLL_INTERVAL_US = 10_000  # how often a stalled sync checks whether it may finish
 
 
 @attrs.frozen(kw_only=True)
 class DiskSpeed:
-    """How long a sync takes: at least so long, and an exponential tail of that mean."""
+    """The duration of a sync: a minimum, plus an exponential tail with the given mean."""
 
     sync_least_us: int = 300
     sync_tail_us: int = 700
-    completes_separately: bool = False  # each write on its own, else what one sync covers
+    completes_separately: bool = False  # each write has its own sync; no group commit
 
     def sync_us(self, roll: Roll) -> Micros:
         return self.sync_least_us + exponential_us(self.sync_tail_us, roll[0])
@@ -35,7 +36,10 @@ class DiskSpeed:
 
 @attrs.define(eq=False)
 class Disk:
-    """The lane of one life. `on_durable` is told of each write before it is performed."""
+    """The write queue of one incarnation of a node.
+
+    `on_durable` is called with each write just before it is applied to the durable state.
+    """
 
     _durable_state: DurableState
     _scheduler: Scheduler
@@ -45,17 +49,17 @@ class Disk:
     _on_written: Callable[[Seq], None]
     _on_failed: Callable[[], None]
     _outstanding: deque[Write] = attrs.field(factory=deque[Write])
-    _last_submitted: Seq = 0  # that was submitted
-    _is_syncing: bool = False  # unless each write completes on its own
+    _last_submitted: Seq = 0
+    _is_syncing: bool = False  # ignored if writes complete separately
     _roll_count: int = 0
-    _completed: set[Seq] = attrs.field(factory=set[Seq])  # maybe behind one that is not
+    _completed: set[Seq] = attrs.field(factory=set[Seq])  # may follow an incomplete write
     _trap: Callable[[], None] | None = None
     _stalled_until: Micros = 0
     _is_failing: bool = False
     _has_crashed: bool = False
 
     def submit(self, write: Write) -> None:
-        """Makes this durable, after every earlier write."""
+        """Queue a write, which becomes durable after all earlier writes."""
         if write.seq != self._last_submitted + 1:
             raise ImpossibleWrite(f"write {write.seq} follows write {self._last_submitted}")
         self._last_submitted = write.seq
@@ -69,37 +73,40 @@ class Disk:
     def stall_until(self, time_us: Micros) -> None:
         self._stalled_until = max(self._stalled_until, time_us)
 
-    def set_trap(self, spring: Callable[[], None]) -> None:
+    def set_trap(self, trigger: Callable[[], None]) -> None:
+        """Call `trigger` as soon as a write is outstanding, which may be now."""
         if self._outstanding:
-            spring()
+            trigger()
         else:
-            self._trap = spring
+            self._trap = trigger
 
     def fail(self) -> None:
-        """The next sync fails, and it is not known what of it is durable."""
+        """Make the next sync fail, with an arbitrary prefix of the outstanding writes durable."""
         self._is_failing = True
 
     def heal(self) -> None:
-        """Undoes `fail`, `stall_until` and `set_trap`, unless they have struck."""
+        """Cancel any failure, stall or trap that has not taken effect yet."""
         self._is_failing = False
         self._trap = None
         self._stalled_until = 0
 
     def crash(self) -> None:
-        """The power is cut: some subset of what is outstanding survives; a prefix counts."""
+        """Simulate a power cut: make a random prefix of the outstanding writes durable."""
         if self._has_crashed:
             return
         self._has_crashed = True
-        chance, survivors = self._roll()[1], len(self._outstanding)
-        if self.speed.completes_separately:  # what is not completed survives by a coin's toss
+        random_bits, survivor_count = self._roll()[1], len(self._outstanding)
+        if self.speed.completes_separately:  # each incomplete write has a 50% chance
             is_lost = (
-                write.seq not in self._completed and chance >> write.seq % DRAW_BITS & 1
+                write.seq not in self._completed and random_bits >> write.seq % DRAW_BITS & 1
                 for write in self._outstanding
             )
-            survivors = next((count for count, lost in enumerate(is_lost) if lost), survivors)
+            survivor_count = next(
+                (count for count, lost in enumerate(is_lost) if lost), survivor_count
+            )
         else:
-            survivors = chance % (survivors + 1)
-        for _ in range(survivors):
+            survivor_count = random_bits % (survivor_count + 1)
+        for _ in range(survivor_count):
             self._perform_next()
 
     def _roll(self) -> Roll:
@@ -107,17 +114,19 @@ class Disk:
         return self._draws.roll(self._roll_count)
 
     def _sync(self, first: Seq) -> None:
+        """Start a sync of the writes from `first` to the last one submitted."""
         self._is_syncing = True
         sync_us = self.speed.sync_us(self._roll())
         self._scheduler.after(sync_us, self._finish_sync, first, self._last_submitted)
 
     def _finish_sync(self, first: Seq, last: Seq) -> None:
+        """Complete the sync of writes `first` to `last`, unless the disk is stalled or failing."""
         if self._has_crashed:
             return
         now = self._scheduler.now
-        if now < self._stalled_until:  # or until it is mended
-            look_again_at = min(self._stalled_until, now + _STALL_POLL_INTERVAL_US)
-            self._scheduler.at(look_again_at, self._finish_sync, first, last)
+        if now < self._stalled_until:  # poll, because `heal` may end the stall early
+            retry_at = min(self._stalled_until, now + _STALL_POLL_INTERVAL_US)
+            self._scheduler.at(retry_at, self._finish_sync, first, last)
             return
         if self._is_failing:
             self.crash()
@@ -129,7 +138,7 @@ class Disk:
             durable.append(self._perform_next())
         self._completed.difference_update(durable)
         if not self.speed.completes_separately:
-            del durable[:-1]  # `Written` speaks for all before
+            del durable[:-1]  # one `Written` event covers all earlier writes
             self._is_syncing = False
             if self._outstanding:
                 self._sync(self._outstanding[0].seq)
@@ -137,6 +146,7 @@ class Disk:
             self._on_written(seq)
 
     def _perform_next(self) -> Seq:
+        """Apply the oldest outstanding write to the durable state; return its sequence number."""
         write = self._outstanding.popleft()
         self._on_durable(write)
         self._durable_state.apply_write(write)

@@ -1,4 +1,4 @@
-"""How a cluster of cores is looked at, hurt and healed (`leto_sim.nemesis`)."""
+"""Fault injection and healing for a cluster of Raft cores. See `leto_sim.nemesis`."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -19,26 +19,29 @@ from leto_sim.node_level.operator import NodeOperator
 from leto_sim.node_level.process import Process, ignore_outcome
 from leto_sim.world.time import MS, TRUE_RATE
 
-_POLL_INTERVAL_US: Final = 500  # a node that joins is told within two messages
+_POLL_INTERVAL_US: Final = 500  # short: a joining node learns its role within two messages
 _MUTED_HEARTBEATS: Final = 3
 _SYNC_TAILS_PER_TIMEOUT: Final = (
-    20  # times the mean tail of a sync are an election timeout, once all is healed
+    20  # after healing, this many mean sync tails fit into an election timeout
 )
 
 
 class Nemesis(nemesis.Nemesis[Host]):
+    """The nemesis of node-level runs, which adds faults that are timed by Raft's own events."""
+
     def __init__(self, cluster: Cluster, operator: NodeOperator) -> None:
         super().__init__()
         self.cluster: Cluster = cluster
         self.operator: NodeOperator = operator
-        self._election_hooks: list[Callable[[Host], None]] = []  # each at one of the next ones
+        self._election_hooks: list[Callable[[Host], None]] = []  # one is called per election
         self._next_clock_fault_at: Micros = 0
         cluster.on_elected = self._on_elected
         self._schedule_plan(cluster.scenario.plan)
 
-    # --- faults ---------------------------------------------------------------------------
+    # --- Fault injection ---
 
     def inject(self, fault: Fault) -> None:
+        """Inject a fault now, or set a trap that injects it at the right moment."""
         leader = self.cluster.leader
         match fault:
             case f.Storm(loss, duplication, delay_tail_us, for_us):
@@ -76,7 +79,7 @@ class Nemesis(nemesis.Nemesis[Host]):
                 if leader is not None:
                     self._isolate_stale_leader(leader, for_us)
             case f.BareQuorum(for_us):
-                self.inject(f.Reshape(1, 0, (), (), ()))  # unless something is changing already
+                self.inject(f.Reshape(1, 0, (), (), ()))  # adds a voter, unless a change is pending
                 self._partition_to_minimal_quorum(for_us)
             case _:
                 if not isinstance(fault, CoreFault):
@@ -87,6 +90,7 @@ class Nemesis(nemesis.Nemesis[Host]):
                     self._inject_on_process(fault, host.live_process)
 
     def _inject_on_process(self, fault: CoreFault, process: Process) -> None:
+        """Inject a fault that needs access to the node's live process."""
         name = process.name
         match fault:
             case f.CrashWhileWriting(_, down_us):
@@ -110,24 +114,29 @@ class Nemesis(nemesis.Nemesis[Host]):
             case _:
                 assert_never(fault)
 
-    def _set_trap(self, process: Process, event: str, act: Callable[[], None]) -> None:
-        """Calls that once the process sends such a message, "writes", or its machine "works"."""
+    def _set_trap(self, process: Process, event: str, callback: Callable[[], None]) -> None:
+        """Call `callback` when `event` next happens in the process, unless that has ended.
 
-        def spring() -> None:
-            self.after(0, lambda: None if process.has_ended else act())
+        `event` is the name of a message type that it sends, "writes" for a disk write, or "works"
+        for a job of its state machine.
+        """
+
+        def trigger() -> None:
+            self.after(0, lambda: None if process.has_ended else callback())
 
         if event == "writes":
-            process.disk.set_trap(spring)
+            process.disk.set_trap(trigger)
         elif event == "works":
-            process.machine_runner.trap = spring
+            process.machine_runner.trap = trigger
         else:
-            self.cluster.traps[process.node_id] = event, spring
+            self.cluster.traps[process.node_id] = event, trigger
 
     def _on_elected(self, elected: Process) -> None:
         if self._election_hooks and not self._is_over:
             self._election_hooks.pop(0)(self.machine(elected.name))
 
     def _crash_new_leader(self, ambush: f.Ambush, leader: Host) -> None:
+        """Crash a newly elected leader after the ambush's delay, and optionally mute it now."""
         if ambush.unheard:
             self.cluster.muted_nodes.add(leader.node_id)
         self._schedule_on_node(
@@ -144,58 +153,65 @@ class Nemesis(nemesis.Nemesis[Host]):
             self._inject_on_node(f.Pause(0, for_us), self.cluster.name_of(target))
 
     def _read_from_leaders(self, fault: f.AskLeaders) -> None:
+        """Schedule repeated reads at every node that believes that it is the leader."""
         policy = ev.ReadPolicy.LEASE if fault.by_lease else ev.ReadPolicy.INDEX
 
-        def ask() -> None:
+        def send_reads() -> None:
             for process in self.cluster.running:
                 if process.status.role is RoleName.LEADER:
                     number = self.cluster.new_request_id()
                     process.request(ev.ReadRequested(number, policy), {number: ignore_outcome})
 
         for number in range(fault.times):
-            self.after(number * fault.every_us, ask)
+            self.after(number * fault.every_us, send_reads)
 
     def _isolate_stale_leader(self, leader: Process, for_us: Micros) -> None:
-        # The old leader hears the next leader before any node hears the old one and tells it the term.
-        beat_us = self.cluster.scenario.config.heartbeat_interval_us
-        silent_us = for_us + _MUTED_HEARTBEATS * beat_us
+        """Partition the leader so that it still believes that it leads after being replaced."""
+        # Its outgoing links stay cut for longer. It thus receives a message from the new leader
+        # before any node can respond to it with the new term.
+        heartbeat_us = self.cluster.scenario.config.heartbeat_interval_us
+        silent_us = for_us + _MUTED_HEARTBEATS * heartbeat_us
         self._partition_for([leader.name], for_us)
         self._inject_on_node(f.Isolate(0, f.Direction.FROM_IT, silent_us), leader.name)
         if not self._trusts_clocks:
             self._inject_on_process(f.StopClock(0, silent_us), leader)
 
     def _partition_to_minimal_quorum(self, for_us: Micros) -> None:
-        """Waits for voters that answer the leader, and have yet to be told that they are voters."""
+        """Partition the leader with a minimal quorum that depends on newly added voters.
+
+        Wait for voters that follow the leader but do not know yet that they are members. Their
+        disks are stalled, so that they remain unaware.
+        """
         leader = self.cluster.leader
         if leader is None:
             return
         configuration = leader.status.configuration
-        joined = [
+        new_voters = [
             process
             for process in self.cluster.live_processes
             if process.node_id in configuration.voters
             and process.status.configuration.member(process.node_id) is None
             and process.status.leader == leader.node_id
-            and not process.status.writes_outstanding  # else its answers wait
+            and not process.status.writes_outstanding  # otherwise its responses are delayed
         ]
-        if joined:
-            together = [leader.node_id, *(process.node_id for process in joined)]
+        if new_voters:
+            quorum = [leader.node_id, *(process.node_id for process in new_voters)]
             for voter in configuration.voters:
-                if voter not in together and not configuration.has_quorum(together.__contains__):
-                    together.append(voter)
-            self._partition_for(list(map(self.cluster.name_of, together)), for_us)
-            for process in joined:
+                if voter not in quorum and not configuration.has_quorum(quorum.__contains__):
+                    quorum.append(voter)
+            self._partition_for(list(map(self.cluster.name_of, quorum)), for_us)
+            for process in new_voters:
                 self.stall_disk(process.name, for_us)
         elif self.is_changing:
             self.after(_POLL_INTERVAL_US, self._partition_to_minimal_quorum, for_us)
 
     def _restart_after_disk_failure(self, name: str, down_us: Micros) -> None:
-        """The disk fails with its next sync, whenever that is."""
+        """Poll until the failed disk has stopped the node at its next sync, then restart it."""
         if self.process(name) is None:
             self.start(name)
         else:
-            again = partial(self._restart_after_disk_failure, down_us=down_us)
-            self._schedule_on_node(max(down_us, MS) + 1, again, name)
+            retry = partial(self._restart_after_disk_failure, down_us=down_us)
+            self._schedule_on_node(max(down_us, MS) + 1, retry, name)
 
     @property
     def _trusts_clocks(self) -> bool:
@@ -203,7 +219,11 @@ class Nemesis(nemesis.Nemesis[Host]):
         return bool(scenario.lease_us) and not scenario.breaks_clock_bound
 
     def _allows_clock_fault(self, rate: int) -> bool:
-        """What is assumed of clocks is assumed of all of them together: one errs at a time."""
+        """Return whether a clock fault is allowed now, and if so start a cooldown.
+
+        Leases assume a bound on the error of all clocks together, so runs that rely on leases have
+        only one clock fault at a time.
+        """
         del rate
         if self._trusts_clocks:
             if self.now_us < self._next_clock_fault_at:
@@ -212,7 +232,10 @@ class Nemesis(nemesis.Nemesis[Host]):
         return True
 
     def stop_faults(self) -> None:
-        """No disk that is well takes an election timeout for a sync: its node could not lead."""
+        """Stop injecting faults, and make the network and the disks fast.
+
+        A node whose syncs take as long as an election timeout could not remain the leader.
+        """
         super().stop_faults()
         election_us = self.cluster.scenario.config.election_timeout_min_us
         self.cluster.network.conditions = CALM_NETWORK
@@ -222,7 +245,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         for process in self.cluster.live_processes:
             process.disk.speed = self.cluster.disk_speed
 
-    # --- what is done by name -------------------------------------------------------------
+    # --- Operations on a named node ---
 
     @property
     def machines(self) -> Sequence[Host]:
@@ -232,7 +255,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         return self.machine(name).live_process
 
     def crash(self, name: str, *, with_power: bool = True) -> None:
-        del with_power  # a core has no operating system
+        del with_power  # there is no operating system at this level: every crash is a power cut
         self.cluster.crash(self.machine(name))
 
     def run_clock(self, name: str, rate: int) -> None:
@@ -242,8 +265,8 @@ class Nemesis(nemesis.Nemesis[Host]):
 
     def take_snapshot(self, name: str) -> None:
         if process := self.process(name):
-            number = self.cluster.new_request_id()
-            process.request(ev.SnapshotRequested(number), {number: ignore_outcome})
+            request_id = self.cluster.new_request_id()
+            process.request(ev.SnapshotRequested(request_id), {request_id: ignore_outcome})
 
     def fail_disk(self, name: str) -> None:
         if process := self.process(name):
@@ -257,7 +280,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             process.disk.stall_until(self.now_us + for_us)
 
     def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
-        del to_the_brim  # a core has but one threshold
+        del to_the_brim  # a Raft core only knows whether its disk is full or not
         if process := self.process(name):
             process.deliver(ev.DiskSpaceChanged(has_room=not is_full))
 
@@ -269,6 +292,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         return self.machine(name).node_id
 
     def heal_node(self, name: str) -> None:
+        """Undo all faults of the named node, and start it if it is down."""
         host = self.machine(name)
         host.starts_to_fail = 0
         if host.live_process is not None:
@@ -280,12 +304,12 @@ class Nemesis(nemesis.Nemesis[Host]):
             self.slow_down(name, 0)
             self.resume(name)
             self.run_clock(name, TRUE_RATE)
-        # What it has missed may be the end of its disk.
+        # Start it last: an event that it handled on resuming may have been a disk failure.
         self.cluster.start(host)
 
     def transfer_leadership(self, to: str | None = None) -> None:
         leader = self.cluster.leader
         if leader is not None:
-            number = self.cluster.new_request_id()
+            request_id = self.cluster.new_request_id()
             target = None if to is None else self._endpoint(to)
-            leader.request(ev.TransferRequested(number, target), {number: ignore_outcome})
+            leader.request(ev.TransferRequested(request_id, target), {request_id: ignore_outcome})

@@ -1,7 +1,7 @@
-"""The network between nodes: messages that are lost, doubled, delayed and reordered.
+"""A datagram network that loses, duplicates, delays and reorders messages.
 
-A message's fate depends on the seed, the two nodes and its number between them alone: to take one
-fault away leaves the others' effects.
+What happens to a message depends only on the seed, the link and the message's sequence number on
+that link. Removing one fault from a plan therefore leaves the effects of the others unchanged.
 """
 
 from collections.abc import Callable
@@ -17,21 +17,24 @@ from leto_sim.world.links import Links
 from leto_sim.world.randomness import DRAW_RANGE, Draws, Roll, exponential_us
 from leto_sim.world.time import Scheduler
 
-Link: TypeAlias = tuple[NodeId, NodeId]  # source and target
-Deliver: TypeAlias = Callable[[NodeId, NodeId, Message], None]  # from the one to the other
+Link: TypeAlias = tuple[NodeId, NodeId]  # (source, target)
+Deliver: TypeAlias = Callable[[NodeId, NodeId, Message], None]  # (source, target, message)
 
 
 @attrs.frozen(kw_only=True)
 class NetworkConditions:
-    """How the network treats messages. Delays have an exponential tail of that mean."""
+    """The latency and reliability of the network.
+
+    A delay is `delay_least_us` plus an exponential tail with the mean `delay_tail_us`.
+    """
 
     delay_least_us: int = 200
     delay_tail_us: int = 800
     loss: float = 0.0
     duplication: float = 0.0
-    straggling: float = 0.0  # this share arrives late by up to `straggling_us` more
+    straggling: float = 0.0  # probability of an extra delay of up to `straggling_us`
     straggling_us: int = 0
-    capacity: int = 0  # messages that a link carries at once; 0: any number
+    capacity: int = 0  # maximum number of messages in flight per link; 0: unlimited
 
 
 CALM_NETWORK = NetworkConditions()
@@ -39,41 +42,46 @@ CALM_NETWORK = NetworkConditions()
 
 @attrs.define
 class _Traffic:
+    """The random numbers and message counters of one link."""
+
     draws: Draws
     sent: int = 0
-    # What is on its way, by number; kept only where the capacity is limited.
+    # Messages in flight, by flight ID. Only used if the link's capacity is limited.
     in_flight: dict[int, Message] = attrs.field(factory=dict[int, Message])
     flight_count: int = 0
 
 
 @attrs.define(eq=False)
 class MessageRecorder:
-    """Writes down when each message of a recorded run departs, reaches a node, and is taken in."""
+    """A recorder of the events at which each message is sent, arrives and is handled."""
 
     _recording: Recording
     _journal: Journal
     _name_of: Callable[[NodeId], str]
-    # The message itself is kept, so that no other can have its identity.
+    # Keyed by the message's `id`. The value keeps the message alive, so that no `id` is reused.
     _in_flight: dict[tuple[NodeId, NodeId, int], tuple[MessageFlight, Message]] = attrs.Factory(
         dict
     )
 
     def on_send(self, source: NodeId, target: NodeId, message: Message) -> None:
         text, event = describe_message(message), self._journal.events
-        passage = MessageFlight(self._name_of(source), self._name_of(target), text, event)
-        self._recording.flights.append(passage)
-        self._in_flight[source, target, id(message)] = (passage, message)
+        flight = MessageFlight(self._name_of(source), self._name_of(target), text, event)
+        self._recording.flights.append(flight)
+        self._in_flight[source, target, id(message)] = (flight, message)
 
     def on_arrival(
         self, source: NodeId, target: NodeId, message: Message, *, is_handled_now: bool
     ) -> None:
-        """A message has arrived: the next event takes it in, unless the node is paused or slow."""
-        passage, _ = self._in_flight[source, target, id(message)]
-        passage.arrivals.append(Arrival(self._journal.events + is_handled_now))
+        """Record an arrival. The next event handles it, unless the node is paused or slow."""
+        flight, _ = self._in_flight[source, target, id(message)]
+        flight.arrivals.append(Arrival(self._journal.events + is_handled_now))
 
     def on_handled(self, source: NodeId, target: NodeId, message: Message) -> None:
-        passage, _ = self._in_flight[source, target, id(message)]
-        arrival = next(one for one in passage.arrivals if one.handled_event is None)
+        """Record that the next event handles the oldest unhandled copy of this message."""
+        flight, _ = self._in_flight[source, target, id(message)]
+        arrival = next(
+            candidate for candidate in flight.arrivals if candidate.handled_event is None
+        )
         arrival.handled_event = self._journal.events + 1
 
 
@@ -84,13 +92,14 @@ class DatagramNetwork(Links[NodeId]):
         super().__init__(scheduler)
         self.conditions = conditions
         self.recorder: MessageRecorder | None = (
-            None  # of a recorded run; nothing may have been sent before
+            None  # only in recorded runs; must be set before the first send
         )
         self._seed = seed
         self._deliver = deliver
         self._traffic: dict[Link, _Traffic] = {}
 
     def send(self, source: NodeId, target: NodeId, message: Message) -> None:
+        """Send a message, which may be lost or duplicated."""
         if self.recorder is not None:
             self.recorder.on_send(source, target, message)
         link = (source, target)
@@ -100,32 +109,34 @@ class DatagramNetwork(Links[NodeId]):
         if traffic is None:
             traffic = self._traffic[link] = _Traffic(Draws(self._seed, "link", *link))
         traffic.sent += 1
-        roll, weather = traffic.draws.roll(traffic.sent), self.conditions
-        if roll[0] >= weather.loss * DRAW_RANGE:
+        roll, conditions = traffic.draws.roll(traffic.sent), self.conditions
+        if roll[0] >= conditions.loss * DRAW_RANGE:
             self._schedule_delivery(link, traffic, roll[1:4], message)
-        if roll[4] < weather.duplication * DRAW_RANGE:
+        if roll[4] < conditions.duplication * DRAW_RANGE:
             self._schedule_delivery(link, traffic, roll[5:], message)
 
     def _schedule_delivery(
         self, link: Link, traffic: _Traffic, roll: Roll, message: Message
     ) -> None:
-        weather = self.conditions
-        delay_us = weather.delay_least_us + exponential_us(weather.delay_tail_us, roll[0])
-        if roll[1] < weather.straggling * DRAW_RANGE:
-            delay_us += roll[2] % (weather.straggling_us + 1)
+        """Schedule one copy of a message after a random delay, enforcing the link's capacity."""
+        conditions = self.conditions
+        delay_us = conditions.delay_least_us + exponential_us(conditions.delay_tail_us, roll[0])
+        if roll[1] < conditions.straggling * DRAW_RANGE:
+            delay_us += roll[2] % (conditions.straggling_us + 1)
         delay_us = self.delayed_us(link, delay_us)
-        if not weather.capacity:
+        if not conditions.capacity:
             self._scheduler.after(delay_us, self._deliver, *link, message)
             return
         traffic.flight_count += 1
-        flying, number = traffic.in_flight, traffic.flight_count
-        flying[number] = message
-        if len(flying) > weather.capacity:  # one is dropped, the new one as likely as any other
-            chance = traffic.draws.roll(-number)[0]  # the numbers of what is sent are positive
-            del flying[list(flying)[chance % len(flying)]]
-        self._scheduler.after(delay_us, self._deliver_unless_dropped, link, traffic, number)
+        in_flight, flight_id = traffic.in_flight, traffic.flight_count
+        in_flight[flight_id] = message
+        if len(in_flight) > conditions.capacity:  # drop a random message, possibly the new one
+            # negative, since `send` uses the positive rolls.
+            random_value = traffic.draws.roll(-flight_id)[0]
+            del in_flight[list(in_flight)[random_value % len(in_flight)]]
+        self._scheduler.after(delay_us, self._deliver_unless_dropped, link, traffic, flight_id)
 
-    def _deliver_unless_dropped(self, link: Link, traffic: _Traffic, number: int) -> None:
-        message = traffic.in_flight.pop(number, None)
+    def _deliver_unless_dropped(self, link: Link, traffic: _Traffic, flight_id: int) -> None:
+        message = traffic.in_flight.pop(flight_id, None)
         if message is not None:
             self._deliver(*link, message)

@@ -1,7 +1,7 @@
-"""The operator of a cluster of cores: it asks the leader for changes of the configuration.
+"""The operator of a cluster of Raft cores, which requests membership changes from the leader.
 
-A change is asked for again until the committed configuration shows it. What may be lost, and how
-a quorum is given up, is `leto_sim.nemesis.operator`.
+Each change is retried until the committed configuration reflects it. See
+`leto_sim.nemesis.operator` for which disks may be lost, and for forced recovery.
 """
 
 from collections import deque
@@ -35,25 +35,27 @@ from leto_sim.result import PropertyViolated
 
 IMPOSSIBLE_REFUSED: Final = "what cannot be is refused"
 PROMOTED_ONLY_ON_REQUEST: Final = "a learner gets a vote only when the operator orders it"
-VOTERS_MIN: Final = 3  # there are again after a quorum was lost
-_ROUNDS_AFTER_REMOVAL: Final = 10  # a removed node runs on, and might disturb (§4.2.3)
+VOTERS_MIN: Final = 3  # the cluster grows back to this size after losing a quorum
+_ROUNDS_AFTER_REMOVAL: Final = 10  # a removed node keeps running, and may be disruptive (§4.2.3)
 
 Changes: TypeAlias = tuple[ConfigurationChange, ...]
-"""To be made at once; of more than one voter, that is a joint change (§4.3)."""
+"""Changes to make atomically. Changing more than one voter needs joint consensus (§4.3)."""
 VictimResolver: TypeAlias = Callable[[Victim], Host | None]
 
 
 class NodeOperator(Operator[Host]):
+    """An operator that keeps a queue of membership changes and makes them one at a time."""
+
     def __init__(self, cluster: Cluster) -> None:
         self._round_us: Micros = cluster.scenario.config.election_timeout_min_us // 2
         super().__init__(cluster, round_us=self._round_us)
         self._cluster = cluster
         self._queue: deque[Changes] = deque()
-        self._replacements = 0  # of the last ones in the queue: of nodes whose disks are lost
-        self._pending_changes: Changes = ()  # not answered yet
-        self._pending_recoveries = 0  # to go on without a quorum
+        self._replacements = 0  # how many items at the end of the queue replace lost disks
+        self._pending_changes: Changes = ()  # requested, and without an outcome yet
+        self._pending_recoveries = 0  # forced recoveries without an outcome yet
         self._address_change_count = 0
-        self._learners: list[Member] = []  # to which the last changes give no vote
+        self._learners: list[Member] = []  # must still be learners after the queued changes
         cluster.on_start_refused = self._replace_corrupt
         cluster.scheduler.after(self._round_us, self._run_change_round)
 
@@ -96,7 +98,7 @@ class NodeOperator(Operator[Host]):
         return [self.machine_state(host) for host in self._cluster.hosts if not host.is_gone]
 
     def may_lose(self, machine: Host) -> bool:
-        """Also while other lost disks are being replaced."""
+        """Return whether this disk may be lost; other lost disks may still await replacement."""
         only_replaces = self._replacements == len(self._queue)
         return only_replaces and not self.has_lost_quorum and super().may_lose(machine)
 
@@ -105,30 +107,39 @@ class NodeOperator(Operator[Host]):
             host.is_corrupt = True
             self._cluster.log_event(f"{host.name}'s disk is damaged")
 
-    def reshape(self, fault: Reshape, pick: VictimResolver) -> None:
-        """Makes those of these changes at once that leave as it is a voter that may lead."""
-        settled = self.stable_configuration
-        if settled is None or not self.is_idle or set(settled.voters) - self._intact_node_ids:
+    def reshape(self, fault: Reshape, resolve_victim: VictimResolver) -> None:
+        """Queue the fault's membership changes as one atomic change.
+
+        Skip any change after which the unchanged voters that may lead would not be a quorum.
+        """
+        configuration = self.stable_configuration
+        if (
+            configuration is None
+            or not self.is_idle
+            or set(configuration.voters) - self._intact_node_ids
+        ):
             return
-        after, changes, touched = settled, list[ConfigurationChange](), set[NodeId]()
-        for node_id, change in self._candidate_changes(fault, pick, settled):
-            changed = after.with_change(change)
-            if node_id not in touched and can_lead(changed, settled.is_voter):
-                touched.add(node_id)  # a second change would hide that the first was made
+        resulting, changes, changed_ids = configuration, list[ConfigurationChange](), set[NodeId]()
+        for node_id, change in self._candidate_changes(fault, resolve_victim, configuration):
+            changed = resulting.with_change(change)
+            if node_id not in changed_ids and can_lead(changed, configuration.is_voter):
+                changed_ids.add(node_id)  # a second change could hide the effect of the first
                 changes.append(change)
-                after = changed
-        room = MEMBERS_MAX - len(settled.members)
-        for number in range(min(room, fault.joining + fault.learning)):
-            role = MemberRole.VOTER if number < fault.joining else MemberRole.LEARNER
+                resulting = changed
+        free_seats = MEMBERS_MAX - len(configuration.members)
+        for index in range(min(free_seats, fault.joining + fault.learning)):
+            role = MemberRole.VOTER if index < fault.joining else MemberRole.LEARNER
             changes.append(self._new_member(role))
         if changes:
             self._queue.append(tuple(changes))
-            named = {one.node_id for one in changes if isinstance(one, ChangeRole)}
-            others = [one for one in settled.members if one.node_id not in named]
-            self._learners = [one for one in others if one.role is MemberRole.LEARNER]
+            role_changed_ids = {item.node_id for item in changes if isinstance(item, ChangeRole)}
+            others = [
+                item for item in configuration.members if item.node_id not in role_changed_ids
+            ]
+            self._learners = [item for item in others if item.role is MemberRole.LEARNER]
 
     def request_invalid_change(self, impossible: Impossible) -> None:
-        """Ask the leader for invalid changes of members, and check that the leader refuses each."""
+        """Request invalid membership changes, and check that the leader refuses each of them."""
         leader = self._cluster.leader
         if leader is not None and leader.status.configuration.members:
             for changes in _impossible_changes(leader.status.configuration, impossible):
@@ -142,11 +153,13 @@ class NodeOperator(Operator[Host]):
     def attempt_needless_recovery(self, host: Host) -> None:
         process, name = host.live_process, str(host.node_id)
         if process is None or process.processor.is_deferring or host.is_corrupt:
-            return  # it may lose its leader before it is told, and be all that is left
+            return  # it might lose its leader before handling the request, and be the only survivor
         if process.status.leader is not None:
-            self._request_recovery(name, [one for one in _survivor_of(host).members if one != name])
+            self._request_recovery(
+                name, [member for member in _survivor_of(host).members if member != name]
+            )
 
-    # --- changes -------------------------------------------------------------------------
+    # --- Membership changes ---
 
     def _add_blank_node(self) -> None:
         self._queue.append((self._new_member(MemberRole.JOINING),))
@@ -155,10 +168,11 @@ class NodeOperator(Operator[Host]):
         self._queue.append((RemoveMember(machine.node_id),))
 
     def _replace_disk(self, machine: Host, *, at_once: bool) -> None:
+        """Wipe a host, and queue the changes that replace its node with an empty one."""
         self._cluster.wipe(machine)
         role = MemberRole.VOTER if at_once else MemberRole.JOINING
-        leaves, joins = RemoveMember(machine.node_id), self._new_member(role, machine.name)
-        replacement: list[Changes] = [(leaves, joins)] if at_once else [(leaves,), (joins,)]
+        removal, addition = RemoveMember(machine.node_id), self._new_member(role, machine.name)
+        replacement: list[Changes] = [(removal, addition)] if at_once else [(removal,), (addition,)]
         self._queue += replacement
         self._replacements += len(replacement)
 
@@ -169,40 +183,44 @@ class NodeOperator(Operator[Host]):
             self._replace_disk(host, at_once=False)
 
     def _new_member(self, role: MemberRole, name: str | None = None) -> AddMember:
+        """Start an empty host, and return the change that adds it to the cluster."""
         host = self._cluster.add_blank_host(name)
         return AddMember(make_member(host.node_id, host.name, role))
 
     def _candidate_changes(
-        self, fault: Reshape, pick: VictimResolver, settled: Configuration
+        self, fault: Reshape, resolve_victim: VictimResolver, configuration: Configuration
     ) -> Iterator[tuple[NodeId, ConfigurationChange]]:
-        def members(victims: Iterable[Victim]) -> Iterator[Member]:
-            hosts = [host for victim in victims if (host := pick(victim)) is not None]
-            return filter(None, (settled.member(host.node_id) for host in hosts))
+        """Yield each change that `fault` makes to an existing member, with that member's ID."""
 
-        for each in members(fault.leaving):
-            yield each.node_id, RemoveMember(each.node_id)
-        for each in members(fault.demoted):
-            if each.role is MemberRole.JOINING:
-                continue  # it has a vote once it has caught up, and no sooner
-            role = MemberRole.LEARNER if each.is_voter else MemberRole.VOTER
-            yield each.node_id, ChangeRole(each.node_id, role)
+        def members(victims: Iterable[Victim]) -> Iterator[Member]:
+            hosts = [host for victim in victims if (host := resolve_victim(victim)) is not None]
+            return filter(None, (configuration.member(host.node_id) for host in hosts))
+
+        for member in members(fault.leaving):
+            yield member.node_id, RemoveMember(member.node_id)
+        for member in members(fault.demoted):
+            if member.role is MemberRole.JOINING:
+                continue  # it may only become a voter by catching up
+            role = MemberRole.LEARNER if member.is_voter else MemberRole.VOTER
+            yield member.node_id, ChangeRole(member.node_id, role)
         for victim, priority in fault.priorities:
-            for each in members([victim]):
-                yield each.node_id, ChangePriority(each.node_id, priority)
-        for each in members(fault.moving):
+            for member in members([victim]):
+                yield member.node_id, ChangePriority(member.node_id, priority)
+        for member in members(fault.moving):
             self._address_change_count += 1
-            address = f"elsewhere:{each.node_id}:{self._address_change_count}"
-            yield each.node_id, ChangeAddress(each.node_id, address)
+            address = f"elsewhere:{member.node_id}:{self._address_change_count}"
+            yield member.node_id, ChangeAddress(member.node_id, address)
 
     def _run_change_round(self) -> None:
+        """Finish the oldest queued change if it is committed; otherwise request it again."""
         self._cluster.scheduler.after(self._round_us, self._run_change_round)
         leader = self._cluster.leader
         if not self._queue or leader is None or self.has_lost_quorum:
             return
         changes, committed = self._queue[0], leader.status.committed_configuration
-        # Until a joint configuration is left, those that are to leave have a vote (§4.3).
-        is_left = leader.status.is_ready and not committed.is_joint
-        if is_left and all(_reflects_change(committed, change) for change in changes):
+        # The members being removed still vote until the joint configuration ends (§4.3).
+        is_stable = leader.status.is_ready and not committed.is_joint
+        if is_stable and all(_reflects_change(committed, change) for change in changes):
             self._queue.popleft()
             self._on_changes_committed(changes, committed)
         elif not self._pending_changes:
@@ -210,13 +228,15 @@ class NodeOperator(Operator[Host]):
             leader.request(
                 ChangeRequested(request_id, changes), {request_id: self._on_change_outcome}
             )
-            read_id = self._cluster.new_request_id()  # a change is brief: few clients would meet it
+            # Changes are brief, so client reads rarely overlap one.
+            read_id = self._cluster.new_request_id()
             leader.request(ReadRequested(read_id), {read_id: lambda _: None})
 
     def _on_change_outcome(self, _: Outcome | None) -> None:
         self._pending_changes = ()
 
     def _on_changes_committed(self, changes: Changes, committed: Configuration) -> None:
+        """Check that no learner was promoted by accident, and schedule removed nodes to stop."""
         while self._learners:
             if committed.is_voter((learner := self._learners.pop()).node_id):
                 raise PropertyViolated(
@@ -232,17 +252,20 @@ class NodeOperator(Operator[Host]):
         self._cluster.scheduler.after(later_us, self._retire, node_id)
 
     def _retire(self, node_id: NodeId) -> None:
-        """Unless it is a member again: a survivor that lacks its removal may be all there is."""
+        """Stop a removed node permanently, or try later if it may be a member again.
+
+        It can be a member again after a forced recovery by a survivor that lacked the removal.
+        """
         leader, host = self._cluster.leader, self._cluster.host_of(node_id)
         if leader is None or leader.status.configuration.member(node_id) is not None:
             self._retire_later(node_id)
         elif host is not None and not host.is_gone:
             self._cluster.retire(host)
 
-    # --- a quorum that is lost -----------------------------------------------------------
+    # --- Recovering from a lost quorum ---
 
     def _destroy_node(self, node_id: NodeId) -> None:
-        self._queue.clear()  # it is about members that may be gone
+        self._queue.clear()  # the queued changes may refer to destroyed members
         self._replacements, self._learners = 0, []
         host = self._cluster.host_of(node_id)
         assert host is not None, "every node has a host"
@@ -256,13 +279,16 @@ class NodeOperator(Operator[Host]):
             )
 
     def _request_recovery(self, name: str, lost: Sequence[str]) -> None:
+        """Make node `name` force a configuration without the `lost` members."""
         process = self._cluster.process_of(NodeId(int(name)))
         if process is None:
             return
-        # As `RAFT RECOVER` does.
-        asked = {process.node_id, *(m.node_id for m in process.status.configuration.everyone)}
+        # Choose the survivors in the same way as `RAFT RECOVER`.
+        known_ids = {process.node_id, *(m.node_id for m in process.status.configuration.everyone)}
         possible = process.status.possible_members
-        survivors = tuple(each for each in possible if each in asked and str(each) not in lost)
+        survivors = tuple(
+            node_id for node_id in possible if node_id in known_ids and str(node_id) not in lost
+        )
         request_id = self._cluster.new_request_id()
         self._pending_recoveries += 1
         process.request(
@@ -275,29 +301,33 @@ class NodeOperator(Operator[Host]):
             self._cluster.checker_set.coverage.record(CoveragePoint.FORCING_REFUSED)
 
     def _restore_cluster_size(self) -> None:
-        """Members that are gone are removed: perhaps nothing was forced. Others join."""
+        """Remove destroyed members, and add empty nodes up to `VOTERS_MIN`.
+
+        Destroyed nodes are still members if the cluster recovered without a forced configuration.
+        """
         leader = self._cluster.leader
         members = () if leader is None else leader.status.configuration.members
-        gone = [each.node_id for each in members if each.node_id not in self._intact_node_ids]
+        gone = [member.node_id for member in members if member.node_id not in self._intact_node_ids]
         for node_id in gone:
             self._queue.append((RemoveMember(node_id),))
         for _ in range(len(members) - len(gone), VOTERS_MIN):
             self._add_blank_node()
 
 
-def _impossible_changes(now: Configuration, impossible: Impossible) -> Sequence[Changes]:
-    first, last, nobody = now.members[0], now.members[-1], NodeId(0)
+def _impossible_changes(configuration: Configuration, impossible: Impossible) -> Sequence[Changes]:
+    """Return changes to `configuration` that are invalid in the way that `impossible` names."""
+    first, last, unknown_id = configuration.members[0], configuration.members[-1], NodeId(0)
     match impossible:
         case Impossible.NO_VOTERS:
-            return [tuple(RemoveMember(voter) for voter in now.voters)]
+            return [tuple(RemoveMember(voter) for voter in configuration.voters)]
         case Impossible.NOBODY_TO_LEAD:
-            return [tuple(ChangePriority(voter, 0) for voter in now.voters)]
+            return [tuple(ChangePriority(voter, 0) for voter in configuration.voters)]
         case Impossible.NAME_TAKEN:
-            return [(AddMember(make_member(nobody, first.name)),)]
+            return [(AddMember(make_member(unknown_id, first.name)),)]
         case Impossible.NO_SUCH_MEMBER:
-            return [(RemoveMember(nobody),), (ChangeRole(nobody, MemberRole.LEARNER),)]
+            return [(RemoveMember(unknown_id),), (ChangeRole(unknown_id, MemberRole.LEARNER),)]
         case Impossible.ADDRESS_TAKEN:
-            newcomer = attrs.evolve(make_member(nobody, "nobody"), address=last.address)
+            newcomer = attrs.evolve(make_member(unknown_id, "nobody"), address=last.address)
             return [(AddMember(newcomer),)]
         case Impossible.LEASE_TOO_LONG:
             return [(ChangeLease(LEASE_MAX_US + 1),)]
@@ -309,17 +339,18 @@ def _expect_refusal(outcome: Outcome | None) -> None:
 
 
 def _survivor_of(host: Host) -> Survivor:
-    """What the operator can learn of it. Its members are those that it knows, if it may be one."""
+    """Return a host's status for a forced recovery; it lists no members if it is not one."""
     process, name = host.live_process, str(host.node_id)
     if process is None:
         return Survivor(name, host.durable_state.last, 0, ())
     status = process.status
-    known = {name, *(str(each.node_id) for each in status.configuration.everyone)}
+    known = {name, *(str(member.node_id) for member in status.configuration.everyone)}
     members = sorted(known) if host.node_id in status.possible_members else ()
     return Survivor(name, process.memory_log.last, status.commit_index, tuple(members))
 
 
 def _reflects_change(committed: Configuration, change: ConfigurationChange) -> bool:
+    """Return whether the `committed` configuration already includes `change`."""
     if isinstance(change, AddMember):
         return committed.member(change.member.node_id) is not None
     changed = committed.with_change(change)

@@ -1,7 +1,8 @@
-"""A node in one of its lives: from its start to the crash that ends it.
+"""One incarnation of a Raft node, from its start until it crashes.
 
-It tells a `leto.raft.Node` what happens, performs what that orders, and lets the checkers see both.
-Beside it stands its state machine: what the node orders of that, and when it is done.
+`Process` passes events to a `leto.raft.Node`, performs the actions that the node returns, and
+reports both to the checkers. `MachineRunner` performs the state machine's actions with simulated
+delays.
 """
 
 import zlib
@@ -43,57 +44,61 @@ from leto_sim.world.time import NEVER, Clock, Processor
 if TYPE_CHECKING:
     from leto_sim.node_level.cluster import Cluster
 
-BACKLOG_MAX = 2_000  # messages that wait for a process, as in a socket's buffer
+BACKLOG_MAX = 2_000  # messages queued for a busy process, like a socket buffer
 CORE_ASSERTIONS_HOLD = "the core keeps its own invariants"
 ONE_AT_A_TIME: Final = "the state machine does one thing at a time"
 
 Trap: TypeAlias = tuple[str, Callable[[], None]]
-"""The name of a message, and what is to be done as soon as one has been sent."""
+"""The name of a message type, and a callback for when such a message is sent."""
 OutcomeListener: TypeAlias = Callable[[act.Outcome | None], None]
-"""Is told a request's outcome, or None if the process ended before it was known."""
+"""A callback for a request's outcome. It gets None if the process ends before there is one."""
 
 
 def ignore_outcome(_: act.Outcome | None) -> None:
-    """Listens where the outcome does not matter."""
+    """Discard an outcome; this is the listener for requests whose result does not matter."""
 
 
 class Process:
+    """The driver of one `Node`, with a simulated clock, timer, disk and state machine."""
+
     def __init__(
-        self, world: "Cluster", name: str, restored: Restored, durable_state: DurableState
+        self, cluster: "Cluster", name: str, restored: Restored, durable_state: DurableState
     ) -> None:
-        names, scenario = (restored.node_id, restored.incarnation), world.scenario
+        identity, scenario = (restored.node_id, restored.incarnation), cluster.scenario
         self.name = name
         self.node_id = restored.node_id
         self.durable_state = durable_state
         self.memory_log = LogImage(durable_state.log.before_log, durable_state.log.entries)
         self.disk = Disk(
             durable_state,
-            world.scheduler,
-            Draws(world.seed, "disk", *names),
-            world.disk_speed,
+            cluster.scheduler,
+            Draws(cluster.seed, "disk", *identity),
+            cluster.disk_speed,
             on_durable=self._on_durable,
             on_written=lambda seq: self.deliver(Written(seq)),
             on_failed=lambda: self.deliver(WriteFailed("simulated")),
         )
-        dice = stream(world.seed, "node", *names)
-        self.node = Node(scenario.config, restored, dice, traced=world.journal.is_traced)
+        rng = stream(cluster.seed, "node", *identity)
+        self.node = Node(scenario.config, restored, rng, traced=cluster.journal.is_traced)
         self.status = self.node.status
         self.has_ended = False
-        self.machine_runner = MachineRunner(self, world, Draws(world.seed, "machine", *names))
-        self._world = world
-        self._scheduler, self._checkers, self._journal = (
-            world.scheduler,
-            world.checker_set,
-            world.journal,
+        self.machine_runner = MachineRunner(
+            self, cluster, Draws(cluster.seed, "machine", *identity)
         )
-        self._send_listeners = world.checker_set.send_listeners
-        self._transmit, self._traps = world.network.send, world.traps
-        self._digest_key = b"%d.%d" % names
-        self.clock = Clock.draw(stream(world.seed, "clock", *names), scenario.clock_drift)
+        self._world = cluster
+        self._scheduler, self._checkers, self._journal = (
+            cluster.scheduler,
+            cluster.checker_set,
+            cluster.journal,
+        )
+        self._send_listeners = cluster.checker_set.send_listeners
+        self._transmit, self._traps = cluster.network.send, cluster.traps
+        self._digest_key = b"%d.%d" % identity
+        self.clock = Clock.draw(stream(cluster.seed, "clock", *identity), scenario.clock_drift)
         self._timer_at: Micros | None = None
-        self._armed_for: Micros | None = None  # the timer's time by the node's own clock
+        self._armed_for: Micros | None = None  # the timer's deadline by the node's own clock
         self._listeners: dict[RequestId, OutcomeListener] = {}
-        self._steps: list[str] = []  # done at the event that is being handled
+        self._steps: list[str] = []  # trace lines of the event being handled
         self._action_handlers: dict[type[act.Action], Callable[..., None]] = {
             act.Write: self._write,
             act.Send: self._send,
@@ -108,10 +113,10 @@ class Process:
             act.FailStop: lambda _: self.end(),
             act.Trace: self._record_step,
         }
-        self._dispatch = self._handle_traced if world.journal.is_traced else self._handle
-        self.processor = Processor(world.scheduler, self._dispatch)
+        self._dispatch = self._handle_traced if cluster.journal.is_traced else self._handle
+        self.processor = Processor(cluster.scheduler, self._dispatch)
         self._checkers.on_node_started(self)
-        self._checkers.attach_clock(self, self.clock, lambda: world.scheduler.now)
+        self._checkers.attach_clock(self, self.clock, lambda: cluster.scheduler.now)
         self._arm_timer()
 
     @property
@@ -119,7 +124,7 @@ class Process:
         return self.machine_runner.machine
 
     def request(self, event: RequestEvent, listeners: dict[RequestId, OutcomeListener]) -> None:
-        """A client asks the node for something; each listener is told one outcome."""
+        """Submit a client's request event. Each listener is called once with its outcome."""
         assert not self.has_ended, "a process that is over cannot be asked"
         self._checkers.on_request(self, event)
         self._listeners.update(listeners)
@@ -129,6 +134,7 @@ class Process:
         self.deliver(MessageReceived(sender, message))
 
     def deliver(self, event: Event) -> None:
+        """Handle an event now, or queue it if the process is paused or busy."""
         if self.has_ended:
             return
         if not self.processor.is_deferring:
@@ -136,8 +142,8 @@ class Process:
             return
         waiting = self.processor.waiting
         is_full = type(event) is MessageReceived and len(waiting) >= BACKLOG_MAX
-        is_known = type(event) is TimerFired and event in waiting  # once is enough
-        if not (is_full or is_known):
+        is_duplicate = type(event) is TimerFired and event in waiting  # one is enough
+        if not (is_full or is_duplicate):
             self.processor.defer(event)
 
     def pause(self) -> None:
@@ -160,6 +166,7 @@ class Process:
             self._arm_timer()
 
     def end(self) -> None:
+        """End the process as by a power cut, and call the listeners of open requests with None."""
         if self.has_ended:
             return
         self.has_ended = True
@@ -176,32 +183,33 @@ class Process:
         try:
             self._handle(event)
         except PropertyViolated:
-            self._journal.halt_at = None  # this ends the run already
+            self._journal.halt_at = None  # the violation ends the run anyway
             self._trace(text)
             raise
         self._trace(text)
 
     def _handle(self, event: Event) -> None:
+        """Pass an event to the node, perform the resulting actions, and run the checkers."""
         now, node = self._scheduler.now, self.node
         self._journal.record_event(self._digest_key, canonical(event))
-        shown = self.clock.reading_at(now)
+        local_now = self.clock.reading_at(now)
         if type(event) is MessageReceived or type(event) is ConfigurationForced:
             self._checkers.before_event(self, event)
         try:
-            actions = node.handle(event, shown)
-        except Exception as mistake:
-            what = describe_exception(mistake)
-            raise PropertyViolated(CORE_ASSERTIONS_HOLD, what, node=self.name) from mistake
+            actions = node.handle(event, local_now)
+        except Exception as error:
+            message = describe_exception(error)
+            raise PropertyViolated(CORE_ASSERTIONS_HOLD, message, node=self.name) from error
         if actions:
-            performers = self._action_handlers
+            handlers = self._action_handlers
             for action in actions:
-                performers[type(action)](action)
+                handlers[type(action)](action)
             if self.has_ended:
                 return
         self._checkers.check_state_change(self)
-        self._checkers.after_event(self, event, shown)
+        self._checkers.after_event(self, event, local_now)
         deadline, armed_for = node.deadline, self._armed_for
-        # Most deadlines are put off in time: a timer that fires too early is armed again.
+        # Most deadlines get postponed. Leave the timer alone then: it re-arms if it fires early.
         if deadline is not None and (armed_for is None or deadline < armed_for):
             self._arm_timer()
 
@@ -213,26 +221,28 @@ class Process:
         self._steps.append(describe(trace.record, self._world.name_of))
 
     def _arm_timer(self) -> None:
+        """Schedule the timer for the node's deadline, unless it is already set to fire by then."""
         deadline = self.node.deadline
         if deadline is None or (self._armed_for is not None and deadline >= self._armed_for):
             return
-        due = self.clock.world_time_of(deadline)
-        if due >= NEVER:
-            return  # the clock stands still
+        fires_at = self.clock.world_time_of(deadline)
+        if fires_at >= NEVER:
+            return  # the node's clock is stopped
         self._armed_for = deadline
-        self._timer_at = max(due, self._scheduler.now)
+        self._timer_at = max(fires_at, self._scheduler.now)
         self._scheduler.at(self._timer_at, self._on_timer, self._timer_at)
 
-    def _on_timer(self, armed_for: Micros) -> None:
-        if self.has_ended or armed_for != self._timer_at:
+    def _on_timer(self, scheduled_at: Micros) -> None:
+        """Deliver `TimerFired` if the node's deadline has passed; ignore a superseded timer."""
+        if self.has_ended or scheduled_at != self._timer_at:
             return
         self._timer_at = self._armed_for = None
         if self.processor.is_paused:
-            return  # `resume` arms it again
+            return  # `resume` re-arms the timer
         deadline = self.node.deadline
         if deadline is not None and deadline <= self.clock.reading_at(self._scheduler.now):
             self.deliver(TimerFired())
-        else:  # it was put off meanwhile
+        else:  # the deadline was postponed
             self._arm_timer()
 
     def _write(self, write: act.Write) -> None:
@@ -268,31 +278,37 @@ class Process:
 
 
 class MachineRunner:
-    def __init__(self, process: "Process", world: "Cluster", draws: Draws) -> None:
-        parts, scenario = world.system, world.scenario
-        self.machine: StateMachine = parts.machine()
-        self.index: Index = 0  # as of which the machine is
-        self.slowed_by_us: Micros = 0  # each order, by a slow processor; written by the process
-        self.chunks_to_corrupt = 0  # the next ones that are read; written by the nemesis
-        self._process, self._checkers, self._scheduler = process, world.checker_set, world.scheduler
-        self._command_offset = parts.workload.header_bytes
-        self._compares_every_content = parts.compares_every_content
+    """A node's state machine, whose actions complete asynchronously after random delays."""
+
+    def __init__(self, process: "Process", cluster: "Cluster", draws: Draws) -> None:
+        system, scenario = cluster.system, cluster.scenario
+        self.machine: StateMachine = system.machine()
+        self.index: Index = 0  # the last applied log index
+        self.slowed_by_us: Micros = 0  # extra time for each job; set by the process
+        self.chunks_to_corrupt = 0  # how many of the next chunks read; set by the nemesis
+        self._process, self._checkers, self._scheduler = (
+            process,
+            cluster.checker_set,
+            cluster.scheduler,
+        )
+        self._command_offset = system.workload.header_bytes
+        self._compares_every_content = system.compares_every_content
         self._draws = draws
-        self._journal = world.journal
+        self._journal = cluster.journal
         self._journal.restored_at_event.pop(process.name, None)
         self._mean_us, self._snapshot_us = scenario.machine_us, scenario.snapshot_us
         self.results: dict[Index, bytes] = {}
-        self._is_busy = False  # with entries or with a restoration that were ordered
-        self.trap: Callable[[], None] | None = None  # for its next work; set by the nemesis
+        self._is_busy = False  # applying entries or restoring a snapshot
+        self.trap: Callable[[], None] | None = None  # called at the next job; set by the nemesis
         self._job_count = 0
         self._free_at: Micros = 0
         self._stalled_until: Micros = 0
-        self._stalled_jobs: list[Callable[[], None]] = []  # what was ordered since
+        self._stalled_jobs: list[Callable[[], None]] = []  # jobs submitted during a stall
 
-    # --- what the nemesis does to it --------------------------------------------------------
+    # --- Faults ---
 
     def stall_until(self, time_us: Micros) -> None:
-        """Nothing that is ordered from now on is applied or restored before that time, or `heal`."""
+        """Delay all new apply and restore jobs until `time_us`, or until `heal` is called."""
         self._stalled_until = max(self._stalled_until, time_us)
         self._scheduler.at(time_us, self._call_if_alive, self._resume)
 
@@ -300,43 +316,45 @@ class MachineRunner:
         self._stalled_until = 0
         self._resume()
 
-    # --- what the node orders ---------------------------------------------------------------
+    # --- The node's actions ---
 
-    def apply(self, order: act.Apply) -> None:
+    def apply(self, action: act.Apply) -> None:
         self._begin_job("entries to be applied")
-        self._enqueue(partial(self._apply, order.entries))
+        self._enqueue(partial(self._apply, action.entries))
 
-    def restore(self, order: act.RestoreSnapshot) -> None:
+    def restore(self, action: act.RestoreSnapshot) -> None:
         self._begin_job("a snapshot to be restored")
-        self._enqueue(partial(self._restore, order))
+        self._enqueue(partial(self._restore, action))
 
-    def take_snapshot(self, order: act.TakeSnapshot) -> None:
+    def take_snapshot(self, action: act.TakeSnapshot) -> None:
+        """Capture and check the machine's content now, and store it after a delay."""
         self._check_idle("a snapshot")
         content = self._snapshot()
-        self._checkers.safety.check_content(self._process, order.last_included.index, content)
+        self._checkers.safety.check_content(self._process, action.last_included.index, content)
         self._schedule(
-            partial(self._store_snapshot, order.last_included, content), self._snapshot_us
+            partial(self._store_snapshot, action.last_included, content), self._snapshot_us
         )
 
     def read_chunk(self, order: act.ReadSnapshotChunk) -> None:
-        is_slow = order.transfer % 2 and not order.offset  # the file is not in the cache
+        is_slow = order.transfer % 2 and not order.offset  # simulates a page cache miss
         self._schedule(partial(self._read_chunk, order), self._snapshot_us if is_slow else 0)
 
-    def read_entries(self, order: act.ReadEntries) -> None:
-        self._schedule(partial(self._read_entries, order))
+    def read_entries(self, action: act.ReadEntries) -> None:
+        self._schedule(partial(self._read_entries, action))
 
-    def _begin_job(self, what: str) -> None:
-        """Something is ordered that takes its time: until it is done the content is in between."""
-        self._check_idle(what)
+    def _begin_job(self, description: str) -> None:
+        """Mark the machine as busy with an apply or restore job, and trigger any trap."""
+        self._check_idle(description)
         self._is_busy = True
         trap, self.trap = self.trap, None
         if trap is not None:
             trap()
 
-    def _check_idle(self, what: str) -> None:
+    def _check_idle(self, description: str) -> None:
+        """Raise a violation if the node requests new work while the machine is busy."""
         if self._is_busy:
-            what = f"orders {what} before what it ordered last is done"
-            raise node_violation(ONE_AT_A_TIME, self._process, what)
+            description = f"orders {description} before what it ordered last is done"
+            raise node_violation(ONE_AT_A_TIME, self._process, description)
 
     def _apply(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
@@ -354,9 +372,9 @@ class MachineRunner:
         content = self._snapshot() if self._compares_every_content else None
         self._checkers.determinism.check_result(self._process, index, command, result, content)
 
-    def _restore(self, order: act.RestoreSnapshot) -> None:
-        content = self._process.durable_state.snapshot_content(order.snapshot)
-        last_included = order.snapshot.last_included
+    def _restore(self, action: act.RestoreSnapshot) -> None:
+        content = self._process.durable_state.snapshot_content(action.snapshot)
+        last_included = action.snapshot.last_included
         self._journal.on_restored(self._process.name)
         is_compared = self._compares_every_content
         restore_checked(self._process.name, self.machine, content, is_compared=is_compared)
@@ -374,44 +392,47 @@ class MachineRunner:
         taken = SnapshotTaken(last_included=last, size_bytes=len(content), checksum=checksum)
         self._process.deliver(taken)
 
-    def _read_chunk(self, order: act.ReadSnapshotChunk) -> None:
+    def _read_chunk(self, action: act.ReadSnapshotChunk) -> None:
         durable_state = self._process.durable_state
         data = durable_state.read_snapshot_chunk(
-            order.last_included, order.offset, order.size_bytes
+            action.last_included, action.offset, action.size_bytes
         )
         if self.chunks_to_corrupt and data:
             self.chunks_to_corrupt -= 1
             data = bytes((data[0] ^ 1,)) + data[1:]
-        chunk = SnapshotChunkRead(transfer=order.transfer, offset=order.offset, data=data)
+        chunk = SnapshotChunkRead(transfer=action.transfer, offset=action.offset, data=data)
         self._process.deliver(chunk)
 
-    def _read_entries(self, order: act.ReadEntries) -> None:
-        entries = self._process.durable_state.read_entries(order.first, order.last_index)
+    def _read_entries(self, action: act.ReadEntries) -> None:
+        entries = self._process.durable_state.read_entries(action.first, action.last_index)
         self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
-        count = 1 + order.read % len(entries)  # a driver need not read all of them
-        self._process.deliver(EntriesRead(order.read, entries[:count]))
+        count = 1 + action.read % len(entries)  # a driver may return only a prefix
+        self._process.deliver(EntriesRead(action.read, entries[:count]))
 
-    def _enqueue(self, perform: Callable[[], None]) -> None:
+    def _enqueue(self, job: Callable[[], None]) -> None:
+        """Schedule a job to run after all earlier ones, or keep it until a stall ends."""
         if self._scheduler.now < self._stalled_until:
-            self._stalled_jobs.append(perform)
+            self._stalled_jobs.append(job)
             return
         self._free_at = max(self._free_at, self._scheduler.now) + self._draw_delay_us()
-        self._scheduler.at(self._free_at, self._call_if_alive, perform)
+        self._scheduler.at(self._free_at, self._call_if_alive, job)
 
-    def _schedule(self, perform: Callable[[], None], longer_us: Micros = 0) -> None:
-        self._scheduler.after(self._draw_delay_us(longer_us), self._call_if_alive, perform)
+    def _schedule(self, job: Callable[[], None], extra_us: Micros = 0) -> None:
+        """Schedule a job that is independent of the queue, with `extra_us` more mean delay."""
+        self._scheduler.after(self._draw_delay_us(extra_us), self._call_if_alive, job)
 
     def _resume(self) -> None:
+        """Enqueue the stalled jobs if the stall has ended."""
         if self._scheduler.now >= self._stalled_until:
-            held, self._stalled_jobs = self._stalled_jobs, []
-            for perform in held:
-                self._enqueue(perform)
+            jobs, self._stalled_jobs = self._stalled_jobs, []
+            for job in jobs:
+                self._enqueue(job)
 
-    def _call_if_alive(self, perform: Callable[[], None]) -> None:
+    def _call_if_alive(self, job: Callable[[], None]) -> None:
         if not self._process.has_ended:
-            perform()
+            job()
 
-    def _draw_delay_us(self, longer_us: Micros = 0) -> Micros:
+    def _draw_delay_us(self, extra_us: Micros = 0) -> Micros:
         self._job_count += 1
-        job_us = exponential_us(self._mean_us + longer_us, self._draws.roll(self._job_count)[0])
+        job_us = exponential_us(self._mean_us + extra_us, self._draws.roll(self._job_count)[0])
         return job_us + self.slowed_by_us

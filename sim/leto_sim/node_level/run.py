@@ -1,4 +1,4 @@
-"""A run at node level: what its machines, clients and histories are (`leto_sim.run`)."""
+"""A node-level run and its clients. See `leto_sim.run` for the phases of a run."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -31,30 +31,31 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
 _NO_CLIENTS: Final = ClientProfile(clients=0)
-_ELECTIONS_TO_RECOVER: Final = 30  # election timeouts: many, since the settings are extreme
-_CLIENT_TIMEOUTS_TO_RECOVER: Final = (
-    3  # whole patiences of theirs, spent on a node that says nothing
-)
-_SNAPSHOT_TIME_FACTOR: Final = 15  # times the mean: one in three million takes longer to be written
-_HEALTHY_EVENTS_MAX: Final = 1_500  # in which a cluster has to prove healthy
+_ELECTIONS_TO_RECOVER: Final = 30  # in election timeouts; generous, because settings are extreme
+_CLIENT_TIMEOUTS_TO_RECOVER: Final = 3  # client timeouts that may be wasted on an unresponsive node
+_SNAPSHOT_TIME_FACTOR: Final = 15  # times the mean; only one snapshot in three million takes longer
+_HEALTHY_EVENTS_MAX: Final = 1_500  # events for which the cluster's stability is observed
 
 
 class Client(clients.Client[Process, NodeId]):
-    def __init__(self, cluster: Cluster, number: int, history: list[HistoryEntry]) -> None:
-        name, rng = f"c{number + 1}", stream(cluster.seed, "client", number)
-        workload, habits = cluster.system.workload, cluster.scenario.habits
-        super().__init__(name, cluster.scheduler, workload, habits, rng, history)
+    """A simulated client that passes proposals and reads directly to a node's process."""
+
+    def __init__(self, cluster: Cluster, client_index: int, history: list[HistoryEntry]) -> None:
+        name, rng = f"c{client_index + 1}", stream(cluster.seed, "client", client_index)
+        workload, profile = cluster.system.workload, cluster.scenario.habits
+        super().__init__(name, cluster.scheduler, workload, profile, rng, history)
         self._cluster = cluster
         self._stale_policies = {ReadPolicy.STALE}
-        if cluster.scenario.breaks_clock_bound:  # clocks err more than leases allow
+        if cluster.scenario.breaks_clock_bound:  # clock errors exceed what leases tolerate
             self._stale_policies.add(ReadPolicy.LEASE)
         self.schedule_next()
 
     def _choose_node(self, requests: Sequence[OpenRequest]) -> Process | None:
+        """Choose the known leader or a random live node; return None if all nodes are down."""
         alive = self._cluster.live_processes
         if not alive:
             return None
-        # Any node may be asked to read; to ask an old leader puts it to the test.
+        # Reads may go to any node, which tests that a deposed leader does not serve them.
         wants_leader = not requests[0].is_read or self._rng.random() < self._profile.loyalty
         if self._leader is not None and wants_leader:
             leader = self._cluster.process_of(self._leader)
@@ -63,57 +64,61 @@ class Client(clients.Client[Process, NodeId]):
         return self._rng.choice(alive)
 
     def _send(self, node: Process, requests: Sequence[OpenRequest]) -> None:
+        """Propose all writes as one batch, then submit each read."""
         proposals: list[Proposal] = []
         listeners: dict[int, OutcomeListener] = {}
-        for one in requests:
-            if not one.is_read:
-                number = one.attempt_id = self._cluster.new_request_id()
-                proposals.append(Proposal(number, self._encode(one, number)))
-                listeners[number] = partial(self._on_outcome, one, number, node)
+        for request in requests:
+            if not request.is_read:
+                request_id = request.attempt_id = self._cluster.new_request_id()
+                proposals.append(Proposal(request_id, self._encode(request, request_id)))
+                listeners[request_id] = partial(self._on_outcome, request, request_id, node)
         if proposals:
             node.request(CommandsProposed(tuple(proposals)), listeners)
-        for one in requests:
-            if one.is_read:
-                number = one.attempt_id = self._cluster.new_request_id()
-                listener = partial(self._on_outcome, one, number, node)
-                node.request(ReadRequested(number, self._draw_policy()), {number: listener})
+        for request in requests:
+            if request.is_read:
+                request_id = request.attempt_id = self._cluster.new_request_id()
+                listener = partial(self._on_outcome, request, request_id, node)
+                node.request(ReadRequested(request_id, self._draw_policy()), {request_id: listener})
 
     def _draw_policy(self) -> ReadPolicy:
-        chance = self._rng.random()
-        if chance < self._profile.lease_reads:
+        roll = self._rng.random()
+        if roll < self._profile.lease_reads:
             return ReadPolicy.LEASE
-        is_stale = chance >= 1 - self._profile.stale_reads
+        is_stale = roll >= 1 - self._profile.stale_reads
         return ReadPolicy.STALE if is_stale else ReadPolicy.INDEX
 
     def _on_outcome(
-        self, one: OpenRequest, number: int, process: Process, outcome: Outcome | None
+        self, request: OpenRequest, request_id: int, process: Process, outcome: Outcome | None
     ) -> None:
-        if one.is_settled:
-            return  # it lost its patience before
-        if number != one.attempt_id and not isinstance(outcome, Committed):
-            return  # it has asked again since
-        now, replica = self._scheduler.now, process.machine_runner
+        """Complete, retry or abandon a request, according to the outcome of one attempt."""
+        if request.is_settled:
+            return  # the client has already timed out
+        if request_id != request.attempt_id and not isinstance(outcome, Committed):
+            return  # a newer attempt is in flight
+        now, runner = self._scheduler.now, process.machine_runner
         match outcome:
             case Refused(leader=leader):
-                # A leader that refuses is asked no more: there may be another one by now.
+                # Forget a leader that refuses, because it may have been replaced.
                 self._leader = leader if leader != process.node_id else None
-                self._retry_later([one])
+                self._retry_later([request])
             case Committed(id=entry):
                 self._leader = process.node_id
-                self._settle(one, now, replica.results.get(entry.index), entry.index)
+                self._settle(request, now, runner.results.get(entry.index), entry.index)
             case Readable(policy=policy) if policy in self._stale_policies:
-                self._settle(one)  # as good as no answer, to the judge
-            case Readable() if isinstance(one.request, Query):
-                self._settle(one, now, one.request.answer(process.machine), replica.index)
-            case _ if one.is_read:
-                self._retry_later([one])
+                self._settle(request)  # may be stale, so the history records no result
+            case Readable() if isinstance(request.request, Query):
+                self._settle(request, now, request.request.answer(process.machine), runner.index)
+            case _ if request.is_read:
+                self._retry_later([request])
             case _:
-                self._give_up(one)
+                self._give_up(request)
 
 
 class NodeLevelRun(WorkloadRun):
+    """A simulation run of Raft cores with simulated clients."""
+
     level = "node"
-    _extensions_max = 20  # elections without end store something each
+    _extensions_max = 20  # high, because endless elections also keep writing to disk
 
     def __init__(
         self, scenario: Scenario, parts: SystemUnderTest = REGISTERS, *, traced: bool = False
@@ -127,63 +132,71 @@ class NodeLevelRun(WorkloadRun):
         super().__init__(self.cluster, parts, Nemesis(self.cluster, operator), operator)
         self.history: list[HistoryEntry] = []
         self._clients = [
-            Client(self.cluster, number, self.history) for number in range(scenario.habits.clients)
+            Client(self.cluster, client_index, self.history)
+            for client_index in range(scenario.habits.clients)
         ]
 
     def propose(self, name: str, command: bytes, on_result: Callable[[Answer], None]) -> None:
+        """Propose a command at the named node, and pass its result or failure to `on_result`."""
         process = self._process(name)
-        number = self.cluster.new_request_id()
+        request_id = self.cluster.new_request_id()
 
-        def settle(outcome: Outcome | None) -> None:
+        def on_outcome(outcome: Outcome | None) -> None:
             match outcome:
                 case Committed(id=entry):
                     on_result(process.machine_runner.results[entry.index])
                 case Refused(refusal=refusal, leader=leader):
-                    known = None if leader is None else self.cluster.name_of(leader)
-                    on_result(NotApplied(refusal.value, known))
+                    leader_name = None if leader is None else self.cluster.name_of(leader)
+                    on_result(NotApplied(refusal.value, leader_name))
                 case _:
                     on_result(MaybeApplied(f"{name} ended, or led no more"))
 
-        data = self.system.workload.encode(Propose(command), number)
-        process.request(CommandsProposed((Proposal(number, data),)), {number: settle})
+        data = self.system.workload.encode(Propose(command), request_id)
+        process.request(CommandsProposed((Proposal(request_id, data),)), {request_id: on_outcome})
 
     def read(self, name: str, on_result: Callable[[StateMachine | NotApplied], None]) -> None:
+        """Read at the named node; pass its state machine, or the failure, to `on_result`."""
         process = self._process(name)
-        number = self.cluster.new_request_id()
+        request_id = self.cluster.new_request_id()
 
-        def settle(outcome: Outcome | None) -> None:
+        def on_outcome(outcome: Outcome | None) -> None:
             is_readable = isinstance(outcome, Readable)
             refused = NotApplied(f"{name} cannot tell: {outcome}", None)
             on_result(process.machine if is_readable else refused)
 
-        process.request(ReadRequested(number), {number: settle})
+        process.request(ReadRequested(request_id), {request_id: on_outcome})
 
     def _process(self, name: str) -> Process:
         return next(process for process in self.cluster.live_processes if process.name == name)
 
     def _await_progress(self) -> None:
+        """Run until an entry beyond the leader's current log is committed."""
         ledger, leader = self.cluster.checker_set.ledger, self.cluster.leader
         proposed = ledger.last.index if leader is None else leader.status.last_log.index
         self.run_until(lambda: ledger.last.index > proposed, "nothing is committed")
 
     def _run_after_healing(self) -> None:
-        """Where members have changed, each leader now removes itself, while other members move."""
-        faults, operator = [one.fault for one in self.cluster.scenario.plan], self.operator
-        has_changed = any(isinstance(one, Reshape) for one in faults)
-        for number in range(len(self.cluster.live_processes) * has_changed):
+        """If the plan changed the membership, make each leader in turn remove itself.
+
+        Each removal is combined with an address change of another member.
+        """
+        faults, operator = [item.fault for item in self.cluster.scenario.plan], self.operator
+        has_changed = any(isinstance(item, Reshape) for item in faults)
+        for index in range(len(self.cluster.live_processes) * has_changed):
             self.run_until(
                 lambda: operator.is_idle and bool(operator.stable_configuration),
                 "members do not settle",
             )
-            self.nemesis.inject(Reshape(0, 0, (LEADER,), (), (), moving=(number,)))
+            self.nemesis.inject(Reshape(0, 0, (LEADER,), (), (), moving=(index,)))
 
     def _check_liveness(self) -> None:
+        """Check that the healed cluster keeps a stable leader and commits in time."""
         self.cluster.network.conditions = CALM_NETWORK
-        if not self._await_catch_up():  # a new member may have the whole log to apply
+        if not self._await_catch_up():  # a new member may have to apply the entire log
             return
         scenario = self.cluster.scenario
-        # Each of all entries that clients may ask for at once, synced and applied on its own; twice
-        # that and more, since these times are means, and some are far longer.
+        # Allow time to sync and apply, one by one, all entries that the clients may propose at
+        # once. More than double it, because these durations are means and some are far longer.
         sync_us = scenario.disk.sync_least_us + scenario.disk.sync_tail_us
         entry_us = scenario.machine_us + 2 * sync_us + 4 * MS
         slack_us = (2 * scenario.habits.clients * scenario.habits.burst_max + 20) * entry_us
@@ -195,6 +208,7 @@ class NodeLevelRun(WorkloadRun):
         )
 
     def _describe_blockers(self) -> Iterable[str]:
+        """Yield hints on why the cluster makes no progress, for the failure report."""
         requests, leader = self.cluster.checker_set.requests, self.cluster.leader
         yield from map(str, [*requests.open_requests.values()][:1])
         for (node_id, kind), last in requests.last_answers.items():

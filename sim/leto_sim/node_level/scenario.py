@@ -1,6 +1,6 @@
-"""What is strange about a run of cores: settings, weather, disks, clients and faults.
+"""The random settings of a node-level run: Raft configuration, network, disks and clients.
 
-All of it is drawn from a seed; the plan of faults is drawn in `leto_sim.nemesis.plan`.
+Everything is drawn from one seed. `leto_sim.nemesis.plan` draws the faults.
 """
 
 from random import Random
@@ -19,12 +19,12 @@ from leto_sim.scenario import AnyScenario, Choices, draw_config, draw_fields
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
-LEASE_DRIFT_MAX: Final = 0.1  # fastest clock against slowest: `leto.raft.leases` allows a ninth
+LEASE_DRIFT_MAX: Final = 0.1  # fastest against slowest clock; `leto.raft.leases` allows 1/9
 DRIFT_WITH_CLOCK_FAULTS: Final = (
-    0.05  # where clocks also jump and stop, by so much of a lease at once:
+    0.05  # the maximum if clocks also jump or stop, by up to CLOCK_FAULT_MAX of a lease
 )
 CLOCK_FAULT_MAX: Final = 0.04
-_PROFILE_CHOICES: Final[Choices] = {  # few keys, so that the clients meet
+_PROFILE_CHOICES: Final[Choices] = {  # few keys, so that clients conflict
     "clients": range(2, 6),
     "keys": (1, 2, 5, 20),
     "reads": (0.2, 0.5, 0.8),
@@ -35,7 +35,7 @@ _PROFILE_CHOICES: Final[Choices] = {  # few keys, so that the clients meet
     "stale_reads": (0.0, 0.0, 0.2),
     "loyalty": (0.3, 0.6, 0.95),
 }
-_NETWORK_CHOICES: Final[Choices] = {  # from a quiet switch to a bad line
+_NETWORK_CHOICES: Final[Choices] = {  # from a quiet LAN to a bad WAN link
     "delay_least_us": (50, 500, 3 * MS),
     "delay_tail_us": (50, MS, 10 * MS),
     "loss": (0.0, 0.01, 0.1),
@@ -54,31 +54,31 @@ _CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9)
 
 @attrs.frozen(kw_only=True)
 class Scenario(AnyScenario):
-    """All that a run is, but for the code."""
+    """The complete input of a node-level run. The same scenario always gives the same run."""
 
-    learners: int = 0  # so many of the nodes, the last ones
-    priorities: tuple[int, ...] = ()  # of the nodes, the first ones; the others have 1
+    learners: int = 0  # how many of the last nodes are learners
+    priorities: tuple[int, ...] = ()  # of the first nodes; the others have priority 1
     weather: NetworkConditions = CALM_NETWORK
     disk: DiskSpeed = attrs.field(factory=DiskSpeed)
-    machine_us: Micros = 100  # to apply, to read or write a snapshot, on average
-    snapshot_us: Micros = 0  # so much longer to write one, of much data
-    clock_drift: float = 0.0  # clocks run too fast or too slow by up to half of it
-    breaks_clock_bound: bool = False  # clocks err more than leases allow: lease reads may be old
-    lease_us: Micros = 0  # of the founding configuration
-    tells_deaths: bool = False  # whether nodes notice that a peer's process has died
-    heals_core_only: bool = False  # after the storm a quorum goes on before the rest is healed
+    machine_us: Micros = 100  # mean time to apply entries, or to read or write a snapshot
+    snapshot_us: Micros = 0  # extra time to write a snapshot, to simulate a large state
+    clock_drift: float = 0.0  # each clock is fast or slow by up to half of this fraction
+    breaks_clock_bound: bool = False  # clock errors exceed the lease bound; reads may be stale
+    lease_us: Micros = 0  # the lease duration in the initial configuration
+    tells_deaths: bool = False  # whether nodes are notified when a peer's process dies
+    heals_core_only: bool = False  # heal only a quorum first, and require it to make progress
     habits: ClientProfile = attrs.field(factory=ClientProfile)
     plan: tuple[PlannedFault, ...] = ()
 
 
 def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_000) -> Scenario:
-    """The scenario of that seed, of that many nodes or of as many as it draws."""
+    """Draw the scenario for a seed. Without `nodes`, the cluster size is random too."""
     rng = stream(seed, "scenario")
     size = rng.choice(_CLUSTER_SIZES)
     size = nodes if nodes is not None else size
-    config, habits = draw_config(rng), draw_fields(rng, ClientProfile, _PROFILE_CHOICES)
-    # Only one that is longer than an election timeout is ever all that keeps voters back.
-    lease_us = config.election_timeout_min_us * rng.choice((1, 2, 4)) if habits.lease_reads else 0
+    config, profile = draw_config(rng), draw_fields(rng, ClientProfile, _PROFILE_CHOICES)
+    # Only a lease longer than the election timeout can be the sole reason that a vote is denied.
+    lease_us = config.election_timeout_min_us * rng.choice((1, 2, 4)) if profile.lease_reads else 0
     breaks_clock_bound = bool(lease_us) and rng.randrange(4) == 0
     relies_on_clocks = lease_us > 0 and not breaks_clock_bound
     drifts = (
@@ -89,8 +89,8 @@ def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_0
     if relies_on_clocks:
         has_slack = clock_drift <= DRIFT_WITH_CLOCK_FAULTS
         clock_fault_max_us = int(lease_us * CLOCK_FAULT_MAX) if has_slack else 0
-    duration_us = _estimate_duration_us(events_max, size, config, habits)
-    stage = PlanBounds(
+    duration_us = _estimate_duration_us(events_max, size, config, profile)
+    bounds = PlanBounds(
         nodes=size,
         election_timeout_us=config.election_timeout_max_us,
         duration_us=duration_us,
@@ -109,28 +109,33 @@ def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_0
         weather=draw_fields(rng, NetworkConditions, _NETWORK_CHOICES),
         disk=draw_fields(rng, DiskSpeed, _DISK_CHOICES),
         machine_us=rng.choice((10, 100, 5 * MS, 20 * MS)),
-        # The log goes on meanwhile, and a leader's snapshot may come first.
+        # The log grows during a slow snapshot, and the leader's snapshot may arrive first.
         snapshot_us=rng.choice((0, 0, 0, 0, 0, 0, 50, 300, 1_000)) * MS,
         clock_drift=clock_drift,
         breaks_clock_bound=breaks_clock_bound,
         lease_us=lease_us,
         tells_deaths=rng.choice((False, True)),
         heals_core_only=rng.choice((False, True)),
-        habits=habits,
-        plan=draw_plan(stream(seed, "plan"), stage),
+        habits=profile,
+        plan=draw_plan(stream(seed, "plan"), bounds),
     )
 
 
 def _draw_priorities(rng: Random, nodes: int) -> tuple[int, ...]:
-    """Often all the same. A node without any may not lead; a quorum may (`nemesis.operator`)."""
-    priorities = tuple(rng.randint(number <= nodes // 2, 3) for number in range(nodes))
+    """Draw election priorities, or more often none, which makes them all equal.
+
+    A node with priority 0 may not lead, so a majority always gets a higher one (see
+    `leto_sim.nemesis.operator.can_lead`).
+    """
+    priorities = tuple(rng.randint(index <= nodes // 2, 3) for index in range(nodes))
     return rng.choice(((), (), priorities))
 
 
 def _estimate_duration_us(
-    events_max: int, nodes: int, config: Config, habits: ClientProfile
+    events_max: int, nodes: int, config: Config, profile: ClientProfile
 ) -> Micros:
+    """Estimate how much simulated time it takes for `events_max` events to happen."""
     heartbeats = (nodes - 1) * 2 * 1_000 * MS / config.heartbeat_interval_us
-    operations = habits.clients * 1_000 * MS / (habits.thinking_us + 10 * MS)
-    events_a_second = heartbeats + operations * 5 * nodes
-    return int(events_max / events_a_second * 1_000 * MS)
+    operations = profile.clients * 1_000 * MS / (profile.thinking_us + 10 * MS)
+    events_per_second = heartbeats + operations * 5 * nodes
+    return int(events_max / events_per_second * 1_000 * MS)
