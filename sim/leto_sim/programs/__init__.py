@@ -1,7 +1,11 @@
-"""Ordinary programs in the simulated world: the same servers, clock and network, one seed.
+"""Simulation testing of ordinary Redis client programs, with servers, time and network from one
+seed.
 
-Reading order: `world` (what a test sees), `fault_search` (a test's runs, and what strikes in them),
-`calls` (what programs ask, and when something strikes), `process` and `loop` (where a program
-runs), `fakes` (its clock and dice, and what it may not do), `servers`. `proxy` does the same
-to the connections of a real server.
+Start with `world`, the public API, and `fault_search`, which chooses the fault for each run.
+`simulated_world` runs the programs against `servers`. `calls` tracks their requests and times the
+faults, and `report` explains a failure.
+
+A program runs in a `process` on the event loop of `loop`. `fakes` and `patching` replace its clock
+and randomness. `module_isolation`, `settings`, `variables` and `marshalling` give it private module
+state. `real_world` and `proxy` inject faults between real programs and a real server.
 """

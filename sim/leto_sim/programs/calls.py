@@ -1,7 +1,8 @@
-"""What programs ask of their servers, and what is to strike while they do.
+"""Tracking of the calls that programs make to servers, and of the faults planned for them.
 
-A call is what a program sends at once: a command, or a pipeline of them. A strike names its call by
-the program, the first words and which time it is, and so finds it again in another run.
+A call is a command or a pipeline that a program sends in one write. A fault identifies its call by
+the program, the command names with their first arguments, and an occurrence count. It therefore
+finds the same call again in another run.
 """
 
 import re
@@ -24,10 +25,13 @@ _ARGS_MAX: Final = 6
 _COMMANDS_MAX: Final = 8
 _PUSH: Final = b">"
 _NEVER_MATCHES: Final = re.compile("(?!)")
-_UNIQUE_ID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f-]{27}|[0-9a-f]{12,}|\d{5,}")  # of a job, say
+# Such as a job ID.
+_UNIQUE_ID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f-]{27}|[0-9a-f]{12,}|\d{5,}")
 
 
 class CallPhase(Enum):
+    """The point in a call at which a fault is injected."""
+
     BEFORE = "before the log had it"
     COMMITTED = "when it was committed, before its reply"
     REPLIED = "after its reply"
@@ -35,6 +39,8 @@ class CallPhase(Enum):
 
 @attrs.frozen
 class CallFault:
+    """A fault to inject into `victim` at a phase of the `nth` call of this name by `program`."""
+
     program: str
     call: str
     nth: int
@@ -43,27 +49,29 @@ class CallFault:
 
     def __str__(self) -> str:
         victim = {"leader": "the leader", "node": "its server"}.get(self.victim, self.program)
-        which = "" if self.nth == 1 else f" (no. {self.nth})"
-        fate = "stood still for a minute" if self.victim == "pause" else "was killed"
-        return f"{victim} {fate} at {self.program}'s {self.call}{which}, {self.phase.value}"
+        occurrence = "" if self.nth == 1 else f" (no. {self.nth})"
+        effect = "stood still for a minute" if self.victim == "pause" else "was killed"
+        return f"{victim} {effect} at {self.program}'s {self.call}{occurrence}, {self.phase.value}"
 
 
 @attrs.define(eq=False)
 class Call:
+    """A command or pipeline that a program has sent, with the replies received so far."""
+
     program: str
-    name: str  # each command with its first argument, but for what differs from run to run
-    nth: int  # of this name, by this program
+    name: str  # each command with its first argument; IDs that vary between runs are masked
+    nth: int  # 1 for the program's first call with this name
     text: str
-    node: str  # that was asked
+    node: str  # the server that it was sent to
     sent_us: Micros
-    missing_replies: int  # replies
+    missing_replies: int
     replies: list[bytes] = attrs.field(factory=list[bytes])
     ended_us: Micros | None = None
-    failure: str = ""  # instead of a reply
+    failure: str = ""  # why the call ended without a reply, if it did
 
     @property
     def outcome(self) -> str:
-        """What the program was told, for people; of a pipeline the last reply, which is EXEC's."""
+        """The result as short text. For a pipeline this is the last reply, typically EXEC's."""
         if self.failure or self.ended_us is None:
             return self.failure or "no reply yet"
         text = _format_reply(decode_reply(self.replies[-1]))
@@ -72,7 +80,7 @@ class Call:
 
 @attrs.define(eq=False)
 class ConnectionState:
-    """One connection: what was asked on it, and what is still owed."""
+    """The parsers of one connection, and the call that each expected reply belongs to."""
 
     program: str
     node: str
@@ -83,78 +91,93 @@ class ConnectionState:
 
 @attrs.define(eq=False)
 class CallTracker:
-    """All calls in a run. `now` tells the time, `note` is told of all that happens."""
+    """The record of all calls in a run, which also decides when a planned fault is due.
+
+    `now` returns the current time. `log` is called with a source and a text for each event.
+    """
 
     _now: Callable[[], Micros]
     _log: Callable[[str, str], None]
     _planned_faults: list[CallFault] = attrs.Factory(list)
     all: list[Call] = attrs.Factory(list)
     injected_faults: list[CallFault] = attrs.Factory(list)
-    first_fault_us: Micros | None = None  # the first time
-    events: list[tuple[Micros, str, str]] = attrs.Factory(list)  # besides: when, to whom, what
-    last_activity_us: Micros = 0  # when a program last heard or did something new
+    first_fault_us: Micros | None = None  # when the first fault was injected
+    events: list[tuple[Micros, str, str]] = attrs.Factory(list)  # other events: time, source, text
+    last_activity_us: Micros = 0  # when a program last sent or received something new
     _counts: Counter[tuple[str, str]] = attrs.Factory(Counter)
     _last_replies: dict[tuple[str, str], list[bytes]] = attrs.Factory(
         dict
-    )  # last, by program and call
+    )  # by program and call name
 
-    def on_request_data(self, line: ConnectionState, data: bytes) -> CallFault | None:
-        """A program sends this; returns what strikes before it arrives."""
-        line.requests.feed(data)
-        requests = line.requests.take(_ALL)
-        meant = [one for one in requests if one and one[0].upper() not in _HANDSHAKE_COMMANDS]
-        call = self._start_call(line, meant) if meant else None
-        line.pending.extend(call if one in meant else None for one in requests)
+    def on_request_data(self, connection: ConnectionState, data: bytes) -> CallFault | None:
+        """Record data sent by a program; return the fault to inject before it arrives, if any."""
+        connection.requests.feed(data)
+        requests = connection.requests.take(_ALL)
+        commands = [
+            request
+            for request in requests
+            if request and request[0].upper() not in _HANDSHAKE_COMMANDS
+        ]
+        call = self._start_call(connection, commands) if commands else None
+        connection.pending.extend(call if request in commands else None for request in requests)
         return None if call is None else self._take_fault_at(call, CallPhase.BEFORE)
 
-    def on_reply_data(self, line: ConnectionState, data: bytes) -> Iterator[CallFault]:
-        """A server sends this data; yields the strikes. A strike at a commit may end the call there."""
-        line.replies.feed(data)
-        for reply in line.replies.take():
-            if reply.startswith(_PUSH) or not line.pending:
-                self.last_activity_us = self._now()  # a message of a channel
+    def on_reply_data(self, connection: ConnectionState, data: bytes) -> Iterator[CallFault]:
+        """Record data sent by a server, and yield the faults that are now due.
+
+        If the caller stops iterating at a `COMMITTED` fault, the call stays pending.
+        """
+        connection.replies.feed(data)
+        for reply in connection.replies.take():
+            if reply.startswith(_PUSH) or not connection.pending:
+                self.last_activity_us = self._now()  # a push, such as a Pub/Sub message
                 continue
-            call = line.pending.popleft()
+            call = connection.pending.popleft()
             if call is None:
                 continue
             call.replies.append(reply)
             call.missing_replies -= 1
             if call.missing_replies:
                 continue
-            if strike := self._take_fault_at(call, CallPhase.COMMITTED):
-                line.pending.appendleft(call)
-                yield strike
-                line.pending.popleft()
+            if fault := self._take_fault_at(call, CallPhase.COMMITTED):
+                connection.pending.appendleft(call)
+                yield fault
+                connection.pending.popleft()
             self._finish_call(call)
-            if strike := self._take_fault_at(call, CallPhase.REPLIED):
-                yield strike
+            if fault := self._take_fault_at(call, CallPhase.REPLIED):
+                yield fault
 
-    def on_closed(self, line: ConnectionState, reason: str) -> None:
-        for call in dict.fromkeys(line.pending):
+    def on_closed(self, connection: ConnectionState, reason: str) -> None:
+        """Fail all pending calls of a closed connection."""
+        for call in dict.fromkeys(connection.pending):
             if call is not None:
                 self._finish_call(call, f"no reply: {reason}")
-        line.pending.clear()
+        connection.pending.clear()
 
-    def record_event(self, who: str, what: str) -> None:
-        """A program or a server starts, ends or is killed."""
+    def record_event(self, source: str, text: str) -> None:
+        """Record an event other than a call, such as a program or server starting or dying."""
         now = self._now()
-        if not any((who, what) == before[1:] for before in self.events):
-            self.last_activity_us = now  # else a program fails again and again, for want of work
-        self.events.append((now, who, what))
-        self._log(who, what)
+        if not any((source, text) == event[1:] for event in self.events):
+            self.last_activity_us = now  # repeats do not count: an idle program may fail in a loop
+        self.events.append((now, source, text))
+        self._log(source, text)
 
-    def _start_call(self, line: ConnectionState, requests: Sequence[Request]) -> Call:
-        name = ", ".join(_format_request(one[:2], _UNIQUE_ID) for one in requests[:_COMMANDS_MAX])
-        text = ", ".join(_format_request(one) for one in requests[:_COMMANDS_MAX])
+    def _start_call(self, connection: ConnectionState, requests: Sequence[Request]) -> Call:
+        name = ", ".join(
+            _format_request(request[:2], _UNIQUE_ID) for request in requests[:_COMMANDS_MAX]
+        )
+        text = ", ".join(_format_request(request) for request in requests[:_COMMANDS_MAX])
         if len(requests) > _COMMANDS_MAX:
             text += f" and {len(requests) - _COMMANDS_MAX} more"
-        self._counts[line.program, name] += 1
-        nth, now = self._counts[line.program, name], self._now()
-        call = Call(line.program, name, nth, text, line.node, now, missing_replies=len(requests))
+        self._counts[connection.program, name] += 1
+        nth, now = self._counts[connection.program, name], self._now()
+        call = Call(
+            connection.program, name, nth, text, connection.node, now, missing_replies=len(requests)
+        )
         self.all.append(call)
         if nth == 1:
             self.last_activity_us = now
-        self._log(line.program, f"asks {line.node}: {text}")
+        self._log(connection.program, f"asks {connection.node}: {text}")
         return call
 
     def _finish_call(self, call: Call, failure: str = "") -> None:
@@ -165,19 +188,20 @@ class CallTracker:
         self._last_replies[key] = call.replies
         self._log(call.program, f"is told of {call.name}: {call.outcome}")
 
-    def _take_fault_at(self, call: Call, moment: CallPhase) -> CallFault | None:
-        for strike in self._planned_faults:
-            place = strike.program, strike.call, strike.nth, strike.phase
-            if place == (call.program, call.name, call.nth, moment):
-                self._planned_faults.remove(strike)
-                self.injected_faults.append(strike)
+    def _take_fault_at(self, call: Call, phase: CallPhase) -> CallFault | None:
+        """Remove and return the fault that is planned for this phase of `call`, if any."""
+        for fault in self._planned_faults:
+            trigger = fault.program, fault.call, fault.nth, fault.phase
+            if trigger == (call.program, call.name, call.nth, phase):
+                self._planned_faults.remove(fault)
+                self.injected_faults.append(fault)
                 self.first_fault_us = self.first_fault_us or self._now()
-                return strike
+                return fault
         return None
 
 
 def _format_reply(reply: Reply) -> str:
-    """Like the value that a client returns, without the classes of `leto.resp`."""
+    """Format a reply like the Python value that a Redis client would return for it."""
     match reply:
         case (
             replies.Simple(text=text)
@@ -188,23 +212,24 @@ def _format_reply(reply: Reply) -> str:
         case replies.Double(number=value) | replies.Verbatim(text=value):
             return repr(value)
         case replies.MapReply(pairs=pairs):
-            shown = (
-                f"{_format_reply(key)}: {_format_reply(one)}" for key, one in pairs[:_ARG_CHARS_MAX]
+            items = (
+                f"{_format_reply(key)}: {_format_reply(item)}"
+                for key, item in pairs[:_ARG_CHARS_MAX]
             )
-            return f"{{{', '.join(shown)}}}"
+            return f"{{{', '.join(items)}}}"
         case (tuple() as members) | replies.SetReply(members=members):
             return f"({', '.join(map(_format_reply, members[:_ARG_CHARS_MAX]))})"
         case _:
             return repr(None if isinstance(reply, replies.NullArray) else reply)
 
 
-def _format_request(request: Request, left_out: "re.Pattern[str]" = _NEVER_MATCHES) -> str:
-    """On one line, whatever it holds."""
-    words = []
-    for word in request[:_ARGS_MAX]:
-        text = left_out.sub("*", word[: 4 * _ARG_CHARS_MAX].decode("utf-8", "backslashreplace"))
-        shown = "".join(
-            one if one.isprintable() else repr(one)[1:-1] for one in text[:_ARG_CHARS_MAX]
+def _format_request(request: Request, masked: "re.Pattern[str]" = _NEVER_MATCHES) -> str:
+    """Format a request as one short printable line, with matches of `masked` replaced by `*`."""
+    formatted_args = []
+    for arg in request[:_ARGS_MAX]:
+        text = masked.sub("*", arg[: 4 * _ARG_CHARS_MAX].decode("utf-8", "backslashreplace"))
+        printable = "".join(
+            char if char.isprintable() else repr(char)[1:-1] for char in text[:_ARG_CHARS_MAX]
         )
-        words.append(shown + ("…" if len(text) > _ARG_CHARS_MAX else ""))
-    return " ".join([*words, *(["…"] if len(request) > _ARGS_MAX else [])])
+        formatted_args.append(printable + ("…" if len(text) > _ARG_CHARS_MAX else ""))
+    return " ".join([*formatted_args, *(["…"] if len(request) > _ARGS_MAX else [])])

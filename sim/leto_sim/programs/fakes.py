@@ -1,7 +1,8 @@
-"""What a simulated program finds in place of the clock and the dice, and what it is refused.
+"""Deterministic replacements for the clock, randomness and signals of a simulated program.
 
-Everything here asks first whether a simulated program runs in this thread just now; for all other
-code it does what it always does.
+Operations that cannot be simulated, such as threads and real sockets, raise `OutsideTheWorld`. Each
+fake first checks whether a simulated program is running in the current thread, and calls the real
+function otherwise.
 """
 
 import datetime as dt
@@ -26,7 +27,7 @@ from leto.raft.types import Micros
 from leto_sim.programs.marshalling import C_EXTENSION_SUFFIXES, is_stdlib_module
 from leto_sim.programs.patching import bound_methods, patch_everywhere, patch_method
 
-_UNSUPPORTED_AUDIT_EVENTS: Final = {  # by the interpreter's audit events
+_UNSUPPORTED_AUDIT_EVENTS: Final = {  # the interpreter's audit events, with descriptions
     "_thread.start_joinable_thread": "a thread of its own; asyncio.to_thread is simulated",
     "_thread.start_new_thread": "a thread of its own; asyncio.to_thread is simulated",
     "os.exec": "another process",
@@ -49,19 +50,19 @@ _NONDETERMINISTIC_NAMES: Final = {
     "uuid4",
     "uuid6",
     "uuid7",
-}  # and dice
-_UUID_NODE: Final = 0x02_00_00_00_00_01  # the network card, for `uuid.uuid1`; a local address
+}  # functions that read the clock or use randomness
+_UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
 
 
-Handler: TypeAlias = Callable[[int, None], object] | int | None  # as `signal.signal` has it
+Handler: TypeAlias = Callable[[int, None], object] | int | None  # as for `signal.signal`
 
 
 class OutsideTheWorld(Exception):
-    """A simulated program wanted something that no seed decides."""
+    """A simulated program attempted an operation that the simulation cannot make deterministic."""
 
 
 class RunningProgram(Protocol):
-    """The program that runs just now."""
+    """The interface through which the fakes reach the currently running simulated program."""
 
     name: str
     rng: Random
@@ -77,13 +78,13 @@ class RunningProgram(Protocol):
 
     def sleep(self, for_us: Micros) -> None: ...
 
-    def fail_unsupported(self, what: str) -> NoReturn: ...
+    def fail_unsupported(self, description: str) -> NoReturn: ...
 
-    def set_signal(self, number: int, handler: Handler) -> Handler: ...
+    def set_signal(self, signum: int, handler: Handler) -> Handler: ...
 
-    def get_signal(self, number: int) -> Handler: ...
+    def get_signal(self, signum: int) -> Handler: ...
 
-    def raise_signal(self, number: int) -> None: ...
+    def raise_signal(self, signum: int) -> None: ...
 
 
 class _Current:
@@ -95,13 +96,13 @@ _current = _Current()
 
 
 def current_program() -> RunningProgram | None:
-    """The simulated program that runs in this thread, if one does."""
+    """Return the simulated program that is running in this thread, if any."""
     return _current.program if _current.thread == get_ident() else None
 
 
 @contextmanager
 def run_as(program: RunningProgram) -> Generator[None]:
-    """What is called in this block belongs to that program."""
+    """Run the block as part of `program`, with its modules and its fake clock."""
     before = _current.program, _current.thread
     with program.isolation:
         _current.program, _current.thread = program, get_ident()
@@ -112,26 +113,31 @@ def run_as(program: RunningProgram) -> Generator[None]:
 
 
 class Fake:
-    """Takes the place of a function. No function itself: as a class attribute it binds no object."""
+    """A callable that runs `simulated` inside a simulated program, and `real` elsewhere.
+
+    It is not a function, so that, like a builtin, it does not bind `self` as a class attribute.
+    """
 
     def __init__(self, real: Callable[..., Any], simulated: Callable[..., Any]) -> None:
         update_wrapper(self, real)
         self.real = real
         self._simulated = simulated
 
-    def __call__(self, *arguments: Any, **options: Any) -> Any:  # noqa: ANN401 - as the real one
+    def __call__(self, *arguments: Any, **options: Any) -> Any:  # noqa: ANN401 - any signature
         program = _current.program
         if program is None or _current.thread != get_ident():
             return self.real(*arguments, **options)
         return self._simulated(program, *arguments, **options)
 
     def __reduce__(self) -> str:
-        return self.real.__qualname__  # a pickle names it, as it does the real one
+        return self.real.__qualname__  # pickled by name, like the real function
 
 
-def unsupported_function(what: str) -> Callable[..., NoReturn]:
+def unsupported_function(description: str) -> Callable[..., NoReturn]:
+    """Return a fake implementation that fails the program for using `description`."""
+
     def refuse(program: RunningProgram, *_arguments: object, **_options: object) -> NoReturn:
-        program.fail_unsupported(what)
+        program.fail_unsupported(description)
 
     return refuse
 
@@ -141,23 +147,24 @@ def _seconds_or_now(program: RunningProgram, seconds: float | None) -> float:
 
 
 def _fake_datetime_method(name: str) -> object:
+    """Return a replacement for `datetime.now` or `datetime.utcnow` that uses simulated time."""
     real = vars(dt.datetime)[name]
 
-    def now(kind: type[dt.datetime], *arguments: Any, **options: Any) -> object:  # noqa: ANN401
+    def now(cls: type[dt.datetime], *arguments: Any, **options: Any) -> object:  # noqa: ANN401
         program = current_program()
         if program is None:
-            return real.__get__(None, kind)(*arguments, **options)
+            return real.__get__(None, cls)(*arguments, **options)
         if name == "utcnow":
-            return kind.fromtimestamp(program.unix_us / 1e6, dt.UTC).replace(tzinfo=None)
-        return kind.fromtimestamp(program.unix_us / 1e6, *arguments, **options)
+            return cls.fromtimestamp(program.unix_us / 1e6, dt.UTC).replace(tzinfo=None)
+        return cls.fromtimestamp(program.unix_us / 1e6, *arguments, **options)
 
     return classmethod(now)
 
 
-def _fake_kill(program: RunningProgram, pid: int, number: int) -> None:
+def _fake_kill(program: RunningProgram, pid: int, signum: int) -> None:
     if pid != os.getpid():
         program.fail_unsupported("a signal for another process")
-    program.raise_signal(number)
+    program.raise_signal(signum)
 
 
 def _fake_clock_gettime(program: RunningProgram, clock: int) -> float:
@@ -201,10 +208,10 @@ _SIMULATED: Final[Sequence[tuple[Any, Callable[..., Any]]]] = (
     (signal.signal, lambda program, number, handler: program.set_signal(number, handler)),
     (signal.getsignal, lambda program, number: program.get_signal(number)),
     (signal.raise_signal, lambda program, number: program.raise_signal(number)),
-    # no audit event before Python 3.12
+    # Python before 3.12 has no audit event for this.
     (start_new_thread, unsupported_function(_UNSUPPORTED_AUDIT_EVENTS["_thread.start_new_thread"])),
 )
-_ON_UNIX: Final[Mapping[ModuleType, Mapping[str, Callable[..., Any]]]] = {  # Windows lacks them
+_ON_UNIX: Final[Mapping[ModuleType, Mapping[str, Callable[..., Any]]]] = {  # missing on Windows
     time: {
         "clock_gettime": _fake_clock_gettime,
         "clock_gettime_ns": lambda program, clock: (
@@ -232,25 +239,29 @@ _FAKES: Final = [
 
 
 def _all_fakes() -> Sequence[Fake]:
-    """Those above, and others for what loaded code holds of `datetime`, and for clocks in C."""
-    found = list(_FAKES)
-    for kind in (dt.datetime, dt.date):
-        for now in bound_methods(kind, _NONDETERMINISTIC_NAMES):
-            ask = partial(getattr, kind, now.__name__)
-            found.append(Fake(now, lambda _program, *tz, ask=ask: ask()(*tz)))
+    """Return `_FAKES` plus the fakes that depend on which modules are loaded.
+
+    These cover stored references to `datetime` methods, clock and UUID functions of C extensions,
+    and AnyIO's worker threads.
+    """
+    fakes = list(_FAKES)
+    for cls in (dt.datetime, dt.date):
+        for method in bound_methods(cls, _NONDETERMINISTIC_NAMES):
+            ask = partial(getattr, cls, method.__name__)
+            fakes.append(Fake(method, lambda _program, *tz, ask=ask: ask()(*tz)))
     for module in list(sys.modules.values()):
         if not str(getattr(module, "__file__", "")).endswith(
             C_EXTENSION_SUFFIXES
         ) or is_stdlib_module(module):
             continue
-        found += [
+        fakes += [
             Fake(value, unsupported_function(f"{module.__name__}.{name}, which is written in C"))
             for name, value in vars(module).items()
             if name in _NONDETERMINISTIC_NAMES and isinstance(value, BuiltinMethodType)
         ]
     if anyio := sys.modules.get("anyio.to_thread"):
-        found.append(Fake(anyio.run_sync, _fake_run_sync))
-    return found
+        fakes.append(Fake(anyio.run_sync, _fake_run_sync))
+    return fakes
 
 
 def _fake_run_sync(
@@ -260,6 +271,7 @@ def _fake_run_sync(
 
 
 def _audit(event: str, _arguments: object) -> None:
+    """Fail the running simulated program if an audit event shows an unsupported operation."""
     if (
         _current.program is not None
         and event in _UNSUPPORTED_AUDIT_EVENTS
@@ -275,30 +287,30 @@ class _Installed:
 
 @contextmanager
 def install_fakes() -> Generator[None]:
-    """Has them stand wherever loaded code has the real ones, until the block ends."""
-    if not _Installed.is_auditing:  # there is no way to take it back
+    """Replace the real functions with fakes in all loaded code, for the duration of the block."""
+    if not _Installed.is_auditing:  # an audit hook cannot be removed
         _Installed.is_auditing = True
         sys.addaudithook(_audit)
-    if _Installed.depth:  # within another such block
+    if _Installed.depth:  # a nested call: the fakes are already installed
         yield
         return
-    getters = vars(uuid)
-    node, generate = getters["_node"], getters["_generate_time_safe"]
+    uuid_globals = vars(uuid)
+    node, generate = uuid_globals["_node"], uuid_globals["_generate_time_safe"]
     _Installed.depth += 1
-    getters.update(_node=_UUID_NODE, _generate_time_safe=None)
+    uuid_globals.update(_node=_UUID_NODE, _generate_time_safe=None)
     try:
         with patch_everywhere(_all_fakes, globals()), ExitStack() as methods:
-            for name in ("now", "utcnow"):  # `today` asks `time.time`
+            for name in ("now", "utcnow"):  # `today` calls `time.time`, which is already faked
                 methods.enter_context(patch_method(dt.datetime, name, _fake_datetime_method(name)))
             yield
     finally:
         _Installed.depth -= 1
-        getters.update(_node=node, _generate_time_safe=generate)
+        uuid_globals.update(_node=node, _generate_time_safe=generate)
 
 
 @contextmanager
 def seeded_random(seed: int) -> Generator[None]:
-    """The functions of `random` follow the seed in this block, and go on as before behind it."""
+    """Seed the `random` module for the duration of the block, then restore its state."""
     before = random.getstate()
     random.seed(seed)
     vars(uuid)["_last_timestamp"] = None

@@ -1,8 +1,8 @@
-"""Runs a test again and again; in each run something else strikes.
+"""The search for a fault that makes a test fail, by running the test once per fault.
 
-First nothing does, and what the programs ask is written down. Then a server, or whatever is to be
-killed, dies at each of these calls in turn, before it, in the middle and after it. When all had
-their turn it begins anew with another seed, and often a second strike. What fails is made small.
+The first run has no faults, and records the calls that the programs make. Each later run kills a
+victim before, during or after one of these calls. When all calls have been tried, the search
+repeats with the next seed, often with a second fault. A failure is shrunk to one fault if possible.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -14,11 +14,13 @@ import attrs
 from leto_sim.programs.calls import Call, CallFault, CallPhase, Victim
 from leto_sim.world.randomness import stream
 
-_SECOND_FAULT_PROBABILITY: Final = 0.5  # so often, once each call had its turn
+_SECOND_FAULT_PROBABILITY: Final = 0.5  # for all seeds after the first
 
 
 @attrs.frozen
 class Trial:
+    """One run of a test: its number in the search, its seed and its faults."""
+
     number: int
     seed: int
     faults: tuple[CallFault, ...] = ()
@@ -28,18 +30,18 @@ class Trial:
 
 
 class NoRequestsMade(Exception):
-    """The test would pass whatever its programs do."""
+    """The programs sent no requests, so there is nowhere to inject a fault."""
 
 
 class Attempt(Protocol):
-    """How a run went."""
+    """The result of running one trial."""
 
     @property
     def error(self) -> BaseException | None: ...
 
     @property
     def program_calls(self) -> Sequence[Call]:
-        """By the programs, not by the test."""
+        """The calls that the programs made, excluding those of the test itself."""
 
 
 TrialRunner: TypeAlias = Callable[[Trial], Attempt]
@@ -47,77 +49,83 @@ TrialRunner: TypeAlias = Callable[[Trial], Attempt]
 
 @attrs.frozen
 class Failure:
-    trial: Trial  # made small
-    original: Trial  # as it was found
+    trial: Trial  # after shrinking
+    original: Trial  # before shrinking
     attempt: Attempt
 
 
 @attrs.frozen
 class SearchPassed:
     runs: int
-    skipped: int  # strikes at a call that had no turn, since there were too few runs
+    skipped: int  # faults that were not tried because too few runs were allowed
 
 
 def search_for_failure(
-    attempt: TrialRunner, victims: Collection[Victim], numbers: range | None
+    run_trial: TrialRunner, victims: Collection[Victim], numbers: range | None
 ) -> Failure | SearchPassed:
-    """The first failure of these trials, or of one for each call."""
-    passed = left_out = 0
+    """Run trials until one fails, and return the shrunk failure or the number that passed.
+
+    `numbers` selects the trials to run. If it is None, run all trials of the first seed.
+    """
+    passed = skipped = 0
     first = 0 if numbers is None else numbers.start
-    for trial, told in _generate_trials(victims):
+    for trial, record_calls in _generate_trials(victims):
         if numbers is None and trial.seed > 0:
             break
         if numbers is not None and trial.number >= numbers.stop:
             if trial.seed > 0 or not trial.faults:
                 break
-            left_out += 1
+            skipped += 1
             continue
         if trial.number < first and trial.faults:
             continue
-        found = attempt(trial)
-        told(found.program_calls)
-        if found.error is not None:
-            return _shrink_failure(trial, found, attempt)
+        attempt = run_trial(trial)
+        record_calls(attempt.program_calls)
+        if attempt.error is not None:
+            return _shrink_failure(trial, attempt, run_trial)
         passed += trial.number >= first
-    return SearchPassed(passed, left_out)
+    return SearchPassed(passed, skipped)
 
 
 def _generate_trials(
     victims: Collection[Victim],
 ) -> Iterator[tuple[Trial, Callable[[Sequence[Call]], None]]]:
-    """Each is yielded with whom to tell what the programs have asked in it."""
+    """Yield trials without end, each with a callback for the calls that were made in it.
+
+    Each seed starts with a trial without faults, whose calls determine the seed's other trials.
+    """
     numbers = count()
     for seed in count():
-        asked: list[Call] = []
-        yield Trial(next(numbers), seed), asked.extend
-        if victims and not asked:
+        calls: list[Call] = []
+        yield Trial(next(numbers), seed), calls.extend
+        if victims and not calls:
             raise NoRequestsMade(
                 "no program has asked a server for anything, so there is nothing to strike at;"
                 " start programs with w.start(...), and let them use w.url"
             )
-        # What a program asks again and again comes later.
-        points = [
-            CallFault(call.program, call.name, call.nth, moment, victim)
-            for call in asked
+        # Repetitions of a call are only tried with later seeds.
+        candidates = [
+            CallFault(call.program, call.name, call.nth, phase, victim)
+            for call in calls
             if call.nth <= seed + 1
-            for moment in CallPhase
+            for phase in CallPhase
             for victim in victims
         ]
         rng = stream(seed, "second strikes")
-        for strike in points:
-            another = rng.choice(points)
-            is_struck_twice = (
-                seed > 0 and rng.random() < _SECOND_FAULT_PROBABILITY and another != strike
+        for fault in candidates:
+            second_fault = rng.choice(candidates)
+            has_second_fault = (
+                seed > 0 and rng.random() < _SECOND_FAULT_PROBABILITY and second_fault != fault
             )
-            strikes = (strike, another) if is_struck_twice else (strike,)
-            yield Trial(next(numbers), seed, strikes), lambda _asked: None
+            faults = (fault, second_fault) if has_second_fault else (fault,)
+            yield Trial(next(numbers), seed, faults), lambda _calls: None
 
 
-def _shrink_failure(trial: Trial, found: Attempt, attempt: TrialRunner) -> Failure:
-    """One strike alone, if that is enough: the same failure with less to explain."""
-    for strike in trial.faults if len(trial.faults) > 1 else ():
-        smaller = attrs.evolve(trial, faults=(strike,))
-        again = attempt(smaller)
-        if type(again.error) is type(found.error):
-            return Failure(smaller, trial, again)
-    return Failure(trial, trial, found)
+def _shrink_failure(trial: Trial, failed_attempt: Attempt, run_trial: TrialRunner) -> Failure:
+    """Reduce a failed trial to a single fault, if one alone causes the same type of error."""
+    for fault in trial.faults if len(trial.faults) > 1 else ():
+        smaller = attrs.evolve(trial, faults=(fault,))
+        retry = run_trial(smaller)
+        if type(retry.error) is type(failed_attempt.error):
+            return Failure(smaller, trial, retry)
+    return Failure(trial, trial, failed_attempt)

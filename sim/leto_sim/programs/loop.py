@@ -1,7 +1,8 @@
-"""An asyncio event loop in virtual time, whose connections end at simulated servers.
+"""An asyncio event loop that runs in virtual time and connects to simulated servers.
 
-It is asyncio's own loop but for what it waits with: `run_turn` runs what is due and returns, and
-`process` calls it again when more is. What would leave the simulated world is refused by name.
+It is asyncio's own loop, except that it never blocks: `run_turn` runs the ready callbacks and
+returns, and `process` calls it again when there is more work. Methods that would do real I/O raise
+an error that names them.
 """
 
 import ctypes
@@ -39,8 +40,8 @@ if TYPE_CHECKING:
     from leto_sim.programs.process import Process
 
 _TURNS_TO_UNWIND: Final = 10
-_EXIT_INTERRUPTED: Final = 130  # as shells have it
-_BACKLOG_BYTES: Final = 64 * 1024  # asyncio's own high-water mark
+_EXIT_INTERRUPTED: Final = 130  # the shell's exit code for SIGINT
+_BACKLOG_BYTES: Final = 64 * 1024  # asyncio's default high-water mark
 ResultT = TypeVar("ResultT")
 Arguments = TypeVarTuple("Arguments")
 ProtocolT = TypeVar("ProtocolT", bound=BaseProtocol)
@@ -48,14 +49,14 @@ ProtocolT = TypeVar("ProtocolT", bound=BaseProtocol)
 _REAL_IO_METHODS: Final = re.compile(
     "(add|connect|sock|subprocess)_|create_[^ft]|get(addr|name)info|send|start"
 )
-"""How the methods of a loop begin that reach the real world, unless `Loop` has them itself."""
+"""The name prefixes of loop methods that do real I/O. They fail unless `Loop` overrides them."""
 
 
 class _Task(Task[Any]):
-    """Hashed by its number: a set of tasks has the same order in every run."""
+    """A task hashed by a sequence number, so that sets of tasks have a deterministic order."""
 
-    def __init__(self, number: int, *arguments: Any, **options: Any) -> None:  # noqa: ANN401
-        self._number = number
+    def __init__(self, task_id: int, *arguments: Any, **options: Any) -> None:  # noqa: ANN401
+        self._number = task_id
         super().__init__(*arguments, **options)
 
     def __hash__(self) -> int:
@@ -63,7 +64,7 @@ class _Task(Task[Any]):
 
 
 class _Selector:
-    """Waits for nothing: `Process` knows when the next turn is."""
+    """A selector that never blocks, because `Process` schedules the loop's next turn."""
 
     def select(self, _timeout: float | None) -> list[object]:
         return []
@@ -72,7 +73,7 @@ class _Selector:
 
 
 class Loop(BaseEventLoop):
-    if TYPE_CHECKING:  # asyncio's own, which every Python from 3.11 on has
+    if TYPE_CHECKING:  # private attributes of asyncio, present since Python 3.11
         _ready: "deque[Handle]"
         _scheduled: list[TimerHandle]
         _asyncgen_firstiter_hook: Callable[..., None]
@@ -84,7 +85,7 @@ class Loop(BaseEventLoop):
         super().__init__()
         self.dials: dict[world.DialId, tuple[Future[Transport], Callable[[], BaseProtocol]]] = {}
         self.connections: dict[world.ConnectionId, Transport] = {}
-        self.signal_handlers: dict[int, Handle] = {}  # of signals
+        self.signal_handlers: dict[int, Handle] = {}  # by signal number
         self._process = process
         self._selector = _Selector()
         self._clock_resolution = 1e-6
@@ -98,17 +99,17 @@ class Loop(BaseEventLoop):
 
     @property
     def deadline_us(self) -> Micros | None:
-        """When there is something to do."""
+        """The time of the next callback: 0 if one is ready, None if none is scheduled."""
         if self._ready:
             return 0
         return ceil(self._scheduled[0].when() * 1e6) if self._scheduled else None
 
     def run_turn(self) -> None:
-        """Runs all that is ready or due by now, once."""
+        """Run one iteration of the loop: all callbacks that are ready or whose time has come."""
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(self._asyncgen_firstiter_hook, self._asyncgen_finalizer_hook)
-        outer = events._get_running_loop()  # noqa: SLF001 - one host may start another's program
-        self._thread_id = get_ident()  # `is_running` looks at it
+        outer = events._get_running_loop()  # noqa: SLF001 - one program may start another
+        self._thread_id = get_ident()  # read by `is_running`
         events._set_running_loop(self)  # noqa: SLF001
         try:
             self._run_once()
@@ -118,7 +119,7 @@ class Loop(BaseEventLoop):
             sys.set_asyncgen_hooks(*hooks)
 
     def abandon(self) -> None:
-        """The program is killed: nothing of it runs again."""
+        """Drop all callbacks and tasks of a killed program, so that none of its code runs again."""
         self._is_abandoned = True
         for handle in (*self._ready, *self._scheduled):
             handle.cancel()
@@ -126,7 +127,7 @@ class Loop(BaseEventLoop):
             _leak_task(task)
 
     def unwind(self) -> None:
-        """Ends the tasks of a program that lives when its world ends, as `asyncio.run` does."""
+        """Cancel the remaining tasks and close the loop, as `asyncio.run` does at its end."""
         self.set_exception_handler(lambda _loop, _context: None)
         for _ in range(0 if self._is_abandoned else _TURNS_TO_UNWIND):
             pending = all_tasks(self)
@@ -139,31 +140,32 @@ class Loop(BaseEventLoop):
         self.close()
 
     def on_fact(self, fact: world.Fact) -> None:
+        """Pass a network event to the connection attempt or the protocol that it concerns."""
         match fact:
             case world.ConnectionDialled(dial=dial, connection=connection):
-                dialled, new_protocol = self.dials.pop(dial)
-                if dialled.done():  # the program has given up
+                dial_future, new_protocol = self.dials.pop(dial)
+                if dial_future.done():  # the program cancelled the attempt
                     self._process.close(connection, is_aborted=True)
                     return
-                # At once: the connection may have ended already, which is the next thing to hear.
+                # Register it immediately, because the next fact may be that it has closed.
                 transport = Transport(self._process, fact, cast("Protocol", new_protocol()))
                 self.connections[connection] = transport
                 transport.protocol.connection_made(transport)
-                dialled.set_result(transport)
+                dial_future.set_result(transport)
             case world.DialFailed(dial=dial, reason=reason, refused=refused):
                 error = ConnectionRefusedError if refused else TimeoutError
-                dialled, _ = self.dials.pop(dial)
-                if not dialled.done():
-                    dialled.set_exception(error(reason))
+                dial_future, _ = self.dials.pop(dial)
+                if not dial_future.done():
+                    dial_future.set_exception(error(reason))
             case world.BytesReceived(connection=connection, data=data):
-                if known := self.connections.get(connection):
-                    known.protocol.data_received(data)
+                if receiver := self.connections.get(connection):
+                    receiver.protocol.data_received(data)
             case world.OutputBacklog(connection=connection, unsent_bytes=unsent_bytes):
-                if known := self.connections.get(connection):
-                    known.on_backlog(unsent_bytes)
+                if receiver := self.connections.get(connection):
+                    receiver.on_backlog(unsent_bytes)
             case world.ConnectionClosed(connection=connection, reason=reason):
-                if known := self.connections.pop(connection, None):
-                    known.on_closed(reason)
+                if receiver := self.connections.pop(connection, None):
+                    receiver.on_closed(reason)
             case _:
                 raise AssertionError(f"no such thing happens to a client: {fact}")
 
@@ -177,16 +179,16 @@ class Loop(BaseEventLoop):
         sock: object = None,
         **_options: object,
     ) -> "tuple[Transport, ProtocolT]":
-        """Connects to the first of the name's addresses that accepts."""
+        """Try each address of `host` in order, and return the first connection that succeeds."""
         if ssl or sock is not None:
             self._process.fail_unsupported("TLS; use redis://" if ssl else "a real socket")
         error: OSError = ConnectionRefusedError(f"{host} has no address")
         for address in self._process.addresses_of(host or "localhost", port or 0):
-            number, dialled = world.DialId(next(self._ids)), self.create_future()
-            self.dials[number] = dialled, protocol_factory
-            self._process.dial(number, address)
+            dial_id, dial_future = world.DialId(next(self._ids)), self.create_future()
+            self.dials[dial_id] = dial_future, protocol_factory
+            self._process.dial(dial_id, address)
             try:
-                transport = await dialled
+                transport = await dial_future
             except OSError as failure:
                 error = failure
                 continue
@@ -199,33 +201,36 @@ class Loop(BaseEventLoop):
         port: bytes | str | int | None,
         **_options: int,
     ) -> "list[tuple[AddressFamily, SocketKind, int, str, tuple[str, int]]]":
-        """Each server that the name leads to, the best one first."""
+        """Resolve a name to the addresses of simulated servers, with the leader first."""
         name = host.decode() if isinstance(host, bytes) else host
         addresses = self._process.addresses_of(name or "localhost", int(port or 0))
-        return [(AF_INET, SOCK_STREAM, IPPROTO_TCP, "", _parse_address(one)) for one in addresses]
+        return [
+            (AF_INET, SOCK_STREAM, IPPROTO_TCP, "", _parse_address(address))
+            for address in addresses
+        ]
 
     def run_in_executor(  # type: ignore[override]  # a future, which is awaited all the same
         self,
-        executor: object,  # noqa: ARG002 - asyncio's name
+        executor: object,  # noqa: ARG002 - the name is asyncio's
         func: Callable[..., ResultT],
-        *args: Any,  # noqa: ANN401 - whatever the function takes
+        *args: Any,  # noqa: ANN401 - passed on to `func`
     ) -> Future[ResultT]:
-        """Calls it at once, in this thread; the time that it sleeps passes for its caller alone."""
+        """Call `func` now in this thread; any time that it sleeps delays only the future."""
         future: Future[ResultT] = self.create_future()
-        settle: Callable[[], None]
-        with self._process.in_other_thread() as took_us:
+        complete: Callable[[], None]
+        with self._process.in_other_thread() as elapsed_us:
             try:
-                settle = partial(future.set_result, func(*args))
-            except Exception as error:  # noqa: BLE001 - it is the caller's
-                settle = partial(future.set_exception, error)
-        self.call_later(took_us() / 1e6, _unless_cancelled, future, settle)
+                complete = partial(future.set_result, func(*args))
+            except Exception as error:  # noqa: BLE001 - raised again by the future
+                complete = partial(future.set_exception, error)
+        self.call_later(elapsed_us() / 1e6, _unless_cancelled, future, complete)
         return future
 
     async def shutdown_default_executor(
         self,
-        timeout: float | None = None,  # noqa: ASYNC109 - asyncio's name
+        timeout: float | None = None,  # noqa: ASYNC109 - the name is asyncio's
     ) -> None:
-        """There is none."""
+        """Do nothing, because this loop has no executor."""
 
     def add_signal_handler(
         self, sig: int, callback: Callable[[*Arguments], object], *args: *Arguments
@@ -236,7 +241,7 @@ class Loop(BaseEventLoop):
         return self.signal_handlers.pop(sig, None) is not None
 
     def set_signal(self, sig: int, handler: "Handler") -> None:
-        """What `signal.signal` does."""
+        """Install a handler with the semantics of `signal.signal`."""
         if handler == signal.SIG_DFL:
             self.signal_handlers.pop(sig, None)
         elif callable(handler):
@@ -245,31 +250,33 @@ class Loop(BaseEventLoop):
             self.signal_handlers[sig] = Handle(lambda: None, (), self)  # SIG_IGN
 
     def deliver_signal(self, sig: int) -> bool:
-        """Whether the program has a handler, which is called in its next turn."""
+        """Schedule the handler of a signal for the next turn; return whether there is one."""
         if sig in self.signal_handlers:
             self._ready.append(self.signal_handlers[sig])
         return sig in self.signal_handlers
 
     def _process_events(self, event_list: object) -> None:
-        """There are none: `on_fact` is called for each fact."""
+        """Do nothing, because I/O events arrive through `on_fact`."""
 
     def _write_to_self(self) -> None:
-        """`call_soon_threadsafe` comes from this very thread, so no thread has to be woken."""
+        """Do nothing, because `call_soon_threadsafe` is only called from this thread."""
 
     def _new_task(
         self,
         _loop: AbstractEventLoop,
         coro: Coroutine[Any, Any, ResultT] | Generator[Any, None, ResultT],
-        **options: Any,  # noqa: ANN401 - they differ from Python to Python
+        **options: Any,  # noqa: ANN401 - they depend on the Python version
     ) -> Task[ResultT]:
-        number = next(self._ids)
-        options["name"] = options.get("name") or f"Task-{number}"
-        return _Task(number, coro, loop=self, **options)
+        task_id = next(self._ids)
+        options["name"] = options.get("name") or f"Task-{task_id}"
+        return _Task(task_id, coro, loop=self, **options)
 
 
 def _unsupported_method(name: str) -> Callable[..., NoReturn]:
+    """Return a replacement for the loop method `name` that fails the program."""
+
     def refuse(loop: Loop, *_arguments: object, **_options: object) -> NoReturn:
-        loop._process.fail_unsupported(f"{name} of the event loop")  # noqa: SLF001 - it is a method
+        loop._process.fail_unsupported(f"{name} of the event loop")  # noqa: SLF001 - becomes a Loop method
 
     return refuse
 
@@ -280,7 +287,7 @@ for _name in vars(AbstractEventLoop):
 
 
 class _Socket:
-    """What clients ask of the socket below their connection; its options change nothing."""
+    """A stub for the socket that clients get from a transport. Socket options have no effect."""
 
     family = AF_INET
     type = SOCK_STREAM
@@ -303,6 +310,8 @@ class _Socket:
 
 
 class Transport(transports.Transport):
+    """An asyncio transport over a connection of the simulated network."""
+
     def __init__(
         self, process: "Process", fact: world.ConnectionDialled, protocol: Protocol
     ) -> None:
@@ -319,9 +328,10 @@ class Transport(transports.Transport):
             self._process.transmit(self._connection, bytes(data))
 
     def on_backlog(self, unsent_bytes: int) -> None:
-        was_much, self._unsent_bytes = self._unsent_bytes > _BACKLOG_BYTES, unsent_bytes
-        if was_much != (unsent_bytes > _BACKLOG_BYTES):
-            (self.protocol.resume_writing if was_much else self.protocol.pause_writing)()
+        """Apply backpressure: pause or resume the protocol as the backlog crosses the limit."""
+        was_over_limit, self._unsent_bytes = self._unsent_bytes > _BACKLOG_BYTES, unsent_bytes
+        if was_over_limit != (unsent_bytes > _BACKLOG_BYTES):
+            (self.protocol.resume_writing if was_over_limit else self.protocol.pause_writing)()
 
     def pause_reading(self) -> None:
         self._process.network.pause(self._process.sockets, self._connection)
@@ -330,7 +340,7 @@ class Transport(transports.Transport):
         self._process.network.resume(self._process.sockets, self._connection)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """The network has its own."""
+        """Ignore the limits; the high-water mark is fixed."""
 
     def get_write_buffer_size(self) -> int:
         return self._unsent_bytes
@@ -352,7 +362,7 @@ class Transport(transports.Transport):
         self.protocol.connection_lost(ConnectionResetError(reason) if "reset" in reason else None)
 
     def on_process_exit(self) -> None:
-        """The process has ended: its protocol is not told."""
+        """Mark the transport as closed without notifying the protocol, whose process has ended."""
         self._is_closing = True
 
     def _close(self, *, is_aborted: bool) -> None:
@@ -362,7 +372,7 @@ class Transport(transports.Transport):
 
 
 def _call_signal_handler(handler: Callable[[int, None], object], sig: int) -> None:
-    """Calls it. A `KeyboardInterrupt` of its own ends the program, and not the test."""
+    """Call a signal handler. A `KeyboardInterrupt` from it ends the program, not the test."""
     try:
         handler(sig, None)
     except KeyboardInterrupt:
@@ -374,12 +384,12 @@ def _parse_address(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def _unless_cancelled(future: Future[Any], settle: Callable[[], None]) -> None:
+def _unless_cancelled(future: Future[Any], complete: Callable[[], None]) -> None:
     if not future.cancelled():
-        settle()
+        complete()
 
 
 def _leak_task(task: Task[object]) -> None:
-    """Else Python ends its coroutine when nothing refers to it, and runs each `finally`."""
+    """Keep a task alive forever, so that garbage collection never runs its `finally` blocks."""
     if sys.implementation.name == "cpython":
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))

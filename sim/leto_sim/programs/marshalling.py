@@ -1,8 +1,8 @@
-"""Carries values between a test and its programs, which have modules of their own.
+"""Copying of values between a test and its programs, which each re-import the user's modules.
 
-A function, class or enum of the user's is the same object nowhere else: `copy_across` finds the one of
-this name in the modules that are loaded now, and copies what refers to it. Installed packages, the
-world itself and mocks are shared.
+A user's function, class or enum is a different object in each program. Values are therefore
+pickled, and unpickled against the modules that are currently loaded. Objects of installed packages,
+of the simulator and of `unittest.mock` are shared instead of copied.
 """
 
 import pickle
@@ -25,12 +25,13 @@ ValueT = TypeVar("ValueT")
 
 _LETO_PACKAGES: Final = {"leto", "leto_adapters", "leto_sim"}
 _PATHS: Final = sysconfig.get_paths()
-_LIBRARY_PATHS: Final = tuple(  # an environment's folder may itself lie in the user's project
+_LIBRARY_PATHS: Final = tuple(  # a virtual environment may be inside the user's project
     {_PATHS[name] for name in ("stdlib", "platstdlib", "purelib", "platlib")}
     | {site.getusersitepackages()}
 )
 _SITE_DIRECTORIES: Final = {"dist-packages", "site-packages"}
-_SHARED_MODULES: Final = ("leto_sim.", "unittest.mock")  # by the module of their class
+# Instances of classes from these are shared.
+_SHARED_MODULES: Final = ("leto_sim.", "unittest.mock")
 SCALAR_TYPES: Final = (bool, int, float, str, bytes, type(None))
 C_EXTENSION_SUFFIXES: Final = tuple(EXTENSION_SUFFIXES)
 _user_module_cache: Final[dict[str, bool]] = {}
@@ -38,67 +39,71 @@ _adopted_packages: Final[set[str]] = set()
 
 
 def is_user_module(name: str) -> bool:
-    """Whether this module is part of the user's project, and not an installed package."""
-    known = _user_module_cache.get(name)
-    if known is None:
+    """Return whether the loaded module `name` is the user's code, not an installed package."""
+    is_user = _user_module_cache.get(name)
+    if is_user is None:
         module = sys.modules.get(name)
         if module is None:
             return False
         file = getattr(module, "__file__", None)
-        places = [file] if file else [*getattr(module, "__path__", ())]
+        paths = [file] if file else [*getattr(module, "__path__", ())]
         package = name.partition(".")[0]
-        known = _user_module_cache[name] = (
+        is_user = _user_module_cache[name] = (
             package not in _LETO_PACKAGES
             and name != "__main__"
-            and bool(places)
-            and (package in _adopted_packages or not any(map(_is_installed, places)))
-            and not places[0].endswith(C_EXTENSION_SUFFIXES)  # it may refuse to be imported again
+            and bool(paths)
+            and (package in _adopted_packages or not any(map(_is_installed, paths)))
+            # C extensions may not be re-importable.
+            and not paths[0].endswith(C_EXTENSION_SUFFIXES)
         )
-    return known
+    return is_user
 
 
 def adopt(package: str) -> None:
-    """From now on this installed package counts as the user's own."""
+    """Treat an installed package as the user's code from now on."""
     _adopted_packages.add(package)
     for name in [name for name in _user_module_cache if name.partition(".")[0] == package]:
         del _user_module_cache[name]
 
 
 def is_stdlib_module(module: ModuleType) -> bool:
-    """Whether this module comes with Python."""
+    """Return whether the module belongs to the standard library."""
     return module.__name__.partition(".")[0] in sys.stdlib_module_names
 
 
-def _is_installed(place: str) -> bool:
-    return place.startswith(_LIBRARY_PATHS) or not _SITE_DIRECTORIES.isdisjoint(Path(place).parts)
+def _is_installed(path: str) -> bool:
+    return path.startswith(_LIBRARY_PATHS) or not _SITE_DIRECTORIES.isdisjoint(Path(path).parts)
 
 
 @attrs.frozen
 class Packed:
-    """A value as it was when it was packed; `unpack` makes a new copy each time."""
+    """A pickled value, from which each call of `unpack` makes a new copy."""
 
     data: bytes
-    shared: Sequence[object]  # what the copies have in common
+    shared: Sequence[object]  # objects that are passed by reference instead of copied
 
 
 @attrs.frozen(eq=False)
 class _Shared:
+    """A wrapper that makes `_Pickler` pass a value by reference."""
+
     value: object
 
 
 def pack(value: object) -> Packed:
-    """Raises whatever the value raises that cannot be copied."""
+    """Pickle a value for another set of modules. Pickling errors are propagated."""
     file, shared = BytesIO(), list[object]()
     _Pickler(file, shared).dump(value)
     return Packed(file.getvalue(), shared)
 
 
 def unpack(value: Packed) -> Any:  # noqa: ANN401 - whatever was packed
+    """Return a new copy of a packed value that refers to the currently loaded modules."""
     return _Unpickler(BytesIO(value.data), value.shared).load()
 
 
 def pack_each(values: Sequence[object]) -> Packed:
-    """Values of which each is shared if it has no copy; `unpack_each` makes copies of the others."""
+    """Pack several values for `unpack_each`. Any value that cannot be pickled is shared."""
     cells = tuple(map(CellType, values))
     return pack((cells, tuple(map(_cell_content, cells))))
 
@@ -110,22 +115,22 @@ def unpack_each(values: Packed) -> Sequence[Any]:
 
 
 def copy_across(value: ValueT) -> ValueT:
-    """A copy that refers to the modules that are loaded now, or the value if it has no copy."""
+    """Return a copy that refers to the currently loaded modules, or `value` if that fails."""
     if type(value) in SCALAR_TYPES:
         return value
     try:
         copy: ValueT = unpack(pack(value))
-    except Exception:  # noqa: BLE001 - its class may do anything
+    except Exception:  # noqa: BLE001 - pickling runs the user's code
         return value
     return copy
 
 
 def rebind_error_class(error: BaseException) -> BaseException:
-    """Give the error the class that `except` looks for here; its traceback stays."""
-    kind = type(error)
-    if is_user_module(kind.__module__):
+    """Change the error's class to its currently loaded version, so that `except` matches it."""
+    error_type = type(error)
+    if is_user_module(error_type.__module__):
         with suppress(AttributeError, ImportError, TypeError):
-            error.__class__ = _import_name(kind.__module__, kind.__qualname__)
+            error.__class__ = _import_name(error_type.__module__, error_type.__qualname__)
     return error
 
 
@@ -141,12 +146,16 @@ class _Pickler(pickle.Pickler):
         return len(self._shared) - 1
 
     def reducer_override(self, value: Any) -> Any:  # noqa: ANN401 - as pickle has it
+        """Pickle the user's functions, classes and modules by name, and share library objects.
+
+        Nested functions and lambdas are rebuilt from their code and a copy of their closure.
+        """
         match value:
             case FunctionType() if value.__module__ == __name__:
                 return NotImplemented
             case FunctionType() | type() if not is_user_module(value.__module__):
                 return _identity, (_Shared(value),)
-            case FunctionType() if "<" in value.__qualname__:  # within another, or a lambda
+            case FunctionType() if "<" in value.__qualname__:  # a nested function or a lambda
                 cells = value.__closure__ or ()
                 state = tuple(map(_cell_content, cells)), value.__defaults__, value.__kwdefaults__
                 return (
@@ -180,8 +189,8 @@ class _Unpickler(pickle.Unpickler):
         super().__init__(file)
         self._shared = shared
 
-    def persistent_load(self, number: int) -> object:
-        return self._shared[number]
+    def persistent_load(self, index: int) -> object:
+        return self._shared[index]
 
 
 def _identity(value: object) -> object:
@@ -192,12 +201,12 @@ def _import_name(module: str, name: str) -> Any:  # noqa: ANN401 - a function or
     return attrgetter(name)(import_module(module))
 
 
-# --- functions within functions, and the variables that these have in common ----------------
+# --- Nested functions and their closures ---
 
 
 unpacked_cells: Final[list[tuple[CellType, CellType]]] = []
-"""Each cell of a closure that was unpacked: the original and its copy."""
-_cells_being_packed: Final[set[int]] = set()  # cells whose content is being packed, by id
+"""The original and the copy of each closure cell that was unpacked."""
+_cells_being_packed: Final[set[int]] = set()  # IDs of cells, to stop infinite recursion
 
 
 def _rebuild_cell(original: CellType) -> CellType:
@@ -207,8 +216,9 @@ def _rebuild_cell(original: CellType) -> CellType:
 
 
 def _rebuild_function(original: FunctionType, cells: tuple[CellType, ...]) -> FunctionType:
-    names = vars(import_module(original.__module__))
-    copy = FunctionType(original.__code__, names, original.__name__, None, cells)
+    """Copy a nested function, with new closure cells and the current version of its globals."""
+    module_globals = vars(import_module(original.__module__))
+    copy = FunctionType(original.__code__, module_globals, original.__name__, None, cells)
     copy.__qualname__, copy.__doc__ = original.__qualname__, original.__doc__
     return copy
 
@@ -225,7 +235,10 @@ def _fill_cells(cells: Sequence[CellType], contents: Sequence[Sequence[object]])
 
 
 def _cell_content(cell: CellType) -> tuple[object, ...]:
-    """What the cell holds, or what stands for a thing that has no copy; nothing if it is empty."""
+    """Return a cell's content as a 1-tuple, or () if the cell is empty.
+
+    Content that cannot be pickled is wrapped in `_Shared`.
+    """
     try:
         content = cell.cell_contents
     except ValueError:
@@ -235,7 +248,7 @@ def _cell_content(cell: CellType) -> tuple[object, ...]:
     _cells_being_packed.add(id(cell))
     try:
         pack(content)
-    except Exception:  # noqa: BLE001 - its class may do anything
+    except Exception:  # noqa: BLE001 - pickling runs the user's code
         return (_Shared(content),)
     finally:
         _cells_being_packed.remove(id(cell))

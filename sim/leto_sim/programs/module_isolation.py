@@ -1,13 +1,13 @@
-"""What one life of a program remembers: variables of its modules, environment, logging.
+"""Private module variables, environment and logging settings for each incarnation of a program.
 
-Each life imports the modules of the user's project again, under the simulated clock, and forgets
-them when it ends. `with memory:` puts them in the place of the test's, which come back behind the
-block. Two things pass between the test and its programs:
+Each incarnation imports the user's modules again under the simulated clock, and discards them when
+it ends. Entering an `IsolatedModules` swaps them into `sys.modules`; leaving it restores the
+test's. Two things cross between the test and its programs:
 
-1. What a program adds to a variable of a module, class or closure is added to the test's, too.
-   The next life of the program does not find it.
-2. Functions, classes, mocks and CONSTANTS that the test has replaced (`monkeypatch`) are replaced
-   in its programs.
+1. A program's changes to module, class and closure variables are also applied to the test's
+   variables. The program's next incarnation does not see them.
+2. Functions, classes, mocks and CONSTANTS that the test has patched (`monkeypatch`) are patched in
+   its programs too.
 """
 
 import sys
@@ -39,13 +39,15 @@ _MISSING: Final = object()
 
 
 class IsolatedModules:
+    """A context manager that swaps in one program's own copies of the user's modules."""
+
     def __init__(self) -> None:
         self._modules: Mapping[str, ModuleType] = {}
         self._test_modules: Mapping[str, ModuleType] = {}
         self._settings: Settings | None = None
         self._test_settings = Settings()
         self._variables: list[MirroredVariable] = []
-        self._watched: dict[int, object] = {}  # collections, by id
+        self._watched: dict[int, object] = {}  # the mirrored collections, by id
         self._finder = _Finder(self)
 
     def __enter__(self) -> Self:
@@ -58,72 +60,81 @@ class IsolatedModules:
         return self
 
     def __exit__(self, *_: object) -> None:
-        added = [
-            (one, change) for one in self._variables if (change := one.take_change()) is not None
+        """Restore the test's modules and settings, and apply the program's changes to them."""
+        changes = [
+            (mirror, change)
+            for mirror in self._variables
+            if (change := mirror.take_change()) is not None
         ]
         self._settings = Settings()
         self._test_settings.restore(self._settings)
         sys.meta_path.remove(self._finder)
         self._modules = _remove_user_modules()
         _install_modules(self._test_modules)
-        for variable, change in added:
+        for variable, change in changes:
             value = variable.apply_to_test(change)
-            if variable.name in (known := _original_variables.get(id(variable.test_owner), {})):
-                known[variable.name] = value  # the test has not replaced it
+            if variable.name in (originals := _original_variables.get(id(variable.test_owner), {})):
+                originals[variable.name] = value  # so that it is not mistaken for a patch
 
     def load(self, program: Packed) -> Sequence[Any]:
-        """What the program is started with; the modules that this names are imported now."""
+        """Unpack the program's main function and arguments, importing the modules they need."""
         unpacked_cells.clear()
         loaded = unpack_each(program)
-        for tests, mine in unpacked_cells:
-            self._watch(tests, mine, ["cell_contents"])
+        for test_owner, program_owner in unpacked_cells:
+            self._watch(test_owner, program_owner, ["cell_contents"])
         unpacked_cells.clear()
         return loaded
 
     def clear_modules(self) -> None:
-        """The program was killed: its tasks are kept, and are not to keep its modules, too."""
+        """Empty a killed program's modules, so that its leaked tasks do not keep their data."""
         for module in self._modules.values():
             vars(module).clear()
 
     def adopt(self, package: str) -> bool:
-        """Has an installed package imported again, too. Returns False if it is written in C."""
+        """Isolate an installed package like the user's code.
+
+        Return False if none of its modules can be imported again, because they are written in C.
+        """
         adopt(package)
         names = [name for name in sys.modules if name.partition(".")[0] == package]
-        taken = {name: sys.modules.pop(name) for name in names if is_user_module(name)}
-        self._test_modules = {**taken, **self._test_modules}
+        unloaded = {name: sys.modules.pop(name) for name in names if is_user_module(name)}
+        self._test_modules = {**unloaded, **self._test_modules}
         _LoadedModules.count = 0
-        return bool(taken)
+        return bool(unloaded)
 
     def test_module(self, name: str) -> ModuleType | None:
         return self._test_modules.get(name)
 
     def on_imported(self, module: ModuleType) -> None:
-        """A module that the test has, too."""
-        for tests, mine in _paired_namespaces(self._test_modules[module.__name__], module):
-            for name, value in _patched_variables(tests):
-                setattr(mine, name, value)
-            self._watch(tests, mine, list(vars(mine)))
+        """Copy the test's patches into a newly imported module, and mirror its variables."""
+        for test_owner, program_owner in _paired_namespaces(
+            self._test_modules[module.__name__], module
+        ):
+            for name, value in _patched_variables(test_owner):
+                setattr(program_owner, name, value)
+            self._watch(test_owner, program_owner, list(vars(program_owner)))
 
-    def _watch(self, tests: Owner, mine: Owner, names: Sequence[str]) -> None:
+    def _watch(self, test_owner: Owner, program_owner: Owner, names: Sequence[str]) -> None:
+        """Mirror the program's variables with these names to the test, if their type is tracked."""
         for name in names:
-            value = getattr(mine, name, _MISSING)
+            value = getattr(program_owner, name, _MISSING)
             if (
                 name.startswith("__")
                 or type(value) not in TRACKED_TYPES
                 or id(value) in self._watched
             ):
                 continue
-            if type(value) not in SCALAR_TYPES:  # several modules may have imported the same one
+            if type(value) not in SCALAR_TYPES:  # several modules may import the same collection
                 self._watched[id(value)] = value
-            self._variables.append(MirroredVariable(tests, mine, name))
+            self._variables.append(MirroredVariable(test_owner, program_owner, name))
 
 
 class _LoadedModules:
-    """The user's own modules that are loaded now, as long as nothing else is imported."""
+    """A cache of the loaded user modules, valid until another module is imported."""
 
     modules: Mapping[str, ModuleType] = {}
-    count = 0  # of all modules that were loaded then
-    last: ModuleType | None = None  # of them
+    count = 0  # the length of `sys.modules` when the cache was filled
+    last: ModuleType | None = None  # the last item of `sys.modules` at that time
 
 
 def _install_modules(modules: Mapping[str, ModuleType]) -> None:
@@ -133,41 +144,45 @@ def _install_modules(modules: Mapping[str, ModuleType]) -> None:
 
 
 def _remove_user_modules() -> Mapping[str, ModuleType]:
-    """The user's own modules, which are no longer loaded then."""
-    own = _LoadedModules.modules
+    """Remove the user's modules from `sys.modules`, and return them."""
+    user_modules = _LoadedModules.modules
     if (len(sys.modules), next(reversed(sys.modules.values()))) != (
         _LoadedModules.count,
         _LoadedModules.last,
     ):
-        own = {name: module for name, module in sys.modules.items() if is_user_module(name)}
-    for name in own:
+        user_modules = {
+            name: module for name, module in sys.modules.items() if is_user_module(name)
+        }
+    for name in user_modules:
         del sys.modules[name]
-    return own
+    return user_modules
 
 
 class _Finder(MetaPathFinder):
-    """Finds a module of the test's where the test has found it, whatever `sys.path` is now."""
+    """An import hook that finds a module where the test found it, regardless of `sys.path`."""
 
-    def __init__(self, memory: IsolatedModules) -> None:
-        self._isolated = memory
+    def __init__(self, isolated: IsolatedModules) -> None:
+        self._isolated = isolated
 
     def find_spec(
         self,
         fullname: str,
-        path: Sequence[str] | None,  # noqa: ARG002 - as importlib has it
+        path: Sequence[str] | None,  # noqa: ARG002 - the signature is importlib's
         target: ModuleType | None = None,  # noqa: ARG002
     ) -> ModuleSpec | None:
-        known = getattr(self._isolated.test_module(fullname), "__spec__", None)
-        if known is None or known.loader is None:
+        test_spec = getattr(self._isolated.test_module(fullname), "__spec__", None)
+        if test_spec is None or test_spec.loader is None:
             return None
-        spec: ModuleSpec = copy(known)
-        spec.loader = _Loader(known.loader, self._isolated)
+        spec: ModuleSpec = copy(test_spec)
+        spec.loader = _Loader(test_spec.loader, self._isolated)
         return spec
 
 
 @attrs.define(eq=False)
 class _Loader(Loader):
-    _loader: Any  # importlib's or pytest's
+    """A loader that wraps the original one, and reports each import to `IsolatedModules`."""
+
+    _loader: Any  # the original loader, from importlib or pytest
     _isolated: IsolatedModules
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
@@ -180,7 +195,8 @@ class _Loader(Loader):
         try:
             self._loader.exec_module(module)
         except Exception as error:
-            # A registry for the process, such as prometheus_client's, knows the module's objects.
+            # A process-wide registry, such as prometheus_client's, may reject the module's objects
+            # as duplicates. Isolate that package too, and try again.
             package = _package_that_raised(error, module)
             if package is None or not self._isolated.adopt(package):
                 raise
@@ -189,7 +205,7 @@ class _Loader(Loader):
 
 
 def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
-    """The installed package that the module had called when the error came."""
+    """Return the installed package that `module` was calling when `error` was raised, if any."""
     frames = [frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__)]
     if module.__name__ not in frames:
         return None
@@ -199,24 +215,25 @@ def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
     return None if is_importlib else packages[0]
 
 
-# --- what the test has replaced -------------------------------------------------------------
+# --- Variables that the test has patched ---
 
 
 _original_variables: Final[dict[int, dict[str, object]]] = {}
-"""The variables of the user's modules and classes when all tests had been imported, by id."""
+"""The variables of the user's modules and classes before any test ran, by the owner's id."""
 
 
 def record_original_variables() -> None:
-    """All tests have been imported, and none has run."""
+    """Record the user's variables, so that patches can be detected. Call before any test runs."""
     for name, module in list(sys.modules.items()):
         if is_user_module(name):
             for owner, _ in _paired_namespaces(module, module):
                 _original_variables[id(owner)] = dict(vars(owner))
 
 
-def _patched_variables(tests: Owner) -> Iterator[tuple[str, object]]:
-    before = _original_variables.get(id(tests))
-    for name, value in list(vars(tests).items()):
+def _patched_variables(test_owner: Owner) -> Iterator[tuple[str, object]]:
+    """Yield the name and value of each mock, and each patched function, class or constant."""
+    before = _original_variables.get(id(test_owner))
+    for name, value in list(vars(test_owner).items()):
         if type(value).__module__ == _MOCK_MODULE:
             yield name, value
         elif before is None or before.get(name, _MISSING) is value:
@@ -227,12 +244,21 @@ def _patched_variables(tests: Owner) -> Iterator[tuple[str, object]]:
             yield name, copy_across(value)
 
 
-def _paired_namespaces(tests: ModuleType, mine: ModuleType) -> Iterator[tuple[Owner, Owner]]:
-    """The module, its classes and the objects that it has made of these, each behind the test's."""
-    yield tests, mine
-    for name, value in list(vars(mine).items()):
-        # Not isinstance: a lazy object, such as Django's settings, would load itself.
-        kind = value if issubclass(type(value), type) else type(value)
-        its = vars(tests).get(name)
-        if kind.__module__ == mine.__name__ and hasattr(value, "__dict__") and its is not None:
-            yield its, value
+def _paired_namespaces(
+    test_module: ModuleType, program_module: ModuleType
+) -> Iterator[tuple[Owner, Owner]]:
+    """Yield pairs of corresponding namespaces in the test's and the program's copy of a module.
+
+    These are the module itself, the classes that it defines, and its instances of these classes.
+    """
+    yield test_module, program_module
+    for name, value in list(vars(program_module).items()):
+        # Avoid isinstance, which would make a lazy object such as Django's settings load itself.
+        cls = value if issubclass(type(value), type) else type(value)
+        test_value = vars(test_module).get(name)
+        if (
+            cls.__module__ == program_module.__name__
+            and hasattr(value, "__dict__")
+            and test_value is not None
+        ):
+            yield test_value, value

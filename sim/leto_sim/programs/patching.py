@@ -1,7 +1,8 @@
-"""Finds where loaded code holds a function, and puts another in its place.
+"""Replacement of a function everywhere that loaded code refers to it.
 
-Modules hold functions, and so do default arguments, class attributes, closures and objects:
-`TTLCache(timer=time.monotonic)`. A method of a type that is written in C is replaced in the type.
+References are found through the garbage collector: in modules, default arguments, class attributes,
+closures and objects, as in `TTLCache(timer=time.monotonic)`. Methods of C types are replaced in the
+type's dictionary.
 """
 
 import ctypes
@@ -16,7 +17,7 @@ import attrs
 
 
 class Replacement(Protocol):
-    """What takes a function's place."""
+    """A callable that replaces the function `real`."""
 
     @property
     def real(self) -> Callable[..., Any]: ...
@@ -24,21 +25,22 @@ class Replacement(Protocol):
 
 @attrs.frozen(eq=False)
 class _Binding:
-    """An attribute of an object, or an item of a dict or list."""
+    """A reference to a function: an attribute of an object, or an item of a dict or list."""
 
     owner: Any
     key: Any
     real: object
     replacement: object
 
-    def swap(self, value: object, before: object) -> None:
+    def swap(self, value: object, expected: object) -> None:
+        """Set the reference to `value`, provided that it still holds `expected`."""
         is_item = isinstance(self.owner, dict | list)
         try:
-            now = self.owner[self.key] if is_item else getattr(self.owner, self.key)
+            current = self.owner[self.key] if is_item else getattr(self.owner, self.key)
         except (AttributeError, LookupError):
             return
-        if now is not before:
-            return  # it has been given another meaning
+        if current is not expected:
+            return  # other code has rebound it
         if is_item:
             self.owner[self.key] = value
         else:
@@ -46,94 +48,112 @@ class _Binding:
 
 
 class _BindingCache:
-    """Finding them takes long, and few come without a new module."""
+    """The bindings found by the last search, which is slow and only repeated after an import."""
 
     replacements: Mapping[int, Replacement] = {}
     bindings: Sequence[_Binding] = ()
-    modules: tuple[int, object] = (0, None)  # how many were loaded then, and the last one
+    # The length and last item of `sys.modules` at the search.
+    modules: tuple[int, object] = (0, None)
 
 
 @contextmanager
 def patch_everywhere(
-    find: Callable[[], Sequence[Replacement]], but: Mapping[str, object]
+    find: Callable[[], Sequence[Replacement]], excluded: Mapping[str, object]
 ) -> Generator[None]:
-    """Puts what `find` finds into all loaded code, until the block ends, `but` not into this."""
+    """Install the replacements that `find` returns in all loaded code, within the block.
+
+    The namespace `excluded` keeps the real functions.
+    """
     modules = len(sys.modules), next(reversed(sys.modules.values()))
     if _BindingCache.modules != modules:
-        gc.unfreeze()  # no search finds what a node of Leto in this process has frozen
-        _BindingCache.replacements = {id(other.real): other for other in find()}
+        gc.unfreeze()  # objects frozen by a Leto node in this process would be invisible
+        _BindingCache.replacements = {id(replacement.real): replacement for replacement in find()}
         _BindingCache.bindings = [
-            place for place in _find_bindings(_BindingCache.replacements) if place.owner is not but
+            binding
+            for binding in _find_bindings(_BindingCache.replacements)
+            if binding.owner is not excluded
         ]
         _BindingCache.modules = modules
-    others, places, loaded = _BindingCache.replacements, _BindingCache.bindings, set(sys.modules)
-    for place in places:
-        place.swap(place.replacement, place.real)
+    replacements, bindings, loaded = (
+        _BindingCache.replacements,
+        _BindingCache.bindings,
+        set(sys.modules),
+    )
+    for binding in bindings:
+        binding.swap(binding.replacement, binding.real)
     try:
         yield
     finally:
-        for place in places:
-            place.swap(place.real, place.replacement)
-        reals = {id(other): other.real for other in others.values()}
-        for name in sys.modules.keys() - loaded:  # these have found nothing but the others
+        for binding in bindings:
+            binding.swap(binding.real, binding.replacement)
+        reals = {id(replacement): replacement.real for replacement in replacements.values()}
+        # Modules imported in the block got the replacements.
+        for name in sys.modules.keys() - loaded:
             names = vars(sys.modules[name])
             names.update(
                 {key: reals[id(value)] for key, value in names.items() if id(value) in reals}
             )
 
 
-def _find_bindings(others: Mapping[int, Replacement]) -> Iterator[_Binding]:
-    reals = [other.real for other in others.values()]
+def _find_bindings(replacements: Mapping[int, Replacement]) -> Iterator[_Binding]:
+    """Yield each reference to a real function. `replacements` is keyed by that function's id."""
+    reals = [replacement.real for replacement in replacements.values()]
     holders = gc.get_referrers(*reals)
     owners = gc.get_referrers(*holders)
-    classes = {id(_type_dict(one)): one for one in owners if isinstance(one, type)}
-    known = {id(reals), *(id(vars(other)) for other in others.values())}
+    classes = {
+        id(_type_dict(referrer)): referrer for referrer in owners if isinstance(referrer, type)
+    }
+    ignored_ids = {id(reals), *(id(vars(replacement)) for replacement in replacements.values())}
     for function in owners:
         if isinstance(function, FunctionType) and (defaults := function.__defaults__):
-            changed = tuple(others.get(id(value), value) for value in defaults)
+            changed = tuple(replacements.get(id(value), value) for value in defaults)
             if changed != defaults:
                 yield _Binding(function, "__defaults__", defaults, changed)
     for holder in holders:
-        if id(holder) in known or isinstance(holder, tuple):
+        if id(holder) in ignored_ids or isinstance(holder, tuple):
             continue
         if isinstance(holder, CellType):
             items: Any = [("cell_contents", holder.cell_contents)]
         elif isinstance(holder, list):
             items = enumerate(holder)
-        else:  # since Python 3.13, an object may have its attributes without a dict
+        else:  # since Python 3.13, the referrer may be the object and not its dict
             items = (
                 holder if isinstance(holder, dict) else getattr(holder, "__dict__", {})
             ).items()
         for key, value in list(items):
-            if other := others.get(id(value)):
-                yield _Binding(classes.get(id(holder), holder), key, value, other)
+            if replacement := replacements.get(id(value)):
+                yield _Binding(classes.get(id(holder), holder), key, value, replacement)
 
 
-def _type_dict(kind: type) -> dict[str, Any]:
-    """The dict behind `vars(kind)`, which shows it to readers only."""
-    names: dict[str, Any] = gc.get_referents(vars(kind))[0]
+def _type_dict(cls: type) -> dict[str, Any]:
+    """Return the mutable dict behind the read-only proxy `vars(cls)`."""
+    names: dict[str, Any] = gc.get_referents(vars(cls))[0]
     return names
 
 
 @contextmanager
-def patch_method(kind: type, name: str, method: object) -> Generator[None]:
-    """Replaces a method of a type, also of one that is written in C."""
-    names = _type_dict(kind)
+def patch_method(cls: type, name: str, method: object) -> Generator[None]:
+    """Replace a method of a type for the duration of the block, even of a C type."""
+    names = _type_dict(cls)
     real = names[name]
     try:
-        _set_method(kind, names, name, method)
+        _set_method(cls, names, name, method)
         yield
     finally:
-        _set_method(kind, names, name, real)
+        _set_method(cls, names, name, real)
 
 
-def _set_method(kind: type, names: dict[str, Any], name: str, method: object) -> None:
+def _set_method(cls: type, names: dict[str, Any], name: str, method: object) -> None:
     names[name] = method
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))  # the interpreter remembers methods
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # invalidate the method cache
 
 
-def bound_methods(kind: type, names: Collection[str]) -> Iterator[Callable[..., Any]]:
-    """What loaded code holds of a type's methods: `field(default_factory=datetime.now)`."""
-    for one in gc.get_referrers(kind):
-        if isinstance(one, BuiltinMethodType) and one.__self__ is kind and one.__name__ in names:
-            yield one
+def bound_methods(cls: type, names: Collection[str]) -> Iterator[Callable[..., Any]]:
+    """Yield existing bound methods of `cls`, as in `field(default_factory=datetime.now)`."""
+    for referrer in gc.get_referrers(cls):
+        if (
+            isinstance(referrer, BuiltinMethodType)
+            and referrer.__self__ is cls
+            and referrer.__name__ in names
+        ):
+            yield referrer

@@ -1,7 +1,7 @@
-"""Stands before a real server, and breaks its clients' connections as if the server had died.
+"""A TCP proxy for a real server that breaks its clients' connections as if the server had died.
 
-Commands and replies pass as they are. At a strike every connection breaks, and new ones are refused
-for a moment; what the server had committed by then stays.
+Commands and replies are relayed unchanged. A fault aborts every connection, and new ones are
+refused for a moment. The server keeps whatever it had committed.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from leto.resp import Request
 from leto_sim.programs.calls import Call, CallFault, CallPhase, CallTracker, ConnectionState
 
 Address = tuple[str, int]
-PROGRAM: Final = "a client"  # nothing else is known of a real one
+PROGRAM: Final = "a client"  # the proxy cannot distinguish real clients
 SERVER: Final = "the server"
 DOWN_S: Final = 0.1
 _DELAY_MAX_S: Final = 2.0
@@ -29,24 +29,23 @@ def real_now_us() -> Micros:
 
 
 class RandomFaultTracker(CallTracker):
-    """Something strikes at one call in so many, or its reply is late; the seed decides."""
+    """A tracker that injects a fault into one call in `every`, and delays as many replies."""
 
-    def __init__(self, note: Callable[[str, str], None], seed: int, every: int) -> None:
-        super().__init__(real_now_us, note)
+    def __init__(self, log: Callable[[str, str], None], seed: int, every: int) -> None:
+        super().__init__(real_now_us, log)
         self._rng = Random(seed)
         self._every = every
 
-    def _start_call(self, line: ConnectionState, requests: Sequence[Request]) -> Call:
-        call = super()._start_call(line, requests)
+    def _start_call(self, connection: ConnectionState, requests: Sequence[Request]) -> Call:
+        call = super()._start_call(connection, requests)
         if self._rng.randrange(self._every) == 0:
-            moment = self._rng.choice(list(CallPhase))
-            self._planned_faults.append(
-                CallFault(call.program, call.name, call.nth, moment, "node")
-            )
+            phase = self._rng.choice(list(CallPhase))
+            self._planned_faults.append(CallFault(call.program, call.name, call.nth, phase, "node"))
         return call
 
     @property
     def delay_s(self) -> float:
+        """A newly drawn delay for the next reply, which is usually 0."""
         is_late = self._rng.randrange(self._every) == 0
         return self._rng.uniform(0, _DELAY_MAX_S) if is_late else 0
 
@@ -57,65 +56,68 @@ class Proxy:
         self._server = server
         self._calls = calls
         self._listener: asyncio.Server | None = None
-        self._client_writers: dict[StreamWriter, None] = {}  # to clients
+        self._client_writers: dict[StreamWriter, None] = {}  # used as an ordered set
 
     async def start(self) -> None:
-        """Listens; port 0 is any that is free, and `address` says which."""
+        """Start listening. With port 0, a free port is chosen and stored in `address`."""
         self._listener = await asyncio.start_server(self._serve, *self.address)
         self.address = self._listener.sockets[0].getsockname()[:2]
 
     def stop(self) -> None:
-        """Breaks every connection, and refuses new ones."""
+        """Stop listening, and abort every client connection."""
         if self._listener is not None:
             self._listener.close()
             self._listener = None
         for client in self._client_writers:
             client.transport.abort()
 
-    def _inject(self, strike: CallFault) -> None:
-        if self._listener is not None:  # else it is gone already
+    def _inject(self, fault: CallFault) -> None:
+        """Simulate a server crash: stop the proxy, and start it again after `DOWN_S`."""
+        if self._listener is not None:  # otherwise it is already down
             self.stop()
-            where = f"{strike.call}, {strike.phase.value}"
+            where = f"{fault.call}, {fault.phase.value}"
             self._calls.record_event(SERVER, f"seems to die at {where}, and is back in a moment")
             loop = asyncio.get_running_loop()
             self._restart_timer = loop.call_later(DOWN_S, lambda: loop.create_task(self.start()))
 
     async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
+        """Relay one client's requests to the server, until either closes or a fault is due."""
         self._client_writers[writer] = None
-        line = ConnectionState(PROGRAM, SERVER)
-        with suppress(OSError, asyncio.CancelledError):  # the latter by Ctrl-C
-            replies, commands = await asyncio.open_connection(*self._server)
-            back = asyncio.create_task(self._relay_replies(line, replies, writer))
+        connection = ConnectionState(PROGRAM, SERVER)
+        with suppress(OSError, asyncio.CancelledError):  # Ctrl-C cancels the task
+            server_reader, server_writer = await asyncio.open_connection(*self._server)
+            reply_task = asyncio.create_task(self._relay_replies(connection, server_reader, writer))
             try:
                 while data := await reader.read(_READ_BYTES):
-                    if strike := self._calls.on_request_data(line, data):
-                        self._inject(strike)
+                    if fault := self._calls.on_request_data(connection, data):
+                        self._inject(fault)
                         break
-                    commands.write(data)
-                    await commands.drain()
+                    server_writer.write(data)
+                    await server_writer.drain()
             finally:
-                back.cancel()
-                commands.close()
-        self._calls.on_closed(line, "the connection has ended")
+                reply_task.cancel()
+                server_writer.close()
+        self._calls.on_closed(connection, "the connection has ended")
         self._client_writers.pop(writer, None)
         writer.close()
 
     async def _relay_replies(
-        self, line: ConnectionState, reader: StreamReader, writer: StreamWriter
+        self, connection: ConnectionState, reader: StreamReader, writer: StreamWriter
     ) -> None:
+        """Relay the server's replies to a client, injecting the faults and delays that are due."""
         with suppress(OSError):
             while data := await reader.read(_READ_BYTES):
                 if isinstance(self._calls, RandomFaultTracker) and (delay_s := self._calls.delay_s):
                     self._calls.record_event(SERVER, f"is silent for {delay_s:.1f} s")
                     await asyncio.sleep(delay_s)
-                afterwards = None
-                for strike in self._calls.on_reply_data(line, data):
-                    if strike.phase is CallPhase.COMMITTED:
-                        self._inject(strike)
+                fault_after_reply = None
+                for fault in self._calls.on_reply_data(connection, data):
+                    if fault.phase is CallPhase.COMMITTED:
+                        self._inject(fault)
                         return
-                    afterwards = strike
+                    fault_after_reply = fault
                 writer.write(data)
                 await writer.drain()
-                if afterwards is not None:
-                    self._inject(afterwards)
+                if fault_after_reply is not None:
+                    self._inject(fault_after_reply)
         writer.close()

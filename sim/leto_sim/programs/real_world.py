@@ -1,4 +1,4 @@
-"""What a test of programs that are not simulated sees: a real server, behind the proxy."""
+"""The test environment for programs that are not simulated: a real server behind the proxy."""
 
 import asyncio
 import time
@@ -19,46 +19,61 @@ _RESTART_TIMEOUT_S: Final = 60.0
 
 
 class NotEmpty(Exception):
-    """The database holds keys already, which a test would delete."""
+    """The database already has keys, which the test would delete."""
 
 
 class RealWorld:
-    """A Redis or Leto at `server`, whose database is emptied before and after the test.
+    """A real Redis or Leto server behind a fault-injecting proxy.
+
+    The database must be empty before the test, and is flushed after it.
+
+    Args:
+        server: The URL of the server and its database.
+        faults: The faults that the proxy injects.
 
     Raises:
-        NotEmpty: it has keys already.
+        NotEmpty: The database already has keys.
     """
 
     def __init__(self, server: str, faults: Sequence[CallFault] = ()) -> None:
         parts = urlsplit(server)
         began_us = real_now_us()
         self.calls = CallTracker(
-            lambda: real_now_us() - began_us, lambda _who, _what: None, [*faults]
+            lambda: real_now_us() - began_us, lambda _source, _text: None, [*faults]
         )
         self._client: redis.Redis = import_module("redis").Redis.from_url(server)
         if count := self._client.dbsize():
             raise NotEmpty(
                 f"{server} holds {count} keys: a test needs a database of its own, which it empties"
             )
-        to = parts.hostname or "localhost", parts.port or 6379
-        self._proxy = Proxy(("127.0.0.1", 0), to, self.calls)
-        self._stop: Callable[[], object] = lambda: None  # set in the thread
-        listens = Event()
-        self._thread = Thread(target=asyncio.run, args=[self._serve(listens)], daemon=True)
+        server_address = parts.hostname or "localhost", parts.port or 6379
+        self._proxy = Proxy(("127.0.0.1", 0), server_address, self.calls)
+        self._stop: Callable[[], object] = lambda: None  # replaced by the proxy's thread
+        is_listening = Event()
+        self._thread = Thread(target=asyncio.run, args=[self._serve(is_listening)], daemon=True)
         self._thread.start()
-        listens.wait()
+        is_listening.wait()
         user = f"{parts.netloc.rpartition('@')[0]}@" if "@" in parts.netloc else ""
         self.url = f"redis://{user}127.0.0.1:{self._proxy.address[1]}{parts.path}"
-        """Leads to the server through the proxy."""
+        """The URL for the programs, which reaches the server through the proxy."""
 
     def redis(self) -> "redis.Redis":
-        """The test's own client, which does not go through the proxy."""
+        """Return the test's own client, which bypasses the proxy."""
         return self._client
 
     def supervise(self, main: Callable[..., ResultT], *arguments: object) -> ResultT:
-        """Calls `main(*arguments)`, and again whenever it fails, as whatever starts programs does.
+        """Call a program's main function, and restart it when it fails, like a process supervisor.
 
-        An error that comes while nothing has struck, or for a minute, is raised.
+        Args:
+            main: The program's main function.
+            *arguments: The arguments for `main`.
+
+        Returns:
+            The result of the first call that succeeds.
+
+        Raises:
+            Exception: The error from `main`, if no fault has been injected yet or if it still fails
+                after a minute.
         """
         give_up_at = time.monotonic() + _RESTART_TIMEOUT_S
         while True:
@@ -70,7 +85,7 @@ class RealWorld:
                 time.sleep(DOWN_S)
 
     def run(self, test: "Callable[[RealWorld], object]") -> object:
-        """Runs `test(world)`, and ends the world."""
+        """Run `test(world)` and return its result; stop the proxy and flush the database."""
         try:
             return test(self)
         finally:
@@ -79,10 +94,11 @@ class RealWorld:
             self._client.flushdb()
             self._client.close()
 
-    async def _serve(self, listens: Event) -> None:
-        loop, over = asyncio.get_running_loop(), asyncio.Event()
-        self._stop = lambda: loop.call_soon_threadsafe(over.set)
+    async def _serve(self, is_listening: Event) -> None:
+        """Run the proxy until `_stop` is called; set `is_listening` once it accepts connections."""
+        loop, stop_requested = asyncio.get_running_loop(), asyncio.Event()
+        self._stop = lambda: loop.call_soon_threadsafe(stop_requested.set)
         await self._proxy.start()
-        listens.set()
-        await over.wait()
+        is_listening.set()
+        await stop_requested.wait()
         self._proxy.stop()

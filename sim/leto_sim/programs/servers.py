@@ -1,7 +1,7 @@
-"""The simulated servers that programs talk to: a cluster of Leto, or the one Redis of most people.
+"""The simulated servers that programs connect to: a Leto cluster, or a single Redis.
 
-That one is a single node of Leto whose disk, when it dies, holds what its settings would have
-kept: with `appendfsync everysec` the last second is lost, without an append-only file everything.
+The single Redis is a one-node Leto cluster that loses data in a crash as Redis would: up to a
+second with `appendfsync everysec`, and everything without an append-only file.
 """
 
 from collections.abc import Iterator, Sequence
@@ -28,45 +28,47 @@ from leto_sim.view.document import build_document, render_page
 from leto_sim.world.time import MS, SECOND
 
 KEEPS: Final = {"always": 0, "everysec": SECOND, "nothing": None}
-"""What a single server finds again when it has died: `appendfsync`, or no append-only file."""
+"""The sync interval of a single server for each `appendfsync` mode; None if it never syncs."""
 
-DOWN_US: Final = SECOND  # until whatever watches over a server has started it again
+DOWN_US: Final = SECOND  # how long a supervisor takes to restart a server
 _CLUSTER_HOSTNAMES: Final = {"leto", "localhost", "127.0.0.1", "::1", "redis"}
 _BOOTSTRAP_TIMEOUT_US: Final = 60 * SECOND
-_CONFIG: Final = Config(  # calmer than Leto's own: waiting costs less, and a dead leader is noticed
+_CONFIG: Final = Config(  # slower than Leto's defaults, so that idle time is cheap to simulate
     heartbeat_interval_us=250 * MS,
     election_timeout_min_us=1_500 * MS,
     election_timeout_max_us=3_000 * MS,
 )
-_LIMITS: Final = Limits(log_ahead_bytes=8 * KIB)  # of zeros, which cost time to copy
+_LIMITS: Final = Limits(log_ahead_bytes=8 * KIB)  # less preallocation: the zeros are slow to copy
 
 if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 
 class _Run(KeyValueRun):
-    """Its clients are programs."""
+    """A server-level run whose only clients are the programs."""
 
-    calls: Sequence[Call] = ()  # theirs, for the page
+    calls: Sequence[Call] = ()  # the programs' calls, for the HTML page
 
     def operations(self) -> Iterator[ClientOperation]:
-        for place, call in enumerate(self.calls):
-            is_told = call.ended_us is not None and not call.failure
+        for position, call in enumerate(self.calls):
+            has_reply = call.ended_us is not None and not call.failure
             yield ClientOperation(
                 client=call.program,
                 text=call.text,
-                position=place,
+                position=position,
                 invoked_us=call.sent_us,
-                returned_us=call.ended_us if is_told else None,
-                given_up_us=None if is_told else call.ended_us,
-                result=call.outcome if is_told else None,
+                returned_us=call.ended_us if has_reply else None,
+                given_up_us=None if has_reply else call.ended_us,
+                result=call.outcome if has_reply else None,
             )
 
     def _check_memory(self, number: int) -> None:
-        """Leto's own runs do; it would take a third of the time."""
+        """Skip the memory check: Leto's own runs cover it, and it takes a third of the time."""
 
 
 class Servers(ClusterView):
+    """The servers of a simulated world. The constructor runs until there is a leader."""
+
     def __init__(self, nodes: int, seed: int, keeps: str, *, recorded: bool = False) -> None:
         scenario = ServerScenario(
             seed=seed,
@@ -85,40 +87,40 @@ class Servers(ClusterView):
         while self.is_changing or not run.has_ready_leader:
             self.step()
             assert self.now_us < _BOOTSTRAP_TIMEOUT_US, "in a calm world a cluster is founded soon"
-        self._first_kill: tuple[int, Micros] | None = None  # the event, and when
-        self._synced_files: dict[str, bytes] = {}  # of a single server's files
+        self._first_kill: tuple[int, Micros] | None = None  # its event number and time
+        self._synced_files: dict[str, bytes] = {}  # a single server's files at its last sync
         self._sync_interval_us = KEEPS[keeps] if nodes == 1 else 0
         if self._sync_interval_us != 0:
             self._sync()
 
     def step(self) -> None:
-        """Lets the next thing happen."""
+        """Run the next scheduled event; raise `SimulationFailed` if Leto violates a property."""
         try:
             self.scheduler.step()
         except PropertyViolated as fault:
             raise SimulationFailed(self._run.result(fault)) from fault
 
     def addresses_of(self, name: str, port: int) -> Sequence[str]:
-        """The leader's address first: a name leads to any living node, and most often to that."""
+        """Resolve a host name to client addresses. Cluster names give all nodes, leader first."""
         machines, leader = self._cluster.machines, self._cluster.leader
         if name in _CLUSTER_HOSTNAMES:
-            led_by = "" if leader is None else leader.name
-            machines = sorted(machines, key=lambda one: one.name != led_by)
+            leader_name = "" if leader is None else leader.name
+            machines = sorted(machines, key=lambda machine: machine.name != leader_name)
             return [machine.client_address for machine in machines]
-        # What a client has looked up it may dial at the port that it knows.
-        return [one.client_address for one in machines if name == one.host and port]
+        # A client may combine a resolved IP address with the port from its URL, so accept any port.
+        return [machine.client_address for machine in machines if name == machine.host and port]
 
     @property
     def hosts(self) -> Sequence[str]:
         return [machine.host for machine in self._cluster.machines]
 
     def name_at(self, host: str) -> str:
-        """Of the node that runs there."""
+        """Return the name of the node on `host`, or `host` itself if there is none."""
         machine = self._cluster.machine_at(host)
         return host if machine is None else machine.name
 
     def kill(self, name: str) -> None:
-        """The server dies at once, and is started again after a second."""
+        """Kill the named server now, and restart it after a second."""
         machine = self._nemesis.machine(name)
         if machine.process is None:
             return
@@ -128,10 +130,10 @@ class Servers(ClusterView):
             self._drop_unsynced_data(machine)
         self.scheduler.after(DOWN_US, self.start, name)
 
-    # --- what one server loses ------------------------------------------------------------
+    # --- Data loss of a single server ---
 
     def _sync(self) -> None:
-        """Keeps what its files hold now, until the next time."""
+        """Save the single server's files as the state that survives a crash, and repeat later."""
         (machine,) = self._cluster.machines
         directory = machine.directory
         self._synced_files = {file.name: directory.read(file.name) for file in directory.listing()}
@@ -139,6 +141,7 @@ class Servers(ClusterView):
             self.scheduler.after(self._sync_interval_us, self._sync)
 
     def _drop_unsynced_data(self, machine: ServerMachine) -> None:
+        """Roll the single server's files back to their last sync."""
         directory = machine.directory
         for file in directory.listing():
             directory.perform(disk_ops.Delete(file.name))
@@ -146,22 +149,22 @@ class Servers(ClusterView):
             directory.perform(disk_ops.WriteAt(name, 0, content))
             directory.perform(disk_ops.SyncFile(name))
         directory.perform(disk_ops.SyncDirectory())
-        # What Leto promises is not asked of a server that was told to forget.
+        # Reset the checkers: Leto's durability guarantees do not apply to this deliberate loss.
         cluster = self._cluster
         cluster.checker_set, cluster.reply_checker = Checkers(), ReplyChecker(lambda _: ())
         machine.disk = DurableLog(machine.name, directory)
 
-    # --- to be looked at --------------------------------------------------------------------
+    # --- Recording and reports ---
 
-    def log_program_event(self, who: str, what: str) -> None:
-        """A program has done something: it stands between the servers' events."""
+    def log_program_event(self, source: str, text: str) -> None:
+        """Add a program's event to the journal, among the servers' events."""
         journal = self._run.journal
-        journal.record_event(who, what)
+        journal.record_event(source, text)
         if journal.is_traced:
-            journal.trace(f"{who} {what}")
+            journal.trace(f"{source} {text}")
 
     def page(self, failure: str, calls: Sequence[Call]) -> str:
-        """The recorded run as a page (HTML) with what programs have asked; opens at the first kill."""
+        """Render the recorded run and the programs' calls as HTML, opening at the first kill."""
         assert self._recording is not None, "only a recorded run can be shown"
         self._run.calls = calls
         event, time_us = self._first_kill or (self.events, self.now_us)

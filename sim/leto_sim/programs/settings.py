@@ -1,4 +1,4 @@
-"""The settings of a process that a simulated program changes for itself alone."""
+"""Process-wide settings, of which each simulated program has its own copy."""
 
 import logging
 import os
@@ -8,30 +8,44 @@ from typing import Any, Final
 
 
 class Settings:
-    """Environment, search path and logging, as they are when this is made."""
+    """A snapshot of the environment variables, `sys.path` and the logging configuration."""
 
     def __init__(self) -> None:
         self.environment = dict(_raw_environment())
         self.path = sys.path[:]
         self.disabled = logging.root.manager.disable
         self.loggers = {
-            one: (one.level, one.propagate, one.disabled, one.handlers[:], one.filters[:])
-            for one in (logging.root, *logging.root.manager.loggerDict.values())
-            if isinstance(one, logging.Logger)
-            and (one.handlers or one.level or one.filters or one.disabled or not one.propagate)
+            logger: (
+                logger.level,
+                logger.propagate,
+                logger.disabled,
+                logger.handlers[:],
+                logger.filters[:],
+            )
+            for logger in (logging.root, *logging.root.manager.loggerDict.values())
+            if isinstance(logger, logging.Logger)
+            and (
+                logger.handlers
+                or logger.level
+                or logger.filters
+                or logger.disabled
+                or not logger.propagate
+            )
         }
 
-    def restore(self, now: "Settings") -> None:
-        """Changes what differs from the settings that are in force now."""
-        if now.environment != self.environment:
-            wanted = {os.fsdecode(key): os.fsdecode(one) for key, one in self.environment.items()}
+    def restore(self, current: "Settings") -> None:
+        """Put these settings into effect, changing only what differs from the `current` ones."""
+        if current.environment != self.environment:
+            wanted = {
+                os.fsdecode(key): os.fsdecode(value) for key, value in self.environment.items()
+            }
             for name in os.environ.keys() - wanted.keys():
                 del os.environ[name]
             os.environ.update(wanted)
         sys.path[:] = self.path
         logging.root.manager.disable = self.disabled
-        if now.loggers != self.loggers:
-            for logger in {**now.loggers, **self.loggers}:
+        if current.loggers != self.loggers:
+            for logger in {**current.loggers, **self.loggers}:
                 level, logger.propagate, logger.disabled, handlers, filters = self.loggers.get(
                     logger, _NEW_LOGGER
                 )
@@ -43,6 +57,6 @@ _NEW_LOGGER: Final = (logging.NOTSET, True, False, (), ())
 
 
 def _raw_environment() -> Mapping[Any, Any]:
-    """Without the copy that `os.environ` makes of each word."""
+    """Return the dict behind `os.environ`, to avoid decoding each key and value."""
     data: Mapping[Any, Any] = vars(os.environ)["_data"]
     return data

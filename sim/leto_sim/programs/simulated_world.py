@@ -1,4 +1,4 @@
-"""Servers and programs that one seed decides, and what a test may do to them."""
+"""A deterministic simulation of servers and client programs, and the API that tests use on it."""
 
 import gc
 import signal
@@ -27,57 +27,67 @@ if TYPE_CHECKING:
 TEST: Final = "test"
 _HOUR_US: Final = 3_600 * SECOND
 _RESTART_US: Final = SECOND
-_PAUSE_US: Final = 60 * SECOND  # longer than most locks last
+_PAUSE_US: Final = 60 * SECOND  # longer than the TTL of most locks
 _POLL_INTERVAL_US: Final = SECOND // 10
-_RETRIES_MAX: Final = 30  # of the test's own client
+_RETRIES_MAX: Final = 30  # for the test's own client
 _NETWORK_ERROR_NAMES: Final = {"ConnectionError", "TimeoutError"}
 
 Main: TypeAlias = Callable[..., Coroutine[Any, Any, object]]
 
 
 class TookTooLong(AssertionError):
-    """The test waits for what does not come."""
+    """The test waited for an hour of simulated time with nothing scheduled to wake it."""
 
 
 class Program:
-    """A program on a host of its own, and whatever starts it again when it dies."""
+    """A program on its own simulated host, with a supervisor that restarts it when it dies.
+
+    Create one with `World.start`.
+
+    Attributes:
+        name: The program's name in reports.
+        restarts: Whether it is restarted after it fails or is killed.
+        error: The exception with which it last ended, if any.
+        result: The value that its main function returned when it last ended.
+    """
 
     def __init__(
         self, name: str, host: str, world: "World", main: Main, arguments: Sequence[object]
     ) -> None:
         self.name = name
         self.restarts = True
-        self.error: BaseException | None = None  # that its latest life ended with
-        self.result: object = None  # of its latest life, if that came to its end
+        self.error: BaseException | None = None
+        self.result: object = None
         self.process: Process | None = None
-        self.is_restart_pending = False  # it is to be started again
+        self.is_restart_pending = False
         self._host = host
         self._world = world
-        self._main = pack_each([main, *arguments])  # as they are now
+        self._main = pack_each([main, *arguments])  # copied now, for every incarnation
         self._incarnation = 0
 
     @property
     def is_running(self) -> bool:
+        """True if the program's process exists, even if it is paused."""
         return self.process is not None
 
     def start(self) -> None:
-        """Starts it, unless it runs."""
+        """Start the program, unless it is already running."""
         self.is_restart_pending = False
         if self.process is not None or self._world.is_over:
             return
         self._incarnation += 1
-        world, dice = self._world, stream(self._world.seed, self.name, self._incarnation)
-        self.process = Process(self.name, self._host, world.servers, world.observer, dice)
+        world, rng = self._world, stream(self._world.seed, self.name, self._incarnation)
+        self.process = Process(self.name, self._host, world.servers, world.observer, rng)
         world.processes.append(self.process)
         world.calls.record_event(self.name, "starts")
-        self.process.isolation = memory = IsolatedModules()
+        self.process.isolation = modules = IsolatedModules()
         self.process.start(
-            partial(_run_and_cancel_rest, partial(_load_and_run, memory, self._main)),
+            partial(_run_and_cancel_rest, partial(_load_and_run, modules, self._main)),
             self._on_ended,
         )
 
     def kill(self) -> None:
-        """The program dies at once and loses its memory; it is started again after a second."""
+        """Kill the program, which loses its memory. If `restarts`, it restarts after a second."""
         if self.process is not None:
             self.process.kill()
             self.process = None
@@ -85,34 +95,38 @@ class Program:
             self._schedule_restart()
 
     def stop(self) -> None:
-        """Send SIGTERM, as a deployment does; a program without a handler is killed."""
+        """Send SIGTERM and disable restarts. A program without a SIGTERM handler is killed."""
         self.restarts = False
         if self.process is not None and not self.process.deliver_signal(signal.SIGTERM):
             self.kill()
 
     def pause(self) -> None:
-        """The program gets no processor; its events wait until it is resumed."""
+        """Suspend the program. Its timers and network events wait until `resume` is called."""
         if self.process is not None:
             self.process.pause()
             self._world.calls.record_event(self.name, "stands still")
 
     def resume(self) -> None:
-        """A paused program continues, and handles its events late."""
+        """Continue a paused program, which then handles the events that it missed."""
         if self.process is not None:
             self._world.calls.record_event(self.name, "goes on")
             self.process.resume()
 
     def slow_down(self, turn_us: Micros = TURN_US) -> None:
-        """Each round of its event loop takes so long from now on; without a time, as before."""
+        """Make each iteration of the program's event loop take longer.
+
+        Args:
+            turn_us: The duration of an iteration in microseconds. The default is normal speed.
+        """
         if self.process is not None:
             self.process.turn_us = turn_us
 
     def cut_off(self) -> None:
-        """Nothing passes between it and the servers, and neither is told."""
+        """Partition the program from all servers, without notifying either side."""
         self._world.servers.network.cut(self._links)
 
     def reconnect(self) -> None:
-        """What was cut is mended."""
+        """Heal the partition that `cut_off` made."""
         self._world.servers.network.restore(self._links)
 
     @property
@@ -121,12 +135,13 @@ class Program:
         return [link for host in hosts for link in ((self._host, host), (host, self._host))]
 
     def _on_ended(self, result: object, error: BaseException | None) -> None:
+        """Store the result or error of the ended program, and schedule a restart if it failed."""
         error = None if error is None else rebind_error_class(error)
         self.process, self.result, self.error = None, copy_across(result), error
-        how = "ends" if error is None else f"ends with {type(error).__name__}: {error}"
-        self._world.calls.record_event(self.name, how)
-        cleared: list[BaseException] = []  # some errors are their own cause's cause
-        while error is not None and error not in cleared:  # what its frames hold ends with it
+        text = "ends" if error is None else f"ends with {type(error).__name__}: {error}"
+        self._world.calls.record_event(self.name, text)
+        cleared: list[BaseException] = []  # a chain of causes may be cyclic
+        while error is not None and error not in cleared:  # free the locals in the tracebacks
             clear_frames(error.__traceback__)
             cleared.append(error)
             error = error.__cause__ or error.__context__
@@ -140,82 +155,85 @@ class Program:
 
     @property
     def failure(self) -> BaseException | None:
-        """An error of its own: nothing was done to it, and it was not for want of a server."""
+        """The program's error, unless it is a network error or a fault has been injected."""
         is_excused = self._world.calls.injected_faults or _is_network_error(self.error)
         return None if is_excused else self.error
 
 
 def _is_network_error(error: BaseException | None) -> bool:
-    if isinstance(error, BaseExceptionGroup):  # of a task group
+    if isinstance(error, BaseExceptionGroup):  # raised by a task group
         return all(map(_is_network_error, error.exceptions))
-    names = {kind.__name__ for kind in type(error).__mro__}  # each client has its own
+    names = {cls.__name__ for cls in type(error).__mro__}  # each library has its own classes
     return not names.isdisjoint(_NETWORK_ERROR_NAMES)
 
 
 class _FaultInjector:
-    """Hears what programs and servers say to each other (`process.TrafficObserver`), and strikes."""
+    """A `TrafficObserver` that tracks the programs' calls and injects the planned faults."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self._connections: dict[tuple[Process, ConnectionId], ConnectionState] = {}
         self._deferred_faults: dict[
             Process, list[tuple[CallFault, str]]
-        ] = {}  # when it has had its turn
+        ] = {}  # injected after the process's next turn
 
     def on_send(self, process: Process, connection: ConnectionId, data: bytes) -> None:
-        line = self._connections.get((process, connection))
-        if line is None:
+        """Track a request, and inject any fault that is planned before it arrives."""
+        state = self._connections.get((process, connection))
+        if state is None:
             end = process.sockets.ends.get(connection)
             if end is None:
-                return  # it has ended, and the program does not know yet
+                return  # the connection has closed, and the program does not know yet
             node = self._world.servers.name_at(end.peer.sockets.host)
-            line = self._connections[process, connection] = ConnectionState(process.name, node)
-        if strike := self._world.calls.on_request_data(line, data):
-            self._inject(strike, line.node)
+            state = self._connections[process, connection] = ConnectionState(process.name, node)
+        if fault := self._world.calls.on_request_data(state, data):
+            self._inject(fault, state.node)
 
     def on_fact(self, process: Process, fact: Fact) -> bool:
-        line = self._connections.get((process, getattr(fact, "connection", ConnectionId(0))))
-        if line is not None and isinstance(fact, ConnectionClosed):
-            self._world.calls.on_closed(line, fact.reason)
-        if line is None or not isinstance(fact, BytesReceived):
+        """Track a reply and inject its faults; return whether the program receives the fact."""
+        state = self._connections.get((process, getattr(fact, "connection", ConnectionId(0))))
+        if state is not None and isinstance(fact, ConnectionClosed):
+            self._world.calls.on_closed(state, fact.reason)
+        if state is None or not isinstance(fact, BytesReceived):
             return True
-        for strike in self._world.calls.on_reply_data(line, fact.data):
-            if strike.phase is CallPhase.REPLIED:
-                self._deferred_faults.setdefault(process, []).append((strike, line.node))
-            elif self._inject(strike, line.node) in {line.node, process.name}:
-                return False  # it has died before it could say so
+        for fault in self._world.calls.on_reply_data(state, fact.data):
+            if fault.phase is CallPhase.REPLIED:
+                self._deferred_faults.setdefault(process, []).append((fault, state.node))
+            elif self._inject(fault, state.node) in {state.node, process.name}:
+                return False  # the server or the program died before the reply arrived
         return True
 
     def after_turn(self, process: Process) -> None:
-        for strike, node in self._deferred_faults.pop(process, ()):
-            self._inject(strike, node)
+        for fault, node in self._deferred_faults.pop(process, ()):
+            self._inject(fault, node)
 
-    def _inject(self, strike: CallFault, node: str) -> str:
-        """Returns the name of the killed server or program; empty after a pause."""
-        if strike.victim == "pause":
-            program = self._world.program(strike.program)
+    def _inject(self, fault: CallFault, node: str) -> str:
+        """Inject a fault for a call to `node`; return the killed victim's name, or "" if paused."""
+        if fault.victim == "pause":
+            program = self._world.program(fault.program)
             program.pause()
             self._world.servers.scheduler.after(_PAUSE_US, program.resume)
             return ""
-        if strike.victim == "program":
-            self._world.program(strike.program).kill()
-            return strike.program
+        if fault.victim == "program":
+            self._world.program(fault.program).kill()
+            return fault.program
         leader = self._world.servers.leader
-        victim = node if strike.victim == "node" or leader is None else leader.name
+        victim = node if fault.victim == "node" or leader is None else leader.name
         self._world.servers.kill(victim)
         self._world.calls.record_event(victim, "is killed, and starts again after a second")
         return victim
 
 
-async def _load_and_run(memory: IsolatedModules, program: Packed) -> object:
-    main, *arguments = memory.load(program)
+async def _load_and_run(modules: IsolatedModules, program: Packed) -> object:
+    main, *arguments = modules.load(program)
     return await main(*arguments)
 
 
 async def _run_and_cancel_rest(main: Callable[[], Coroutine[Any, Any, object]]) -> object:
-    """A main function; what else it has begun is cancelled then.
+    """Run a program's main function, then cancel its other tasks, as `asyncio.run` does.
 
-    No method of `Program`: what a killed program holds is never freed, and is not to hold a world.
+    This is not a method of `Program`, because a killed program's frames are leaked and must not
+    keep the `World` alive.
     """
     try:
         return await main()
@@ -228,19 +246,19 @@ async def _run_and_cancel_rest(main: Callable[[], Coroutine[Any, Any, object]]) 
 
 
 class World:
-    """Servers and programs that one seed decides. Within it, time is virtual.
+    """A simulation of servers and programs in virtual time, determined by one seed.
 
     Args:
-        nodes: how many servers; one behaves like a single redis-server.
-        seed: decides all that is left to chance.
-        keeps: what a single server finds again when it has died: what was synced `"always"` or
-            `"everysec"` (`appendfsync`), or `"nothing"` (no append-only file).
-        strikes: what happens to servers and programs by itself.
-        recorded: whether `page` can show the run.
+        nodes: The number of servers. A single one behaves like a single redis-server.
+        seed: The seed of all random choices.
+        keeps: How much data a single server keeps in a crash: `"always"` or `"everysec"`, as for
+            `appendfsync`, or `"nothing"`, as without an append-only file.
+        faults: The faults to inject at the programs' calls.
+        recorded: Whether to record the run, so that it can be rendered as an HTML page.
     """
 
     url: Final = "redis://leto:6379"
-    """Leads to the leader, or to any other node that lives."""
+    """The URL of the servers. It resolves to the leader first, and then to the other nodes."""
 
     def __init__(
         self,
@@ -253,56 +271,71 @@ class World:
     ) -> None:
         self.seed = seed
         self.is_recorded = recorded
-        self.on_failure: Callable[[Exception], None] = lambda _error: None  # of the test
+        # Called if the test fails.
+        self.on_failure: Callable[[Exception], None] = lambda _error: None
         self.servers = Servers(nodes, seed, keeps, recorded=recorded)
         self.calls = CallTracker(
             lambda: self.servers.now_us, self.servers.log_program_event, [*faults]
         )
         self.observer = _FaultInjector(self)
         self.programs: list[Program] = []
-        self.processes: list[Process] = []  # every life of every program
+        self.processes: list[Process] = []  # every incarnation of every program
         self.is_over = False
-        self._clients: dict[str, redis.asyncio.Redis] = {}  # by their options
+        self._clients: dict[str, redis.asyncio.Redis] = {}  # keyed by their options
 
     @property
     def now_us(self) -> Micros:
         return self.servers.now_us
 
     def program(self, name: str) -> Program:
+        """Return the program with this name."""
         return next(program for program in self.programs if program.name == name)
 
-    # --- for a test, inside ---------------------------------------------------------------
+    # --- For use inside a test ---
 
     def redis(self, **options: object) -> "redis.asyncio.Redis":
-        """The test's own client. Nothing strikes at what it asks.
+        """Return the test's own client, whose requests never trigger faults.
 
-        `options` are those of redis-py, such as `decode_responses=True`.
+        Args:
+            **options: Options for redis-py, such as `decode_responses=True`.
+
+        Returns:
+            An asyncio client that retries after connection errors. Equal options give the same one.
         """
         client = self._clients.get(repr(options))
         if client is None:
             retry = import_module("redis.asyncio.retry").Retry
-            pauses = import_module("redis.backoff").ExponentialBackoff(cap=1, base=0.01)
+            backoff = import_module("redis.backoff").ExponentialBackoff(cap=1, base=0.01)
             errors = import_module("redis.exceptions")
-            ours = {
-                "retry": retry(pauses, _RETRIES_MAX),
+            defaults = {
+                "retry": retry(backoff, _RETRIES_MAX),
                 "retry_on_error": [errors.ConnectionError, errors.TimeoutError],
             }
-            client = import_module("redis.asyncio").Redis.from_url(self.url, **ours | options)
+            client = import_module("redis.asyncio").Redis.from_url(self.url, **defaults | options)
             self._clients[repr(options)] = client
         return client
 
     async def start(
         self, main: Main, *arguments: object, name: str | None = None, restarts: bool = True
     ) -> Program:
-        """Starts `main(*arguments)` as a program on a host of its own, with its own event loop.
+        """Start `main(*arguments)` as a program with its own host and event loop.
 
-        When it dies or fails it is started again after a second, unless `restarts` is False.
+        Args:
+            main: The program's async main function.
+            *arguments: The arguments for `main`. Each incarnation gets a copy.
+            name: The name in reports. The default is the function's name and a number.
+            restarts: Whether to restart the program a second after it fails or is killed.
+
+        Returns:
+            The running program.
         """
         count = len(self.programs) + 1
         if name is None:
-            kind = str(getattr(main, "__name__", "program"))
-            same = sum(program.name.rpartition("-")[0] == kind for program in self.programs)
-            name = f"{kind}-{same + 1}"
+            base_name = str(getattr(main, "__name__", "program"))
+            namesake_count = sum(
+                program.name.rpartition("-")[0] == base_name for program in self.programs
+            )
+            name = f"{base_name}-{namesake_count + 1}"
         program = Program(name, f"10.0.2.{count}", self, main, arguments)
         program.restarts = restarts
         self.programs.append(program)
@@ -310,32 +343,41 @@ class World:
         return program
 
     async def quiet(self, for_s: float = 15.0) -> None:
-        """Waits until every program has ended, or has heard and done nothing new for so long."""
+        """Wait until the programs have ended or are idle, and no server or program is interrupted.
+
+        Args:
+            for_s: For how many seconds the programs must send and receive nothing new.
+
+        Raises:
+            BaseException: The `failure` of a program, if one has failed.
+        """
         for_us = round(for_s * SECOND)
         while True:
             for program in self.programs:
                 if program.failure is not None:
                     raise program.failure
-            left_us = self.calls.last_activity_us + for_us - self.now_us
-            is_at_work = any(
+            remaining_us = self.calls.last_activity_us + for_us - self.now_us
+            is_any_running = any(
                 program.is_running or program.is_restart_pending for program in self.programs
             )
-            is_whole = len(self.servers.running) == len(self.servers.nodes)
-            is_whole &= not any(one.process and one.process.is_paused for one in self.programs)
-            if is_whole and (left_us <= 0 or not is_at_work):
+            is_healthy = len(self.servers.running) == len(self.servers.nodes)
+            is_healthy &= not any(
+                other.process and other.process.is_paused for other in self.programs
+            )
+            if is_healthy and (remaining_us <= 0 or not is_any_running):
                 return
-            left_us = max(left_us, _POLL_INTERVAL_US)
-            await sleep(min(left_us, SECOND) / SECOND)
+            remaining_us = max(remaining_us, _POLL_INTERVAL_US)
+            await sleep(min(remaining_us, SECOND) / SECOND)
 
-    # --- for the runner of a test -----------------------------------------------------------
+    # --- For the test runner ---
 
     def run(self, test: Main) -> object:
-        """Runs `test(world)` on a host of its own, and ends the world. Returns what it returns."""
+        """Run `test(world)` on its own host, end the simulation, and return the test's result."""
         gc_was_on = gc.isenabled()
-        gc.disable()  # when it frees something would depend on the process, and be seen
+        gc.disable()  # collections would run finalizers at nondeterministic times
         try:
             with warnings.catch_warnings(), install_fakes(), seeded_random(self.seed):
-                # A program that ends leaves its connections to the operating system.
+                # A program that ends relies on the operating system to close its connections.
                 warnings.simplefilter("ignore", ResourceWarning)
                 try:
                     return self._run(test)
@@ -349,6 +391,8 @@ class World:
                 gc.enable()
 
     def _run(self, test: Main) -> object:
+        """Step the simulation until the test ends; return its result or raise its error."""
+
         async def run() -> object:
             try:
                 return await test(self)
@@ -356,19 +400,21 @@ class World:
                 for client in self._clients.values():
                     await client.aclose()
 
-        told: list[tuple[object, BaseException | None]] = []
+        outcomes: list[tuple[object, BaseException | None]] = []
         process = Process(TEST, "10.0.3.1", self.servers, self.observer, stream(self.seed, TEST))
         self.processes.append(process)
-        process.start(run, lambda result, error: told.append((result, error)))
-        while not told:
+        process.start(run, lambda result, error: outcomes.append((result, error)))
+        while not outcomes:
             self.servers.step()
             if self.now_us > process.idle_since + _HOUR_US:
                 raise TookTooLong("the test has waited for an hour, and nothing will wake it")
-        ((result, error),) = told
-        refused = [what for one in self.processes for what in one.unsupported_uses]
-        if refused and not isinstance(error, OutsideTheWorld):
+        ((result, error),) = outcomes
+        unsupported = [
+            use for program_process in self.processes for use in program_process.unsupported_uses
+        ]
+        if unsupported and not isinstance(error, OutsideTheWorld):
             raise OutsideTheWorld(
-                f"a program wanted {refused[0]}, which is not simulated"
+                f"a program wanted {unsupported[0]}, which is not simulated"
             ) from error
         if error is not None:
             raise error
@@ -376,7 +422,7 @@ class World:
 
     def _end(self) -> None:
         self.is_over = True
-        warnings.simplefilter("ignore")  # whatever programs were at when their world ended
+        warnings.simplefilter("ignore")  # interrupted programs may emit any warning
         for process in self.processes:
             process.release()
         gc.collect(0)

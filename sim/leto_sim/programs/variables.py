@@ -1,4 +1,4 @@
-"""Variables of a program that the test may look at: what the program adds reaches the test."""
+"""Mirroring of a program's variables to the test, so that the test can inspect them."""
 
 from collections import Counter, OrderedDict, defaultdict, deque
 from copy import copy
@@ -6,7 +6,7 @@ from typing import Any, Final, TypeAlias
 
 from leto_sim.programs.marshalling import SCALAR_TYPES, Packed, pack, unpack
 
-Owner: TypeAlias = object  # a module, class, object or cell, whose attributes are variables
+Owner: TypeAlias = object  # a module, class, instance or cell that has variables as attributes
 
 _SEQUENCES: Final = (list, deque)
 _MAPPINGS: Final = (dict, defaultdict, OrderedDict, Counter)
@@ -15,27 +15,27 @@ _MISSING: Final = object()
 
 
 class MirroredVariable:
-    """What a program makes of a variable is done to the test's, too."""
+    """A variable whose changes in a program are also applied to the test's copy of it."""
 
-    def __init__(self, tests: Owner, mine: Owner, name: str) -> None:
-        self.test_owner = tests
-        self._program_owner = mine
+    def __init__(self, test_owner: Owner, program_owner: Owner, name: str) -> None:
+        self.test_owner = test_owner
+        self._program_owner = program_owner
         self.name = name
-        self._before = _copy_collections(getattr(mine, name))
+        self._before = _copy_collections(getattr(program_owner, name))
 
     def take_change(self) -> Packed | None:
-        """What the program has changed since the last time: the value before and after."""
-        now = getattr(self._program_owner, self.name, _MISSING)
-        if now is self._before or type(now) not in TRACKED_TYPES or now == self._before:
+        """Return the packed old and new value if it changed since the last call, otherwise None."""
+        current = getattr(self._program_owner, self.name, _MISSING)
+        if current is self._before or type(current) not in TRACKED_TYPES or current == self._before:
             return None
-        before, self._before = self._before, _copy_collections(now)
+        before, self._before = self._before, _copy_collections(current)
         try:
             return pack((before, self._before))
-        except Exception:  # noqa: BLE001 - what has no copy is shared
+        except Exception:  # noqa: BLE001 - share values that cannot be pickled
             return Packed(b"", (before, self._before))
 
     def apply_to_test(self, change: Packed) -> object:
-        """Does it to the test's variable, and returns what that is now."""
+        """Merge a change into the test's variable, and return the variable's new value."""
         before, after = unpack(change) if change.data else change.shared
         value = _merge_change(getattr(self.test_owner, self.name, after), before, after)
         setattr(self.test_owner, self.name, value)
@@ -43,40 +43,50 @@ class MirroredVariable:
 
 
 def _copy_collections(value: Any) -> Any:  # noqa: ANN401 - any variable
-    """A copy of collections within collections; what else they hold is the same."""
-    kind = type(value)
-    if kind is set:
+    """Copy nested collections recursively, and share all other values."""
+    value_type = type(value)
+    if value_type is set:
         return copy(value)
-    if kind not in _SEQUENCES + _MAPPINGS:
+    if value_type not in _SEQUENCES + _MAPPINGS:
         return value
     result = copy(value)
-    for key, one in value.items() if kind in _MAPPINGS else enumerate(value):
-        result[key] = _copy_collections(one)
+    for key, item in value.items() if value_type in _MAPPINGS else enumerate(value):
+        result[key] = _copy_collections(item)
     return result
 
 
-def _merge_change(tests: Any, before: Any, after: Any) -> Any:  # noqa: ANN401 - any variable
-    """What the test has, and what a program has added; collections stay the same objects."""
-    kind = type(after)
-    if kind in SCALAR_TYPES or type(tests) is not kind or type(before) is not kind:
-        is_count = type(tests) is type(before) is kind is int and after == before + 1
-        return tests + 1 if is_count else after
-    if kind is set:
-        tests |= after - before
-        tests -= before - after
-    elif kind in _MAPPINGS:
+def _merge_change(test_value: Any, before: Any, after: Any) -> Any:  # noqa: ANN401 - any variable
+    """Apply the change from `before` to `after` to `test_value`, and return the result.
+
+    Collections are updated in place, and an increment by one is added to the test's count, so that
+    the changes of several programs accumulate.
+    """
+    value_type = type(after)
+    if (
+        value_type in SCALAR_TYPES
+        or type(test_value) is not value_type
+        or type(before) is not value_type
+    ):
+        is_increment = type(test_value) is type(before) is value_type is int and after == before + 1
+        return test_value + 1 if is_increment else after
+    if value_type is set:
+        test_value |= after - before
+        test_value -= before - after
+    elif value_type in _MAPPINGS:
         for key in before.keys() - after.keys():
-            tests.pop(key, None)
+            test_value.pop(key, None)
         for key, value in after.items():
             if key not in before or before[key] != value:
                 empty = type(value)() if type(value) in TRACKED_TYPES else None
-                tests[key] = _merge_change(tests.get(key, empty), before.get(key, empty), value)
+                test_value[key] = _merge_change(
+                    test_value.get(key, empty), before.get(key, empty), value
+                )
     elif list(after)[: len(before)] == list(before):
-        tests.extend(list(after)[len(before) :])
-    elif len(tests) == len(before) == len(after):
-        for place, value in enumerate(after):
-            tests[place] = _merge_change(tests[place], before[place], value)
+        test_value.extend(list(after)[len(before) :])
+    elif len(test_value) == len(before) == len(after):
+        for index, value in enumerate(after):
+            test_value[index] = _merge_change(test_value[index], before[index], value)
     else:
-        tests.clear()
-        tests.extend(after)
-    return tests
+        test_value.clear()
+        test_value.extend(after)
+    return test_value

@@ -1,4 +1,4 @@
-"""What a test of a program imports: `@world.test`, which runs it while servers or programs die."""
+"""The public API for testing a program: `@world.test` runs a test while servers or programs die."""
 
 import inspect
 import logging
@@ -34,25 +34,29 @@ def test(
     keeps: str = "everysec",
     server: str | None = None,
 ) -> Callable[[Callable[..., object]], Callable[..., None]]:
-    """Makes an async function `test(world)` a test that runs once for each thing that may strike.
+    """Return a decorator that runs an async function `test(world)` once per possible fault.
 
     Args:
-        nodes: how many servers; one behaves like a single redis-server.
-        seeds: how many runs; without it, one for each call of the programs and each moment.
-        kill: what dies at the calls of the programs: `"leader"`, `"node"` (the one that the
-            program talks to), `"program"` (which asks), or several of them. With `"pause"`
-            the program does not die, but stands still for a minute. With `()` only the seed differs.
-        keeps: what a single server finds again: see `World`.
-        server: the URL of a real server, for programs that are not asyncio's. Then the test is an
-            ordinary function, and is given a `RealWorld`.
+        nodes: The number of servers. A single one behaves like a single redis-server.
+        seeds: The number of runs. By default there is one for each phase of each call that the
+            programs make.
+        kill: The victim of the faults, or several: `"leader"`, `"node"` (the server that the
+            program is connected to) or `"program"` (the caller). `"pause"` suspends the program for
+            a minute instead of killing it. With `()` the runs differ only in their seed.
+        keeps: How much data a single server keeps in a crash; see `World`.
+        server: The URL of a real server, for programs that do not use asyncio. The test must then
+            be an ordinary function, and receives a `RealWorld`.
+
+    Returns:
+        A decorator that turns the function into a pytest test.
 
     Raises:
-        ValueError: there is no such thing to kill, or to keep.
+        ValueError: `kill` or `keeps` is invalid, or `kill` names a program together with `server`.
     """
     victims: tuple[Victim, ...] = (kill,) if isinstance(kill, str) else tuple(kill)
-    for value, known in (*((one, _VICTIMS) for one in victims), (keeps, tuple(KEEPS))):
-        if value not in known:
-            raise ValueError(f"no such thing {value!r}; there are {', '.join(known)}")
+    for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
+        if value not in allowed:
+            raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
     if server is not None:
         if {"program", "pause"} & set(victims):
             raise ValueError("of a real program only the connections are broken")
@@ -66,8 +70,9 @@ def test(
         )
 
     def decorate(main: Callable[..., object]) -> Callable[..., None]:
+        """Wrap `main` in a test function that takes its fixtures and runs the fault search."""
         names = list(inspect.signature(main).parameters)
-        bound = 1 if names[:1] == ["self"] else 0
+        self_count = 1 if names[:1] == ["self"] else 0
         if inspect.iscoroutinefunction(main) != (server is None):
             kind = "an async function" if server is None else "an ordinary function"
             raise TypeError(f"{main.__name__} is to be {kind}")
@@ -75,51 +80,61 @@ def test(
         def run(
             *instance: object, request: "pytest.FixtureRequest | None" = None, **fixtures: object
         ) -> None:
-            asked = None if request is None else request.config.getoption("--leto-seeds")
-            numbers = asked if asked is not None else None if seeds is None else range(seeds)
+            requested_seeds = None if request is None else request.config.getoption("--leto-seeds")
+            numbers = (
+                requested_seeds
+                if requested_seeds is not None
+                else None
+                if seeds is None
+                else range(seeds)
+            )
 
             def attempt(trial: Trial, *, recorded: bool = False) -> _Attempt:
                 world = new_world(trial, recorded=recorded)
-                is_heard = recorded or asked is not None
+                shows_output = recorded or requested_seeds is not None
                 try:
-                    with nullcontext() if is_heard else _suppress_output():
+                    with nullcontext() if shows_output else _suppress_output():
                         world.run(lambda world: cast("Any", main(*instance, world, **fixtures)))
-                except Exception as error:  # noqa: BLE001 - whatever a test fails with
+                except Exception as error:  # noqa: BLE001 - any exception is a test failure
                     return _Attempt(world, error)
                 return _Attempt(world, None)
 
             with install_fakes() if server is None else nullcontext():
-                found = search_for_failure(attempt, victims, numbers)
-                if isinstance(found, Failure):
-                    again = attempt(found.trial, recorded=True) if server is None else None
-                    raise _annotate_error(found, again, request)
-            if found.skipped and asked is None:
+                result = search_for_failure(attempt, victims, numbers)
+                if isinstance(result, Failure):
+                    rerun = attempt(result.trial, recorded=True) if server is None else None
+                    raise _annotate_error(result, rerun, request)
+            if result.skipped and requested_seeds is None:
                 warnings.warn(
-                    f"{found.runs} runs are too few to kill something at each call, so this test may"
-                    f" miss a fault: use seeds={found.runs + found.skipped}, or leave out seeds",
+                    f"{result.runs} runs are too few to kill something at each call, so this test may"
+                    f" miss a fault: use seeds={result.runs + result.skipped}, or leave out seeds",
                     stacklevel=2,
                 )
             if request is not None:  # shown by `pytest -rP`
-                text = f"{found.runs} runs, and no harm done"
+                text = f"{result.runs} runs, and no harm done"
                 request.node.add_report_section("call", "leto", text)
 
         run.__name__, run.__doc__, run.__module__ = main.__name__, main.__doc__, main.__module__
-        vars(run).update(vars(main))  # pytest's marks
+        vars(run).update(vars(main))  # copy pytest's marks
         keyword = inspect.Parameter.KEYWORD_ONLY
-        wanted = [inspect.Parameter(name, keyword) for name in ("request", *names[bound + 1 :])]
-        own = [inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)] * bound
-        vars(run)["__signature__"] = inspect.Signature([*own, *wanted])
+        fixture_parameters = [
+            inspect.Parameter(name, keyword) for name in ("request", *names[self_count + 1 :])
+        ]
+        self_parameters = [
+            inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
+        ] * self_count
+        vars(run)["__signature__"] = inspect.Signature([*self_parameters, *fixture_parameters])
         return run
 
     return decorate
 
 
-vars(test)["__test__"] = False  # pytest is not to take it for one
+vars(test)["__test__"] = False  # keep pytest from collecting the decorator as a test
 
 
 @contextmanager
 def _suppress_output() -> Generator[None]:
-    """What programs print and log is shown of a run that is repeated: by itself, or by a user."""
+    """Discard the programs' output and logging, which only repeated runs display."""
     before = logging.root.manager.disable
     logging.disable()
     try:
@@ -140,16 +155,18 @@ class _Attempt:
 
 
 def _annotate_error(
-    failure: Failure, again: _Attempt | None, request: "pytest.FixtureRequest | None"
+    failure: Failure, rerun: _Attempt | None, request: "pytest.FixtureRequest | None"
 ) -> BaseException:
-    """The test's own error, with what led to it. `again` is the same run, recorded for the page."""
-    found = cast("_Attempt", failure.attempt)
-    assert found.error is not None, "it is a failure"
-    number, shown = failure.original.number, again or found
-    add_failure_note(found.error, shown.world, f"run {number}: {failure.trial}", request, number)
-    if type(shown.error) is not type(found.error):
-        found.error.add_note(
+    """Return the test's error with a report attached. `rerun` is the recorded repeat of the run."""
+    failed = cast("_Attempt", failure.attempt)
+    assert failed.error is not None, "it is a failure"
+    run_number, reported = failure.original.number, rerun or failed
+    add_failure_note(
+        failed.error, reported.world, f"run {run_number}: {failure.trial}", request, run_number
+    )
+    if type(reported.error) is not type(failed.error):
+        failed.error.add_note(
             "\nThe same run went otherwise when it was repeated: something has a say that no seed"
             "\ndecides, such as the order of a set of texts (which PYTHONHASHSEED=0 fixes)."
         )
-    return found.error
+    return failed.error
